@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub const DEFAULT_PATH: &str = "/etc/skiff/config.yaml";
 const COMMANDS: [&str; 2] = ["server", "agent"];
 
 /// Values by the long name of their flag.
-pub type Keys = Map<String, Value>;
+pub type Keys = Map;
 
 #[derive(clap::Args, Debug)]
 pub struct ConfigArgs {

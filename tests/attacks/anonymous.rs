@@ -3,9 +3,9 @@
 use crate::credentials::{ensure_rejected, with_token};
 use crate::local::{Local, block_on};
 use anyhow::ensure;
-use serde_json::json;
 use skiff_client::Api;
 use skiff_client::grpc;
+use skiff_json::json;
 use skiff_proto::fleet as pb;
 use std::time::Duration;
 use tonic::Code;

@@ -3,7 +3,7 @@
 use crate::local::{Local, block_on, text};
 use crate::{busybox, pods};
 use anyhow::ensure;
-use serde_json::json;
+use skiff_json::json;
 
 /// The stdout and stderr of a shell command in a pod.
 fn shell_output(local: &Local, pod: &str, script: &str) -> anyhow::Result<String> {

@@ -3,9 +3,9 @@
 use crate::local::{Local, text_of};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
-use serde_json::{Value, json};
 use skiff_client::{Api, ApiError};
 use skiff_identity::CertPair;
+use skiff_json::{Value, json};
 
 /// A client that uses only a bearer token.
 pub fn with_token(local: &Local, name: &str, token: &str) -> anyhow::Result<Api> {

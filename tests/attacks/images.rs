@@ -2,8 +2,8 @@
 
 use crate::local::{Local, text};
 use anyhow::ensure;
-use serde_json::json;
 use sha2::Digest as _;
+use skiff_json::json;
 
 fn hex(data: &[u8]) -> String {
     sha2::Sha256::digest(data).iter().map(|byte| format!("{byte:02x}")).collect()

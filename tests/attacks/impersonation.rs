@@ -3,7 +3,7 @@
 use crate::credentials::{cluster_account, ensure_rejected, impersonating};
 use crate::local::{Local, block_on, text_of};
 use anyhow::ensure;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 

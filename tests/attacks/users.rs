@@ -5,7 +5,7 @@ use crate::local::{Local, block_on, text_of, until};
 use anyhow::ensure;
 use base64::Engine as _;
 use http_body_util::BodyExt as _;
-use serde_json::json;
+use skiff_json::json;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
@@ -77,7 +77,7 @@ pub fn granting(local: &Local) -> anyhow::Result<()> {
     const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
     block_on(async {
         let kind = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole"});
-        let role = |name: &str, more: serde_json::Value| {
+        let role = |name: &str, more: skiff_json::Value| {
             let mut role = kind.clone();
             role["metadata"] = json!({"name": name});
             more.as_object().into_iter().flatten().for_each(|(k, v)| role[k] = v.clone());

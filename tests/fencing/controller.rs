@@ -4,8 +4,8 @@
 //! All wall-clock waits have elapsed, as if the clock had jumped forward, and no partition holds the controller back.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::fencing::{FAILOVER, LEASE, LEASED, UNREACHABLE};
+use skiff_json::{Value, json};
 use skiff_reconcile::{Action, CONTROLLERS, Context, Liveness, NodeLiveness, Settings};
 use skiff_view::{Key, Resource, View};
 

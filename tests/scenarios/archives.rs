@@ -4,8 +4,8 @@
 //! from registries.
 
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
 use sha2::Digest as _;
+use skiff_json::{Value, json};
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore};
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -61,8 +61,8 @@ fn read(archive: &[u8]) -> anyhow::Result<Parts> {
         let digest = descriptor["digest"].as_str().and_then(|d| d.strip_prefix("sha256:")).context("a digest")?;
         files.get(&format!("blobs/sha256/{digest}")).with_context(|| format!("the blob {digest}"))
     };
-    let index: Value = serde_json::from_slice(files.get("index.json").context("an index")?)?;
-    let manifest: Value = serde_json::from_slice(blob(&index["manifests"][0])?)?;
+    let index: Value = skiff_json::from_slice(files.get("index.json").context("an index")?)?;
+    let manifest: Value = skiff_json::from_slice(blob(&index["manifests"][0])?)?;
     let mut layers = Vec::new();
     for layer in manifest["layers"].as_array().into_iter().flatten() {
         let data = blob(layer)?;

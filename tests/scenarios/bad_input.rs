@@ -2,7 +2,7 @@
 
 use crate::local::{Local, block_on, text};
 use anyhow::ensure;
-use serde_json::json;
+use skiff_json::json;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 

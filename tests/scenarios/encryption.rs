@@ -5,7 +5,7 @@ use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 

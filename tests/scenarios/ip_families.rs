@@ -5,7 +5,7 @@ use crate::external::ExternalClient;
 use crate::kubectl::Kubectl;
 use crate::local::{Local, text, wait_until};
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_local::plan::address6;
 
 /// A pod that serves its own addresses from the downward API.

@@ -13,7 +13,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::wait::{await_condition, conditions};
 use kube::runtime::watcher;
 use kube::{Api, Client, Config};
-use serde_json::json;
+use skiff_json::json;
 use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 
@@ -40,7 +40,7 @@ async fn objects(client: &Client) -> anyhow::Result<()> {
     let list = maps.list(&labelled).await?;
     let revision = list.metadata.resource_version.context("a list has a version")?;
     let mut watch = maps.watch(&WatchParams::default().labels("of=kube-rs"), &revision).await?.boxed();
-    let map: ConfigMap = serde_json::from_value(
+    let map: ConfigMap = skiff_json::from_value(
         json!({"metadata": {"name": "kube-rs", "labels": {"of": "kube-rs"}}, "data": {"a": "1"}}),
     )?;
     let created = maps.create(&PostParams::default(), &map).await?;
@@ -73,7 +73,7 @@ async fn objects(client: &Client) -> anyhow::Result<()> {
 async fn workload(client: &Client) -> anyhow::Result<()> {
     let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
-    let deployment: Deployment = serde_json::from_value(pods::deployment("kube-rs", 2))?;
+    let deployment: Deployment = skiff_json::from_value(pods::deployment("kube-rs", 2))?;
     deployments.create(&PostParams::default(), &deployment).await?;
     let complete = conditions::is_deployment_completed();
     await_condition(deployments.clone(), "kube-rs", complete).await.context("waiting for the Deployment")?;

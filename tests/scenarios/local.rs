@@ -2,8 +2,8 @@
 
 use crate::idle;
 use anyhow::{Context as _, ensure};
-use serde_json::Value;
 use skiff_cli::commands::cluster::{LocalCluster, is_ready, items};
+use skiff_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::{Mutex, PoisonError};

@@ -5,8 +5,8 @@ use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::json;
 use skiff_cli::commands::cluster::is_ready;
+use skiff_json::json;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
@@ -48,7 +48,7 @@ pub fn side_by_side_and_restart() -> anyhow::Result<()> {
     block_on(async {
         let serve = || async {
             let pods = pods::labelled(&cluster.api, "second").await?;
-            let restarted = |p: &serde_json::Value| p["status"]["containerStatuses"][0]["state"]["running"].is_object();
+            let restarted = |p: &skiff_json::Value| p["status"]["containerStatuses"][0]["state"]["running"].is_object();
             Ok(pods.len() == 2 && pods.iter().all(|p| is_ready(p) && restarted(p)))
         };
         until("the pods are Ready again", serve).await

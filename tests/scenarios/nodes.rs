@@ -5,9 +5,9 @@ use crate::local::{Local, block_on, text_of, until, wait_until};
 use crate::pods::{self, PODS};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
 use skiff_cli::commands::cluster::{is_ready, items};
 use skiff_client::Api;
+use skiff_json::{Value, json};
 use skiff_local::Direction;
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use kube::runtime::watcher;
 use kube::{Api, Client, Config, CustomResource, CustomResourceExt as _, Resource as _, ResourceExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use skiff_json::json;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 

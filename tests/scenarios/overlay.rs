@@ -5,7 +5,7 @@ use crate::local::{Local, text, text_of, wait_until};
 use crate::{busybox, idle};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_local::{Host, NodeSpec};
 use std::process::Command;
 use tokio::runtime::Runtime;

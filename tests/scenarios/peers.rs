@@ -3,10 +3,10 @@
 use crate::busybox;
 use crate::local::{Local, wait_until};
 use anyhow::{Context as _, ensure};
-use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use skiff_client::grpc::read_pair;
 use skiff_identity::{Ca, CertPair, ReloadableCert, Subject};
+use skiff_json::json;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;

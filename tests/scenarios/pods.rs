@@ -1,9 +1,9 @@
 //! Test utilities that build pods, Deployments and Services, and find their processes.
 
 use crate::local::{text_of, until};
-use serde_json::{Value, json};
 use skiff_cli::commands::cluster::is_ready;
 use skiff_client::Api;
+use skiff_json::{Value, json};
 
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 

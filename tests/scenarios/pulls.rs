@@ -5,7 +5,7 @@ use crate::busybox;
 use crate::local::{Local, text};
 use anyhow::{Context as _, ensure};
 use axum::http::{HeaderMap, StatusCode, Uri};
-use serde_json::json;
+use skiff_json::json;
 use skiff_runtime::image::Digest;
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::io::Read as _;

@@ -7,8 +7,8 @@
 use crate::busybox;
 use crate::local::{Local, block_on};
 use anyhow::{Context as _, ensure};
-use serde_json::{Map, Value, json};
 use skiff_client::Api;
+use skiff_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -96,7 +96,7 @@ fn make_idle(container: &mut Value, ends: bool) {
 }
 
 /// The substitute image runs as root, and profiles are host files.
-fn security(fields: &mut Map<String, Value>) {
+fn security(fields: &mut Map) {
     let Some(context) = fields.get_mut("securityContext").filter(|context| context.is_object()) else { return };
     if context["runAsNonRoot"] == true {
         context["runAsUser"] = json!(context["runAsUser"].as_i64().unwrap_or(1000));
@@ -272,7 +272,7 @@ fn failure_reason(pod: &Value) -> String {
     let status = pod["status"].as_object().cloned().unwrap_or_default();
     let containers = ["initContainerStatuses", "containerStatuses"];
     let states = containers.iter().flat_map(|key| status.get(*key).and_then(Value::as_array)).flatten();
-    let states: Map<String, Value> = states
+    let states: Map = states
         .filter(|container| container["ready"] != true)
         .map(|container| (container["name"].as_str().unwrap_or_default().to_owned(), container["state"].clone()))
         .collect();

@@ -5,7 +5,7 @@
 use crate::busybox;
 use crate::local::{Local, block_on, text, wait_until};
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -203,7 +203,7 @@ fn built_on(client: &Client) -> anyhow::Result<()> {
     runs(client.local, "built-on", "skiff.local/shop/web:2", "cat /made.txt", "made by buildah\n")?;
     let tags = client
         .run("skopeo", &format!("{SKOPEO} list-tags --creds CREDS --cert-dir DIR/certs docker://HOST/shop/web"))?;
-    let tags: Value = serde_json::from_str(&tags)?;
+    let tags: Value = skiff_json::from_str(&tags)?;
     ensure!(tags["Tags"] == json!(["1", "2"]), "{tags}");
     Ok(())
 }

@@ -85,7 +85,7 @@ fn hurt(
         let there: Vec<_> = items(&list).filter_map(|o| o["metadata"]["name"].as_str()).collect();
         let lost: Vec<_> = acknowledged.iter().filter(|w| !there.contains(&w.name.as_str())).map(|w| &w.name).collect();
         ensure!(lost.is_empty(), "of {} acknowledged writes these are lost: {lost:?}", acknowledged.len());
-        cluster.api.delete(&selector, &serde_json::json!({})).await?;
+        cluster.api.delete(&selector, &skiff_json::json!({})).await?;
         Ok(())
     })
 }

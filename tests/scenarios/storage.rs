@@ -6,7 +6,7 @@ use crate::kubectl::Kubectl;
 use crate::local::{Local, wait_until};
 use crate::workloads::{IMAGE, begin, end};
 use anyhow::ensure;
-use serde_json::json;
+use skiff_json::json;
 
 /// Each StatefulSet member gets its own data back.
 pub fn stateful(local: &Local) -> anyhow::Result<()> {

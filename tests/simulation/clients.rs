@@ -5,10 +5,10 @@ use crate::objects::{self, TAINT};
 use crate::order::NAMESPACE;
 use crate::world::World;
 use crate::{claims, daemons, members};
-use serde_json::{Value, json};
 use skiff_api::Kind;
 use skiff_api::status::Status;
 use skiff_apiserver::{DeleteOptions, PatchType};
+use skiff_json::{Value, json};
 use skiff_view::{Key, Resource};
 use std::sync::Arc;
 

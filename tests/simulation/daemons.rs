@@ -6,8 +6,8 @@ use crate::objects::TAINT;
 use crate::order::NAMESPACE;
 use crate::rng::Rng;
 use crate::world::World;
-use serde_json::{Value, json};
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 use skiff_view::Key;
 
 const NAMES: [&str; 3] = ["log", "net", "disk"];

@@ -5,8 +5,8 @@ use crate::nodes::Nodes;
 use crate::order::NAMESPACE;
 use crate::rng::Rng;
 use crate::world::{Event, World};
-use serde_json::{Value, json};
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 use skiff_view::{Key, Pod};
 
 const NAMES: [&str; 4] = ["sort", "count", "send", "clean"];

@@ -7,9 +7,9 @@ use crate::members::is_member;
 use crate::rng::Rng;
 use crate::world::{Event, World};
 use crate::{claims, jobs};
-use serde_json::{Value, json};
 use skiff_api::fencing::{LAPSED_MS, LEASE, LEASE_MS, LEASED, LEASES};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
+use skiff_json::{Value, json};
 use skiff_view::{Change, Key, Lease, Pod};
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use crate::invariants::{HISTORY, HOLD, PORT};
 use crate::rng::Rng;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The taint that clients put on nodes.
 pub const TAINT: &str = "example.com/dedicated";

@@ -8,10 +8,10 @@ use crate::clients::kind;
 use crate::objects;
 use crate::rng::Rng;
 use crate::world::World;
-use serde_json::{Value, json};
 use skiff_api::Kind;
 use skiff_api::status::Status;
 use skiff_apiserver::{DeleteOptions, PatchType};
+use skiff_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -5,8 +5,8 @@ use crate::clients::{self, kind};
 use crate::objects::{self, app};
 use crate::order::NAMESPACE;
 use crate::world::World;
-use serde_json::{Value, json};
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 
 const NAMES: [&str; 3] = ["web", "db", "queue"];
 

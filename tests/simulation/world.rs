@@ -145,7 +145,7 @@ impl World {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         let flows = clients::kind("flowcontrol.apiserver.k8s.io", "flowschemas");
-        let is_told = |flow: &serde_json::Value| flow["status"]["conditions"].is_array();
+        let is_told = |flow: &skiff_json::Value| flow["status"]["conditions"].is_array();
         while !admin.list(&flows, &Select::all()).await.is_ok_and(|all| all.items.iter().all(is_told)) {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }

@@ -6,7 +6,7 @@
 use crate::error::DeviceError;
 use crate::pb::Allocation;
 use serde::Deserialize;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -97,7 +97,7 @@ fn read(file: &Path) -> Result<Spec, String> {
         return Err(format!("not a regular file of at most {FILE_BYTES_MAX} bytes"));
     }
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
-    serde_json::from_str(&text).or_else(|_| serde_yaml::from_str(&text)).map_err(|error| error.to_string())
+    skiff_json::from_str(&text).or_else(|_| serde_yaml::from_str(&text)).map_err(|error| error.to_string())
 }
 
 fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, String> {

@@ -48,7 +48,7 @@ pub struct Candidates {
 impl Ledger {
     /// Loads the saved ledger. A reboot clears all assignments, because device files may have changed.
     pub fn load(file: &Path, boot_id: String) -> Ledger {
-        let saved = std::fs::read(file).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let saved = std::fs::read(file).ok().and_then(|json| skiff_json::from_slice(&json).ok());
         let saved: Ledger = saved.unwrap_or_default();
         if saved.boot_id == boot_id { saved } else { Ledger { boot_id, holdings: Vec::new(), ..saved } }
     }
@@ -56,7 +56,7 @@ impl Ledger {
     pub fn save(&self, file: &Path) -> io::Result<()> {
         let fresh = file.with_extension("new");
         let mut out = std::fs::File::create(&fresh)?;
-        out.write_all(&serde_json::to_vec(self)?)?;
+        out.write_all(&skiff_json::to_vec(self)?)?;
         out.sync_all()?;
         std::fs::rename(fresh, file)?;
         // If a power failure lost a resource name, containers that request it would start without devices.

@@ -3,8 +3,8 @@
 
 use crate::pb::dra::{Claim, Device};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use skiff_api::devices::{DeviceId, allocated_devices, is_reserved};
+use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -82,14 +82,14 @@ impl PreparedClaim {
 pub fn load(file: &Path) -> io::Result<Vec<PreparedClaim>> {
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
+        bytes => Ok(skiff_json::from_slice(&bytes?)?),
     }
 }
 
 pub fn save(file: &Path, all: &[PreparedClaim]) -> io::Result<()> {
     let fresh = file.with_extension("new");
     let mut out = File::create(&fresh)?;
-    out.write_all(&serde_json::to_vec(all)?)?;
+    out.write_all(&skiff_json::to_vec(all)?)?;
     out.sync_all()?;
     fs::rename(fresh, file)?;
     File::open(file.parent().unwrap_or(file))?.sync_all()
@@ -98,7 +98,7 @@ pub fn save(file: &Path, all: &[PreparedClaim]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn device_is_prepared_for_one_claim_at_a_time() {

@@ -1,8 +1,8 @@
 //! Benchmarks one Service update in a zone of 5,000 Services: `cargo run --release -p skiff-dns --example zone`
 
 use k8s_openapi::api::core::v1::Service;
-use serde_json::json;
 use skiff_dns::Zone;
+use skiff_json::json;
 use std::time::{Duration, Instant};
 
 const SERVICES: usize = 5_000;
@@ -13,7 +13,7 @@ pub fn main() {
     let mut take = |number: usize, turn: usize| {
         let spec = json!({"clusterIP": format!("10.43.{}.{}", number / 250, number % 250),
             "ports": [{"name": "http", "port": 80 + turn}]});
-        let service: Service = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap_or_default();
+        let service: Service = skiff_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap_or_default();
         let began = Instant::now();
         // Simulates a server task that holds the previous snapshot.
         let _held = zone.clone();

@@ -202,8 +202,8 @@ mod tests {
         );
         let mut zone = Zone::new("cluster.local", None);
         for (name, service) in [("web", web), ("away", away), ("many", many)] {
-            let slices = [Arc::new(serde_json::from_str(&slice).unwrap())];
-            zone.set("d", name, Some(&serde_json::from_str(service).unwrap()), &slices);
+            let slices = [Arc::new(skiff_json::from_str(&slice).unwrap())];
+            zone.set("d", name, Some(&skiff_json::from_str(service).unwrap()), &slices);
         }
         zone
     }
@@ -345,7 +345,7 @@ mod tests {
                 r#"{{"metadata":{{}},"spec":{{"type":"ExternalName","externalName":"{target}.d.svc.cluster.local"}}}}"#
             );
             let mut zone = zone();
-            zone.set("d", "alias", Some(&serde_json::from_str(&alias).unwrap()), &[]);
+            zone.set("d", "alias", Some(&skiff_json::from_str(&alias).unwrap()), &[]);
             let query = question("alias.d.svc.cluster.local.", RecordType::AAAA);
             let Reply::Answer(reply) = answer(&zone, &query, 0) else { panic!("no answer") };
             assert_eq!((reply.metadata.response_code, reply.answers.len(), reply.authorities.len()), (code, 1, 1));

@@ -273,8 +273,8 @@ mod tests {
 
     /// Adds a Service and its slices from JSON.
     fn put(zone: &mut Zone, service: &str, slices: &[&str]) {
-        let service: Service = serde_json::from_str(service).unwrap();
-        let slices: Vec<_> = slices.iter().map(|text| Arc::new(serde_json::from_str(text).unwrap())).collect();
+        let service: Service = skiff_json::from_str(service).unwrap();
+        let slices: Vec<_> = slices.iter().map(|text| Arc::new(skiff_json::from_str(text).unwrap())).collect();
         let [namespace, name] = [&service.metadata.namespace, &service.metadata.name].map(|text| text.clone().unwrap());
         zone.set(&namespace, &name, Some(&service), &slices);
     }

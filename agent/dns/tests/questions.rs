@@ -18,8 +18,8 @@ fn zone(domain: &str, service: &str, ip: &str) -> Arc<Zone> {
     let text = format!(r#"{{"metadata":{{"name":"{service}","namespace":"d"}},"spec":{{"clusterIP":"{ip}"}}}}"#);
     let away = r#"{"metadata":{"name":"away","namespace":"d"},"spec":{"type":"ExternalName","externalName":"far.d.svc.outside.test"}}"#;
     let mut zone = Zone::new(domain, None);
-    zone.set("d", service, Some(&serde_json::from_str(&text).unwrap()), &[]);
-    zone.set("d", "away", Some(&serde_json::from_str(away).unwrap()), &[]);
+    zone.set("d", service, Some(&skiff_json::from_str(&text).unwrap()), &[]);
+    zone.set("d", "away", Some(&skiff_json::from_str(away).unwrap()), &[]);
     Arc::new(zone)
 }
 

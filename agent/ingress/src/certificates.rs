@@ -108,7 +108,7 @@ mod tests {
     use super::*;
     use crate::routes::ListenPort;
     use k8s_openapi::api::networking::v1::Ingress;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
     use skiff_routing::{Listener, Part, Protocol, Transport};
 
     fn pair(host: &str) -> PemKeyPair {
@@ -133,7 +133,7 @@ mod tests {
         let ingress = |namespace: &str, hosts: &[&str], tls: Value| -> Ingress {
             let rules: Vec<_> = hosts.iter().map(|host| json!({"host": host})).collect();
             let metadata = json!({"namespace": namespace, "name": "i"});
-            serde_json::from_value(json!({"metadata": metadata, "spec": {"rules": rules, "tls": tls}})).unwrap()
+            skiff_json::from_value(json!({"metadata": metadata, "spec": {"rules": rules, "tls": tls}})).unwrap()
         };
         let hosts = ["a.example", "*.example", "c.other", "d.other", "e.other", "plain.other"];
         let own_one = ingress("d", &hosts, tls);

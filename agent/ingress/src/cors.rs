@@ -96,7 +96,7 @@ fn allows(allowed: &str, origin: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn an_origin_is_a_scheme_a_host_and_a_port() {
@@ -124,7 +124,7 @@ mod tests {
                 request.header(ACCESS_CONTROL_REQUEST_METHOD, "PUT").header(ACCESS_CONTROL_REQUEST_HEADERS, "k");
             let mut headers = HeaderMap::from_iter([(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("pod"))]);
             CorsRequest::from_request(&request.body(()).unwrap())
-                .apply(&serde_json::from_value(cors).unwrap(), &mut headers);
+                .apply(&skiff_json::from_value(cors).unwrap(), &mut headers);
             let header = headers.iter().map(|(name, value)| format!("{name}={}", value.to_str().unwrap()));
             let header = header.collect::<Vec<_>>().join(" ").replace("access-control-", "");
             assert_eq!(header.trim_start_matches("vary=origin"), expect, "{method} {origin}");

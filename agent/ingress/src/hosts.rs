@@ -56,14 +56,14 @@ pub fn with_tls(ingress: &Ingress) -> BTreeMap<String, Option<&str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn tls_applies_only_to_own_hosts() {
         let check = |hosts: &[&str], tls: Value, expect: &[(&str, Option<&str>)]| {
             let rules: Vec<_> = hosts.iter().map(|host| json!({"host": host})).collect();
             let ingress = json!({"metadata": {}, "spec": {"rules": rules, "tls": tls}});
-            let ingress: Ingress = serde_json::from_value(ingress).unwrap();
+            let ingress: Ingress = skiff_json::from_value(ingress).unwrap();
             let expect: BTreeMap<_, _> = expect.iter().map(|(host, secret)| (host.to_string(), *secret)).collect();
             assert_eq!(with_tls(&ingress), expect, "{hosts:?} {tls}");
         };

@@ -54,7 +54,7 @@ type Canaries<'s> = BTreeMap<(&'s str, &'s str, Option<&'s str>), Vec<(&'s Setti
 /// older server passes on whatever a user wrote there.
 fn restored(ingress: &Ingress) -> Cow<'_, Ingress> {
     let full = ingress.metadata.annotations.as_ref().and_then(|all| all.get(FULL_SPEC));
-    let Some(full) = full.and_then(|json| serde_json::from_str::<IngressSpec>(json).ok()) else {
+    let Some(full) = full.and_then(|json| skiff_json::from_str::<IngressSpec>(json).ok()) else {
         return Cow::Borrowed(ingress);
     };
     let mut ingress = ingress.clone();
@@ -282,7 +282,7 @@ fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
 mod tests {
     use super::*;
     use crate::routes::{ListenPort, Routes};
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
     use skiff_routing::ProxyOptions;
 
     /// An Ingress in namespace `d`, created at `second`. Each rule is `HOST TYPE PATH SERVICE`, with `-` for no host.
@@ -302,7 +302,7 @@ mod tests {
         }
         let made = format!("2026-01-01T00:00:{second:02}Z");
         let metadata = json!({"name": format!("i{second}"), "namespace": "d", "creationTimestamp": made});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+        skiff_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
     }
 
     fn backend_for(routes: &Routes, url: &str) -> String {
@@ -418,7 +418,7 @@ mod tests {
     #[test]
     fn only_host_owner_enables_https_redirect() {
         let tls = |mut ingress: Ingress, tls: Value| {
-            ingress.spec.as_mut().unwrap().tls = serde_json::from_value(tls).unwrap();
+            ingress.spec.as_mut().unwrap().tls = skiff_json::from_value(tls).unwrap();
             ingress
         };
         let check = |namespace: &str, rules: &[&str], annotation: Value, expect: bool| {
@@ -438,7 +438,7 @@ mod tests {
     #[test]
     fn annotations_set_route_options() {
         let check = |annotations: Value, expect: (bool, u64, u64)| {
-            let ingress: Ingress = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
+            let ingress: Ingress = skiff_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
             let terms = Source::new(&ingress).settings.terms;
             assert_eq!((terms.to_https, terms.body_bytes_max, terms.answer_timeout.as_secs()), expect, "{annotations}");
         };
@@ -459,7 +459,7 @@ mod tests {
     }
 
     fn with_secret(mut ingress: Ingress) -> Ingress {
-        ingress.spec.as_mut().unwrap().tls = serde_json::from_value(json!([{"secretName": "s"}])).unwrap();
+        ingress.spec.as_mut().unwrap().tls = skiff_json::from_value(json!([{"secretName": "s"}])).unwrap();
         ingress
     }
 

@@ -119,11 +119,11 @@ fn md5_crypt(id: &str, salt: &[u8], password: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn file(key: &str, text: &str) -> Passwords {
         let secret = json!({"metadata": {}, "data": {key: BASE64_STANDARD.encode(text)}});
-        Passwords::new(&serde_json::from_value(secret).unwrap(), key != "auth")
+        Passwords::new(&skiff_json::from_value(secret).unwrap(), key != "auth")
     }
 
     fn admits(passwords: &Passwords, credentials: &str) -> bool {

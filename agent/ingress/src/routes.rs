@@ -143,7 +143,7 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use skiff_routing::{Action, Attachment, Match, Pair, Pattern, Protocol, Rule, Subject};
 
     fn listener(host: &str, since: i64) -> Part {
@@ -249,7 +249,7 @@ mod tests {
                 "spec": {"rules": [{"host": host}], "defaultBackend": backend}});
             let parts =
                 [listener(gateway.0, gateway.1), route("G", attached.1, [gateway.0, attached.0], Match::default())];
-            check(&Routes::new([&serde_json::from_value(ingress).unwrap()], &parts), "GET a.x /", expect);
+            check(&Routes::new([&skiff_json::from_value(ingress).unwrap()], &parts), "GET a.x /", expect);
         };
         both("a.x", ("a.x", 9), ("a.x", 1), "Ingress /");
         both("a.x", ("*.x", 1), ("*.x", 9), "G");
@@ -267,7 +267,7 @@ mod tests {
             "spec": {"rules": [{"host": "a.x"}], "defaultBackend": backend}});
         let Part::Route(mut edited) = route("G", 1, ["", "a.x"], Match::default()) else { unreachable!() };
         edited.attachments[0].claimed_at.insert("a.x".into(), 9);
-        let routes = Routes::new([&serde_json::from_value(ingress).unwrap()], &[listener("", 1), Part::Route(edited)]);
+        let routes = Routes::new([&skiff_json::from_value(ingress).unwrap()], &[listener("", 1), Part::Route(edited)]);
         check(&routes, "GET a.x /", "Ingress /");
     }
 }

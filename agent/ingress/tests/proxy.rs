@@ -9,8 +9,8 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::networking::v1::Ingress;
-use serde_json::{Value, json};
 use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
+use skiff_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -90,7 +90,7 @@ async fn bounded(
         json!([{"host": "a.example", "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}]);
     let ingress =
         json!({"metadata": {"namespace": "d", "name": "i", "annotations": annotations}, "spec": {"rules": rules}});
-    let ingress: Ingress = serde_json::from_value(ingress).unwrap();
+    let ingress: Ingress = skiff_json::from_value(ingress).unwrap();
     let mut table = Table::default();
     table.routes = Arc::new(Routes::new([&ingress], []));
     let target = table.routes.targets().into_iter().next().unwrap().clone();
@@ -389,7 +389,7 @@ async fn upgrades_of_one_namespace_leave_connections_for_others() {
         let ingresses = ["d", "e"].map(|namespace| -> Ingress {
             let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
             let spec = json!({"rules": [{"host": namespace}], "defaultBackend": backend});
-            serde_json::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap()
+            skiff_json::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap()
         });
         let (table, routes) = (Arc::make_mut(table), Arc::new(Routes::new(&ingresses, [])));
         for target in routes.targets() {
@@ -422,7 +422,7 @@ async fn unenforced_restriction_denies_the_route() {
     let world = fixture(&[at], BackendProtocol::Http1, json!({})).await;
     let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
     let metadata = json!({"namespace": "d", "annotations": {"nginx.ingress.kubernetes.io/auth-type": "basic"}});
-    let ingress = serde_json::from_value(json!({"metadata": metadata, "spec": {"defaultBackend": backend}})).unwrap();
+    let ingress = skiff_json::from_value(json!({"metadata": metadata, "spec": {"defaultBackend": backend}})).unwrap();
     world.table.send_modify(|table| Arc::make_mut(table).routes = Arc::new(Routes::new([&ingress], [])));
     assert!(world.request(GET, "").await.starts_with("HTTP/1.1 403"));
     assert_eq!(connections.load(Ordering::SeqCst), 0);

@@ -11,7 +11,7 @@ const FILE: &str = "host-ports.json";
 
 /// Loads the host ports by pod UID. If the file is corrupt, ports are restored when their pods are attached.
 pub fn load(dir: &Path) -> BTreeMap<String, Vec<HostPort>> {
-    serde_json::from_slice(&std::fs::read(dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
+    skiff_json::from_slice(&std::fs::read(dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
 }
 
 pub fn save(dir: &Path, all: &BTreeMap<&String, &Vec<HostPort>>) -> Result<()> {
@@ -19,7 +19,7 @@ pub fn save(dir: &Path, all: &BTreeMap<&String, &Vec<HostPort>>) -> Result<()> {
     let fresh = file.with_extension("json.new");
     let write = || {
         std::fs::create_dir_all(dir)?;
-        std::fs::write(&fresh, serde_json::to_vec(all)?)?;
+        std::fs::write(&fresh, skiff_json::to_vec(all)?)?;
         std::fs::rename(&fresh, &file)
     };
     write().with_context(|| format!("write the record of host ports {}", file.display()))

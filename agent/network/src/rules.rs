@@ -439,7 +439,7 @@ mod tests {
     use super::*;
 
     fn service(text: &str) -> Service {
-        serde_json::from_str(text).unwrap()
+        skiff_json::from_str(text).unwrap()
     }
 
     fn slice(endpoints: &str) -> Arc<EndpointSlice> {
@@ -447,7 +447,7 @@ mod tests {
             r#"{{"metadata":{{"name":"web-1","namespace":"d"}},"addressType":"IPv4",
                "ports":[{{"name":"http","port":8080,"protocol":"TCP"}}],"endpoints":[{endpoints}]}}"#
         );
-        Arc::new(serde_json::from_str(&text).unwrap())
+        Arc::new(skiff_json::from_str(&text).unwrap())
     }
 
     fn one(spec: &str, endpoints: &str) -> Option<ServicePort> {
@@ -624,7 +624,7 @@ mod tests {
 
     #[test]
     fn huge_services_give_bounded_rules() {
-        use serde_json::json;
+        use skiff_json::json;
         use skiff_routing::service_limits::EXTERNAL_ENTRIES_MAX;
         let mut seed = 29_u32;
         let mut size = || {
@@ -642,7 +642,7 @@ mod tests {
             let web = json!({"metadata": {}, "spec": spec, "status": {"loadBalancer": {"ingress": status}}});
             let pods: Vec<_> = addresses(0x0a2a_0000, pods).map(|ip| json!({"addresses": [ip]})).collect();
             let slice = json!({"metadata": {}, "addressType": "IPv4", "ports": list, "endpoints": pods});
-            let slices = [Arc::new(serde_json::from_value(slice).unwrap())];
+            let slices = [Arc::new(skiff_json::from_value(slice).unwrap())];
             let all =
                 ports(&service(&web.to_string()), &slices, &LocalNode::node("n1"), &ProtectedAddresses::default());
             let sum = |of: fn(&ServicePort) -> usize| all.iter().map(|(_, port)| of(port)).sum::<usize>();

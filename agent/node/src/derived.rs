@@ -222,8 +222,8 @@ fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {
 mod tests {
     use super::*;
     use crate::dataplane::{DataPlaneState, Update};
-    use serde_json::{Value, json};
     use skiff_api::ingress::PORTS;
+    use skiff_json::{Value, json};
     use skiff_proto::fleet::Object;
 
     fn object(resource: &str, namespace: &str, name: &str, json: Option<&Value>) -> Object {

@@ -89,7 +89,7 @@ async fn run_step(link: &Link, network: &Network, node: &str, published: Option<
         RotationStep::Idle => return Ok(CHECK_INTERVAL),
         RotationStep::PublishNext => {
             let pair = NodeKeyPair::load(&next).map_or_else(|| NodeKeyPair::generate(&next), Ok)?;
-            let patch = serde_json::json!({"metadata": {"annotations": {WIREGUARD_KEY: pair.claim(node)}}});
+            let patch = skiff_json::json!({"metadata": {"annotations": {WIREGUARD_KEY: pair.claim(node)}}});
             request(link, "PATCH", &format!("/api/v1/nodes/{node}"), &patch).await.map_err(anyhow::Error::msg)?;
         }
         RotationStep::UseNext => {

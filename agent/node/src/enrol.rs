@@ -44,7 +44,7 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
                 dir.display()
             );
         }
-        let servers = std::fs::read(&known).ok().and_then(|k| serde_json::from_slice::<KnownServers>(&k).ok());
+        let servers = std::fs::read(&known).ok().and_then(|k| skiff_json::from_slice::<KnownServers>(&k).ok());
         let servers = servers.map(|k| k.servers).unwrap_or_default();
         // A mistyped flag must not stop a node that already has server addresses.
         let given = given.or_else(|error| match servers.first() {
@@ -146,7 +146,7 @@ pub async fn rejoin(dir: &Path, node: &str, taints: &[String], server: &str, tok
 
 /// Persists all server addresses, so that the agent can start when the first server is gone.
 pub fn remember_servers(dir: &Path, servers: &[String]) -> anyhow::Result<()> {
-    write(&dir.join("servers.json"), &serde_json::to_string(&KnownServers { servers: servers.to_vec() })?)
+    write(&dir.join("servers.json"), &skiff_json::to_string(&KnownServers { servers: servers.to_vec() })?)
 }
 
 fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use super::link::Link;
 use super::{Options, requests};
 use k8s_openapi::api::core::v1::Taint;
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_types::keys::JOIN_TAINTS;
 use skiff_types::node_labels::is_restricted;
 use skiff_types::{meta, taints};
@@ -30,7 +30,7 @@ pub async fn run(options: Options, link: Link) {
 fn differences(node: &Value, wanted: &[String], labels: &[(String, String)]) -> Vec<String> {
     let name = meta::name(node);
     let joined: Vec<_> = meta::annotation(node, JOIN_TAINTS).unwrap_or_default().split(',').collect();
-    let actual: Vec<Taint> = serde_json::from_value(node["spec"]["taints"].clone()).unwrap_or_default();
+    let actual: Vec<Taint> = skiff_json::from_value(node["spec"]["taints"].clone()).unwrap_or_default();
     let actual: Vec<_> = actual.iter().map(taints::format).collect();
     let missing = wanted.iter().filter(|taint| !joined.contains(&taint.as_str()) && !actual.contains(taint));
     let missing = missing.map(|taint| {
@@ -56,7 +56,7 @@ fn differences(node: &Value, wanted: &[String], labels: &[(String, String)]) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn reports_only_changed_flags_that_the_node_lacks() {

@@ -1,7 +1,7 @@
 //! Table tests of NetworkPolicy evaluation, using the recipes in the Kubernetes documentation.
 
 use super::*;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// Evaluates policies in namespace `d` for a pod `app=web` whose port `http` is 8080.
 fn evaluate(policies: &[Value]) -> Isolation {
@@ -9,7 +9,7 @@ fn evaluate(policies: &[Value]) -> Isolation {
         "ports": [{"name": "http", "containerPort": 8080}, {"name": "dns", "protocol": "UDP", "containerPort": 53}]}]}});
     let policies = policies.iter().map(|spec| json!({"metadata": {"namespace": "d"}, "spec": spec}).into());
     let policies: Vec<NetworkPolicy> = policies.collect();
-    isolation(&PodTraits::of(&serde_json::from_value(pod).unwrap()).unwrap(), &policies)
+    isolation(&PodTraits::of(&skiff_json::from_value(pod).unwrap()).unwrap(), &policies)
 }
 
 /// Formats rules as `peers ports, ...`, or `open` if the pod is not isolated. Groups are labelled by their selector in
@@ -126,7 +126,7 @@ fn group_names_match_fleet() {
 #[test]
 fn host_network_pods_are_exempt() {
     let pod = json!({"metadata": {}, "spec": {"hostNetwork": true, "containers": []}});
-    assert_eq!(PodTraits::of(&serde_json::from_value(pod).unwrap()), None);
+    assert_eq!(PodTraits::of(&skiff_json::from_value(pod).unwrap()), None);
 }
 
 /// An Ingress or Egress policy with one rule, for the pods with the label `of`.

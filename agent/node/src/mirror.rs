@@ -44,8 +44,8 @@ mod tests {
     #[test]
     fn mirror_annotation_must_match_pod_name() {
         let check = |named: &str, expect: &str| {
-            let meta = serde_json::json!({"namespace": "d", "name": "a", "uid": "own", "annotations": {MIRROR: named}});
-            assert_eq!(local_uid(&Pod { metadata: serde_json::from_value(meta).unwrap(), ..Pod::default() }), expect);
+            let meta = skiff_json::json!({"namespace": "d", "name": "a", "uid": "own", "annotations": {MIRROR: named}});
+            assert_eq!(local_uid(&Pod { metadata: skiff_json::from_value(meta).unwrap(), ..Pod::default() }), expect);
         };
         check(&static_uid("d", "a", ""), &static_uid("d", "a", ""));
         check(&static_uid("d", "b", ""), "own");

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full};
 use k8s_openapi::api::core::v1::Node;
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_pods::{NodeSource, RuntimeClasses};
 use skiff_types::read::Decode as _;
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ async fn send(
     let request = request.body(tonic::body::Body::new(Full::new(bytes)))?;
     let channel = link.channel(server)?;
     let (head, body) = channel.clone().oneshot(request).await?.into_parts();
-    Ok((head.status, serde_json::from_slice(&body.collect().await?.to_bytes())?))
+    Ok((head.status, skiff_json::from_slice(&body.collect().await?.to_bytes())?))
 }
 
 pub struct ApiRuntimeClasses(pub Link);

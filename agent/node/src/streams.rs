@@ -4,8 +4,8 @@
 use super::kubelet::{Kubelet, connect};
 use super::link::Link;
 use bytes::Bytes;
-use serde_json::{Value, json};
 use skiff_client::grpc;
+use skiff_json::{Value, json};
 use skiff_pods::{ExecRequest, ExecStream, LogRange, LogRequest, Output, PodDirectory, StreamError};
 use skiff_proto::fleet as pb;
 use skiff_volumes::VolumeManager;
@@ -266,7 +266,7 @@ fn failure_status(message: &str) -> Value {
 
 /// Parses `{"Width":80,"Height":24}` into columns and rows.
 fn size(data: &[u8]) -> Option<(u16, u16)> {
-    let size: serde_json::Value = serde_json::from_slice(data).ok()?;
+    let size: skiff_json::Value = skiff_json::from_slice(data).ok()?;
     Some((size["Width"].as_u64()?.try_into().ok()?, size["Height"].as_u64()?.try_into().ok()?))
 }
 

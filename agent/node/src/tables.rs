@@ -190,7 +190,7 @@ impl Tables {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     fn pod(uid: &str, deleted: bool) -> Object {
         let mut pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": uid}, "spec": {"containers": []}});

@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use serde_json::Value;
 use skiff_daemon::supervise;
+use skiff_json::Value;
 use skiff_volumes::{Cluster, KUBELET_DIR, KubeletDir, VolumeManager};
 use std::path::Path;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ async fn send(channel: Channel, method: &str, path: &str, body: &Value) -> anyho
     let request = http::Request::builder().method(method).uri(path).header("content-type", media);
     let response = channel.oneshot(request.header("user-agent", "skiff-agent/1").body(body)?).await?;
     let code = response.status().as_u16();
-    let document: Value = serde_json::from_slice(&response.into_body().collect().await?.to_bytes())?;
+    let document: Value = skiff_json::from_slice(&response.into_body().collect().await?.to_bytes())?;
     // Another server or connection may succeed.
     anyhow::ensure!(code != 401 && code < 500, "{code} {}", document["message"]);
     Ok((code, document))

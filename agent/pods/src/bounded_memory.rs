@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_volumes::KubeletDir;
 
 use crate::desired::DesiredState;
@@ -103,7 +103,7 @@ fn pod(random: &mut Random) -> Pod {
     let container = json!({"name": "c", "command": ["sh"], "args": args, "env": env, "envFrom": env_from, "volumeMounts": mounts,
         "readinessProbe": {"exec": {"command": args}}, "resources": {"limits": {"cpu": amount, "memory": amount}}});
     let spec = json!({"containers": [container], "volumes": volumes, "hostnameOverride": "é".repeat(random.pick(&[0, 32, 999]))});
-    serde_json::from_value(
+    skiff_json::from_value(
         json!({"metadata": {"namespace": "n", "annotations": {"a": "a".repeat(250_000)}}, "spec": spec}),
     )
     .unwrap()
@@ -147,7 +147,7 @@ fn translate(pod: &Pod, desired: &DesiredState) -> bool {
 #[test]
 fn odd_and_huge_specs_take_bounded_memory() {
     let mut desired = DesiredState::default();
-    let map = serde_json::from_value(json!({"data": {"key": "x".repeat(1_000_000)}})).unwrap();
+    let map = skiff_json::from_value(json!({"data": {"key": "x".repeat(1_000_000)}})).unwrap();
     desired.config_maps.insert(("n".into(), "big".into()), Arc::new(map));
     let mut outcomes = [0; 2];
     for seed in 0..if std::env::var_os("SKIFF_LONG").is_some() { 5000 } else { 60 } {

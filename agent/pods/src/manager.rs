@@ -285,7 +285,7 @@ impl Manager {
             }
             let managed = self.pods.get_mut(&uid);
             let same = managed.as_ref().filter(|managed| Arc::ptr_eq(&managed.input.borrow().pod, pod));
-            let reads = same.map_or_else(|| Arc::new(reads::of_pod(&serde_json::json!(**pod))), |k| k.reads.clone());
+            let reads = same.map_or_else(|| Arc::new(reads::of_pod(&skiff_json::json!(**pod))), |k| k.reads.clone());
             let objects = objects(pod, &reads, state);
             let lacks_volumes = objects.contains(&ReferencedObject::Volume(None));
             match managed {

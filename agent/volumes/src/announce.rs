@@ -2,8 +2,8 @@
 
 use crate::cluster::{Cluster, STORAGE};
 use crate::records::MountRecords;
-use serde_json::{Value, json};
 use skiff_csi::csi::NodeGetInfoResponse;
+use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::collections::BTreeSet;
 

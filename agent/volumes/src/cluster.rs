@@ -2,8 +2,8 @@
 
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
-use serde_json::{Value, json};
 use skiff_csi::convert::{StringMap, secrets};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 
 skiff_types::message_error! {

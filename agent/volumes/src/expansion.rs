@@ -3,10 +3,10 @@
 use crate::cluster::Cluster;
 use crate::records::MountRecord;
 use crate::registry::{DriverRegistry, EXPAND_VOLUME, SINGLE_NODE_MULTI_WRITER};
-use serde_json::{Value, json};
 use skiff_csi::calls::call_driver;
 use skiff_csi::convert::{CsiVolume, RESIZE_PENDING, size_bytes};
 use skiff_csi::csi::{CapacityRange, NodeExpandVolumeRequest};
+use skiff_json::{Value, json};
 use skiff_types::meta;
 use skiff_types::quantity::Quantity;
 

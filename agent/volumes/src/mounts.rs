@@ -13,12 +13,12 @@ use crate::spec::{MountSpec, Ownership, Source};
 use crate::stats::{self, VolumeStats};
 use crate::{announce, expansion, nfs};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::{Map, Value, json};
 use skiff_csi::calls::{call_driver, connect, undo};
 use skiff_csi::convert::{CsiVolume, size_bytes, string_map};
 use skiff_csi::csi::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
+use skiff_json::{Map, Value, json};
 use skiff_types::meta;
 use skiff_types::read::Decode as _;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

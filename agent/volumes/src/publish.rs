@@ -6,9 +6,9 @@ use crate::paths::KUBELET_DIR;
 use crate::registry::{SINGLE_NODE_MULTI_WRITER, STAGE_UNSTAGE_VOLUME, VOLUME_MOUNT_GROUP};
 use crate::spec::{MountSpec, Source};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};
-use serde_json::Value;
 use skiff_csi::convert::{capability, hash};
 use skiff_csi::csi::{Capabilities, NodePublishVolumeRequest};
+use skiff_json::Value;
 use skiff_types::meta;
 
 /// Prefix of volume context keys that only the node may set.
@@ -95,7 +95,7 @@ fn of_source(pod: &Pod, wanted: &MountSpec, capabilities: &Capabilities) -> Publ
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{from_value, json};
+    use skiff_json::{from_value, json};
     use std::sync::Arc;
 
     fn planned(wanted: Option<MountSpec>, driver: &Value) -> Result<PublishPlan, String> {

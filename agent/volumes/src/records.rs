@@ -53,7 +53,7 @@ impl MountRecords {
                 let _ = fs::remove_file(file);
                 continue;
             }
-            match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<MountRecord>(&bytes)?)) {
+            match fs::read(&file).and_then(|bytes| Ok(skiff_json::from_slice::<MountRecord>(&bytes)?)) {
                 Ok(record) => drop(all.insert(record.target.clone(), record)),
                 Err(error) => {
                     tracing::error!(?file, "cannot read a volume record; unmount the volume manually: {error}")
@@ -80,7 +80,7 @@ impl MountRecords {
         let write = move || -> io::Result<()> {
             let path = dir.join(hash(&[&copy.target]));
             let mut file = File::create(path.with_extension("new"))?;
-            file.write_all(&serde_json::to_vec(&copy)?)?;
+            file.write_all(&skiff_json::to_vec(&copy)?)?;
             file.sync_all()?;
             fs::rename(path.with_extension("new"), path)?;
             File::open(&dir)?.sync_all()

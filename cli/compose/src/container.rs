@@ -4,7 +4,7 @@ use crate::fields::{Fields, scalar};
 use crate::output::{Build, Context, Draft, push};
 use crate::unsupported;
 use anyhow::{Context as _, bail, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::path::PathBuf;
 
 /// How often a container is checked until it is healthy for the first time.

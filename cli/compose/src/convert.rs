@@ -6,7 +6,7 @@ use crate::names::{dns_label, selector};
 use crate::output::{Condition, Context, Conversion, Draft, Service, Settings};
 use crate::{container, files, network, ports, security, unsupported, volumes, workload};
 use anyhow::{Context as _, bail, ensure};
-use serde_json::json;
+use skiff_json::json;
 use std::collections::BTreeMap;
 
 pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Conversion> {

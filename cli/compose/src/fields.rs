@@ -1,13 +1,13 @@
 //! Takes typed values out of a mapping of the Compose file. Errors name the key's path.
 
 use anyhow::{Context as _, bail};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// The keys of a mapping that have not been taken yet.
 #[derive(Clone, Debug, Default)]
 pub struct Fields {
     pub path: String,
-    pub rest: Map<String, Value>,
+    pub rest: Map,
 }
 
 /// The text of a string, number or boolean. Any of them can stand for another, because variables yield strings.
@@ -44,7 +44,7 @@ impl Fields {
     }
 
     /// The entries of a mapping whose keys are the user's names.
-    pub fn entries(&mut self, key: &str) -> anyhow::Result<Map<String, Value>> {
+    pub fn entries(&mut self, key: &str) -> anyhow::Result<Map> {
         match self.take(key) {
             None => Ok(Map::new()),
             Some(Value::Object(entries)) => Ok(entries),

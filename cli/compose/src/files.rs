@@ -5,7 +5,7 @@ use crate::names::{dns_label, for_path};
 use crate::output::{Context, Draft, push};
 use crate::unsupported;
 use anyhow::{Context as _, bail, ensure};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use skiff_types::base64;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -53,7 +53,7 @@ fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()>
         draft.container["envFrom"] = json!([{"secretRef": {"name": name}}]);
     }
     if !values.is_empty() && is_complete {
-        let data: Map<_, _> = values
+        let data: Map = values
             .into_iter()
             .map(|(key, value)| (key, base64::encode(scalar(&value).unwrap_or_default().as_bytes()).into()))
             .collect();

@@ -5,7 +5,7 @@ use crate::merge::{absolute, long_form, make_absolute, merge, normalize};
 use crate::names::dns_label;
 use crate::variables::Variables;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -174,7 +174,7 @@ fn included(mut include: Fields, dir: &Path, outer: &Variables, depth: usize) ->
 /// A service of `document`, merged into those that it extends.
 fn extended(document: &Value, name: &str, dir: &Path, variables: &Variables, depth: usize) -> anyhow::Result<Value> {
     ensure!(depth < DEPTH_MAX, "services.{name}.extends forms a cycle");
-    let Some(mut service): Option<Map<_, _>> = document["services"][name].as_object().cloned() else {
+    let Some(mut service): Option<Map> = document["services"][name].as_object().cloned() else {
         bail!("`extends` names the service {name}, which its file does not define")
     };
     let Some(mut extends) = service.shift_remove("extends") else { return Ok(service.into()) };

@@ -2,7 +2,7 @@
 
 use crate::fields::scalar;
 use anyhow::{Context as _, bail};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::path::{Component, Path, PathBuf};
 
 /// Resolves a path of a file in `dir`, without looking at the disk.
@@ -25,7 +25,7 @@ pub fn make_absolute(dir: &Path, path: Option<&mut Value>) {
 }
 
 /// Brings a service into the form in which it can be merged. Paths become absolute, since files differ in `dir`.
-pub fn normalize(service: &mut Map<String, Value>, dir: &Path) -> anyhow::Result<()> {
+pub fn normalize(service: &mut Map, dir: &Path) -> anyhow::Result<()> {
     for (key, value) in service.iter_mut().filter(|(_, value)| !value.is_null()) {
         let result = match key.as_str() {
             "environment" | "labels" | "annotations" | "sysctls" | "depends_on" | "networks" => to_mapping(value),

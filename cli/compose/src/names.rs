@@ -1,7 +1,7 @@
 //! The names and labels of generated objects.
 
-use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use skiff_json::{Value, json};
 
 pub const PROJECT_LABEL: &str = "compose.skiff.dev/project";
 pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";

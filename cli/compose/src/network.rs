@@ -5,7 +5,7 @@ use crate::names::{dns_label, selector};
 use crate::output::{Context, Draft, push};
 use crate::unsupported;
 use anyhow::bail;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_types::keys::PUBLISH_UNREADY;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

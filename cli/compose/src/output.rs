@@ -4,7 +4,7 @@ use crate::fields::Fields;
 use crate::load::Project;
 use crate::names::{PROJECT_LABEL, selector};
 use anyhow::ensure;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 

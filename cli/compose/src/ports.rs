@@ -5,7 +5,7 @@ use crate::names::{dns_label, selector};
 use crate::output::{Context, Draft, push};
 use crate::unsupported;
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;

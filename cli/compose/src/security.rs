@@ -3,7 +3,7 @@
 use crate::container::pairs;
 use crate::output::{Context, Draft, push};
 use anyhow::bail;
-use serde_json::json;
+use skiff_json::json;
 
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     user(draft)?;

@@ -5,7 +5,7 @@ use crate::names::{PROJECT_LABEL, dns_label, for_path};
 use crate::output::{Context, Draft, push};
 use crate::{files, unsupported};
 use anyhow::{bail, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_types::keys::COPY_UP;
 use std::path::Path;
 

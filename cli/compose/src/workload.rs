@@ -6,7 +6,7 @@ use crate::names::{HASH_ANNOTATION, hash, selector};
 use crate::output::{Context, Draft};
 use crate::unsupported;
 use anyhow::bail;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// `is_job` means that another service waits for this one to complete.
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft, is_job: bool) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! Converts Compose projects from disk, and checks the objects and messages.
 
-use serde_json::{Value, json};
 use skiff_compose::{Condition, Conversion, Settings, Source};
+use skiff_json::{Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Converts a folder with these files, and returns an error as its message.

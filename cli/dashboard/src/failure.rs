@@ -2,8 +2,8 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
 use skiff_client::ApiError;
+use skiff_json::{Value, json};
 
 /// A failed request. An error of the API server keeps its status code, and any other becomes 502.
 #[derive(Debug)]

@@ -4,8 +4,8 @@
 //! cancelled.
 
 use futures_util::future::{FutureExt as _, select_ok};
-use serde_json::{Value, json};
 use skiff_client::Api;
+use skiff_json::{Value, json};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

@@ -87,7 +87,7 @@ impl Folder {
         let manifest = if file.exists() {
             data_format::check(dir)?;
             let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
-            let manifest = serde_json::from_slice(&bytes);
+            let manifest = skiff_json::from_slice(&bytes);
             Some(manifest.with_context(|| format!("{} is corrupt; delete it to have it rebuilt", file.display()))?)
         } else {
             infer_manifest(dir)
@@ -147,7 +147,7 @@ impl Folder {
     /// Writes the manifest atomically, if it has changed.
     pub fn save(&self) -> Result<()> {
         let (file, unfinished) = (self.dir.join(MANIFEST), self.dir.join(UNFINISHED));
-        let bytes = serde_json::to_vec_pretty(&self.manifest)?;
+        let bytes = skiff_json::to_vec_pretty(&self.manifest)?;
         if fs::read(&file).is_ok_and(|stored| stored == bytes) {
             return Ok(());
         }
@@ -188,7 +188,7 @@ impl Folder {
 
 /// Rebuilds the manifest of a cluster that `skiff up` or `skiff demo` of a release before 0.2 created.
 fn infer_manifest(dir: &Path) -> Option<Manifest> {
-    let spec: SupervisorSpec = serde_json::from_slice(&fs::read(dir.join(SPEC)).ok()?).ok()?;
+    let spec: SupervisorSpec = skiff_json::from_slice(&fs::read(dir.join(SPEC)).ok()?).ok()?;
     if !plan::is_cluster_name(&spec.instance) {
         return None;
     }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const LENGTH_MAX: usize = 4 << 20;
 
 fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let body = serde_json::to_vec(value)?;
+    let body = skiff_json::to_vec(value)?;
     let mut frame = (body.len() as u32).to_be_bytes().to_vec();
     frame.extend(body);
     Ok(frame)
@@ -36,7 +36,7 @@ pub fn read<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
     from.read_exact(&mut header)?;
     let mut body = vec![0; length_of(header)?];
     from.read_exact(&mut body)?;
-    Ok(serde_json::from_slice(&body)?)
+    Ok(skiff_json::from_slice(&body)?)
 }
 
 pub async fn write_async(out: &mut (impl AsyncWrite + Unpin), value: &impl Serialize) -> io::Result<()> {
@@ -48,7 +48,7 @@ pub async fn read_async<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)
     from.read_exact(&mut header).await?;
     let mut body = vec![0; length_of(header)?];
     from.read_exact(&mut body).await?;
-    Ok(serde_json::from_slice(&body)?)
+    Ok(skiff_json::from_slice(&body)?)
 }
 
 #[cfg(test)]

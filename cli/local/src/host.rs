@@ -97,7 +97,7 @@ impl Host {
             tied: config.tied,
         };
         let spec_path = dir.join(SPEC);
-        fs::write(&spec_path, serde_json::to_vec_pretty(&spec)?)
+        fs::write(&spec_path, skiff_json::to_vec_pretty(&spec)?)
             .with_context(|| format!("write {}", spec_path.display()))?;
         cgroups::prepare(&groups, &config.instance)?;
         let mut argv = config.supervisor_args.clone();
@@ -361,7 +361,7 @@ fn choose_subnet(others: &[Record]) -> Result<Cidr> {
 fn read_ready(ready: OwnedFd) -> Result<u16> {
     let mut text = String::new();
     File::from(ready).read_to_string(&mut text).context("wait for the supervisor")?;
-    match serde_json::from_str(&text) {
+    match skiff_json::from_str(&text) {
         Ok(Ready::Yes { port }) => Ok(port),
         Ok(Ready::No { why }) => bail!(why),
         Err(_) => bail!("it exited before it was ready"),

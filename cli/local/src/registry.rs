@@ -103,7 +103,7 @@ pub fn lock(folder: &Path) -> Result<File> {
 
 pub fn save(folder: &Path, record: &Record) -> Result<()> {
     let path = folder.join(format!("{}.json", record.instance));
-    fs::write(&path, serde_json::to_vec(record)?).with_context(|| format!("write {}", path.display()))
+    fs::write(&path, skiff_json::to_vec(record)?).with_context(|| format!("write {}", path.display()))
 }
 
 /// All recorded instances. Corrupt records are skipped.
@@ -111,7 +111,7 @@ pub fn all(folder: &Path) -> Vec<Record> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.path().extension().is_some_and(|end| end == "json"))
-        .filter_map(|entry| serde_json::from_slice(&fs::read(entry.path()).ok()?).ok())
+        .filter_map(|entry| skiff_json::from_slice(&fs::read(entry.path()).ok()?).ok())
         .collect()
 }
 

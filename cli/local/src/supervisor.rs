@@ -42,7 +42,7 @@ pub fn supervisor_main(spec: &Path) -> Result<()> {
     }
     // SAFETY: the parent set up these two descriptors exclusively for this process.
     let (lifeline, mut ready) = unsafe { (File::from_raw_fd(LIFELINE_FD), File::from_raw_fd(READY_FD)) };
-    let mut report = |respond: &Ready| -> Result<()> { Ok(ready.write_all(&serde_json::to_vec(respond)?)?) };
+    let mut report = |respond: &Ready| -> Result<()> { Ok(ready.write_all(&skiff_json::to_vec(respond)?)?) };
     let prepared = prepare(spec);
     match prepared {
         Ok((runtime, supervisor, listeners)) => {
@@ -78,7 +78,7 @@ type PendingRequest = (Request, oneshot::Sender<Response>);
 
 fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Listeners)> {
     let text = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
-    let spec: SupervisorSpec = serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?;
+    let spec: SupervisorSpec = skiff_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?;
     // /proc is still the parent's, so this yields the PID in the root namespace.
     let own = std::fs::read_link("/proc/self").context("read /proc/self")?;
     let pid = own.to_str().and_then(|name| name.parse().ok()).context("understand /proc/self")?;

@@ -4,11 +4,11 @@
 use super::families::IpFamilies;
 use crate::secrets;
 use anyhow::{Context as _, bail};
-use serde_json::Value;
 use skiff_client::join::write_token;
 use skiff_client::registries::PullArgs;
 use skiff_client::{Api, kubeconfig};
 use skiff_identity::{Ca, Role, Subject, Token};
+use skiff_json::Value;
 use skiff_local::{Folder, Host, LocalConfig, NodeSpec, plan};
 use skiff_server::ServerFiles;
 use std::collections::BTreeMap;

@@ -42,9 +42,9 @@ impl IpFamilies {
     pub fn load_or_store(self, dir: &std::path::Path) -> anyhow::Result<IpFamilies> {
         let file = dir.join("families");
         if dir.join("s1").exists() {
-            return Ok(serde_json::from_slice(&std::fs::read(file).unwrap_or_default()).unwrap_or_default());
+            return Ok(skiff_json::from_slice(&std::fs::read(file).unwrap_or_default()).unwrap_or_default());
         }
-        std::fs::write(file, serde_json::to_vec(&self)?)?;
+        std::fs::write(file, skiff_json::to_vec(&self)?)?;
         Ok(self)
     }
 }

@@ -5,7 +5,7 @@
 //! of earlier ones, so a stalled server cannot hide behind a stalled client.
 
 use anyhow::Context as _;
-use serde_json::json;
+use skiff_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -89,7 +89,7 @@ async fn request(target: &str, stage: &Stage) -> anyhow::Result<String> {
     let text = String::from_utf8_lossy(&response);
     let (head, body) = text.split_once("\r\n\r\n").context("no response")?;
     anyhow::ensure!(head.starts_with("HTTP/1.1 200"), "responded with {}", head.lines().next().unwrap_or_default());
-    let body: serde_json::Value = serde_json::from_str(body.trim()).context("incomplete response")?;
+    let body: skiff_json::Value = skiff_json::from_str(body.trim()).context("incomplete response")?;
     let field = |name: &str| body[name].as_str().unwrap_or("?").to_owned();
     Ok(format!("{}/{}", field("node"), field("version")))
 }

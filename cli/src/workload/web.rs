@@ -6,7 +6,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use serde_json::json;
+use skiff_json::json;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 
 async fn respond(
     request: Request<Incoming>,
-    identity: Arc<serde_json::Value>,
+    identity: Arc<skiff_json::Value>,
     lookup: Arc<String>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let mut body = (*identity).clone();

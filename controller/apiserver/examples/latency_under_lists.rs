@@ -11,7 +11,7 @@ use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http2::SendRequest;
-use serde_json::json;
+use skiff_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

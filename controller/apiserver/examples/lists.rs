@@ -7,9 +7,9 @@
 use axum::body::Body;
 use axum::http::Request;
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_apiserver::{ApiServer, Config, TokenSigner, UserInfo};
+use skiff_json::{Value, json};
 use skiff_store::Store;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,7 +64,7 @@ async fn main() -> anyhow::Result<()> {
             if is_protobuf {
                 found = pods;
             } else if found == 0 {
-                found = serde_json::from_slice::<Value>(&body)?["items"].as_array().map_or(0, Vec::len);
+                found = skiff_json::from_slice::<Value>(&body)?["items"].as_array().map_or(0, Vec::len);
             }
         }
         let cpu = (used() - used_before) / ROUNDS as u32;

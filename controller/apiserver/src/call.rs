@@ -4,11 +4,11 @@ use crate::audit::CapturedBody;
 use crate::auth::user::UserInfo;
 use crate::http::request::{Query, RequestInfo};
 use bytes::Bytes;
-use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_api::warnings;
+use skiff_json::Value;
 use skiff_store::Term;
 use std::sync::Arc;
 

@@ -20,9 +20,9 @@ use crate::verbs::delete_options::{DeleteOptions, options_body};
 use crate::verbs::watch::{WatchEvent, WatchStream};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use serde_json::{Value, json};
 use skiff_api::Kind;
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 use skiff_store::{Revision, Term};
 use std::sync::Arc;
 

@@ -3,9 +3,9 @@
 
 use crate::auth::bootstrap::ensure;
 use crate::client::{Client, PatchType};
-use serde_json::json;
 use skiff_api::kinds;
 use skiff_api::status::Status;
+use skiff_json::json;
 
 const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";

@@ -128,7 +128,7 @@ impl std::fmt::Debug for HeartbeatSource {
 #[derive(Clone)]
 pub struct SkiffPaths(pub Arc<PathHandler>);
 
-type PathHandler = dyn Fn(String, String) -> BoxFuture<'static, Result<serde_json::Value, Status>> + Send + Sync;
+type PathHandler = dyn Fn(String, String) -> BoxFuture<'static, Result<skiff_json::Value, Status>> + Send + Sync;
 
 impl std::fmt::Debug for SkiffPaths {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -4,9 +4,9 @@
 use crate::decode;
 use anyhow::Context as _;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::validate::FieldError;
+use skiff_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -> 
         ["kind", "apiVersion", "metadata"].iter().for_each(|field| drop(fields.shift_remove(*field)));
     }
     without_nulls(&mut value);
-    serde_path_to_error::deserialize(value).map_err(|error| match error.path().to_string().as_str() {
+    serde_path_to_error::deserialize(&value).map_err(|error| match error.path().to_string().as_str() {
         "." => error.inner().to_string(),
         field => format!("{field}: {}", error.inner()),
     })

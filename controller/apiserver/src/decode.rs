@@ -32,12 +32,12 @@ mod text;
 
 use crate::call::{Body, Call};
 use crate::http::protobuf;
-use serde_json::Value;
 use skiff_api::defaults::TEMPLATE_GENERATION;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_api::{Kind, meta, size};
+use skiff_json::Value;
 
 pub use text::{Document, json, yaml, yaml_problem};
 

@@ -9,10 +9,10 @@
 use crate::client::{Client, PatchType, Select};
 use crate::state::State;
 use crate::verbs::delete_options::DeleteOptions;
-use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

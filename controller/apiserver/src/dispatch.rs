@@ -174,8 +174,8 @@ mod tests {
     use crate::node::NoNodes;
     use crate::server::ApiServer;
     use crate::storage::objects::{EncryptionAtRest, ObjectStore};
-    use serde_json::json;
     use skiff_identity::encryption::{EncryptionKeys, Keyring};
+    use skiff_json::json;
 
     /// A list response reserves memory first, so nothing may be decrypted or converted before that.
     #[tokio::test]

@@ -3,10 +3,10 @@
 use crate::call::Call;
 use crate::environment::Environment;
 use jiff::Timestamp;
-use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::apply;
 use skiff_api::meta;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 /// The characters of generated suffixes. Vowels are left out to avoid forming words.
@@ -164,7 +164,7 @@ pub fn dedupe_owners(call: &mut Call, object: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn generated_names_fit() {

@@ -5,9 +5,9 @@ use crate::storage::errors::store_status;
 use crate::storage::forms;
 use crate::storage::raw::RawItems;
 use crate::verbs::watch::WatchStream;
-use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use skiff_store::Revision;
 use std::sync::Arc;
 

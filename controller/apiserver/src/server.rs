@@ -146,7 +146,7 @@ impl ApiServer {
     }
 
     /// Issues a service account token to store in `secret`. It is valid while both the Secret and the account exist.
-    pub fn account_token(&self, secret: &serde_json::Value, account: &str, account_uid: &str) -> String {
+    pub fn account_token(&self, secret: &skiff_json::Value, account: &str, account_uid: &str) -> String {
         subresources::token::issue_for_secret(&self.state, secret, account, account_uid)
     }
 

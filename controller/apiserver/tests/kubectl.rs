@@ -36,7 +36,7 @@ impl Binary {
     /// None when it cannot be run.
     fn at(path: PathBuf) -> Option<Binary> {
         let output = std::process::Command::new(&path).args(["version", "--client", "-o", "json"]).output().ok()?;
-        let told: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+        let told: skiff_json::Value = skiff_json::from_slice(&output.stdout).ok()?;
         let version = told.pointer("/clientVersion/gitVersion")?.as_str()?.to_string();
         Some(Binary { path, version })
     }
@@ -237,7 +237,7 @@ async fn everyday(binary: &Binary) -> anyhow::Result<()> {
     let k = Kubectl::start(binary, false).await?;
     let manifest = k.cluster.folder.join("app.json");
     let text = |image: &str| {
-        serde_json::json!({
+        skiff_json::json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "app"},
             "spec": {
                 "selector": {"matchLabels": {"app": "app"}},
@@ -335,8 +335,8 @@ async fn in_protobuf(k: &Kubectl) -> anyhow::Result<()> {
     k.check("events -v=8", "", "", media, 0).await?;
     let mut child = k.command("events --watch").spawn()?;
     let mut lines = BufReader::new(child.stdout.take().ok_or_else(|| anyhow::anyhow!("no output"))?).lines();
-    let object = serde_json::json!({"kind": "Pod", "name": "web", "namespace": "default"});
-    let event = serde_json::json!({"metadata": {"name": "e"}, "involvedObject": object, "reason": "Seen", "message": "by a watch"});
+    let object = skiff_json::json!({"kind": "Pod", "name": "web", "namespace": "default"});
+    let event = skiff_json::json!({"metadata": {"name": "e"}, "involvedObject": object, "reason": "Seen", "message": "by a watch"});
     k.cluster.create("", "events", "default", event).await?;
     let told = async {
         while let Some(line) = lines.next_line().await? {
@@ -397,8 +397,8 @@ fn signing_request() -> anyhow::Result<String> {
     params.distinguished_name.push(rcgen::DnType::CommonName, "ann");
     let pem = params.serialize_request(&rcgen::KeyPair::generate()?)?.pem()?;
     let request = base64::engine::general_purpose::STANDARD.encode(pem);
-    let spec = serde_json::json!({"request": request, "signerName": "example.com/s", "usages": ["client auth"]});
-    let object = serde_json::json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
+    let spec = skiff_json::json!({"request": request, "signerName": "example.com/s", "usages": ["client auth"]});
+    let object = skiff_json::json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": {"name": "ann"}, "spec": spec});
     Ok(object.to_string())
 }

@@ -16,9 +16,9 @@ use files::Document;
 use http::Request;
 use http_body_util::BodyExt as _;
 use libtest_mimic::{Arguments, Failed, Trial};
-use serde_json::{Value, json};
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, TokenSigner, UserInfo};
+use skiff_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -176,7 +176,7 @@ async fn collection(server: &ApiServer, object: &Value, namespace: &str) -> anyh
     let (version, kind) = (object["apiVersion"].as_str().unwrap_or_default(), &object["kind"]);
     let root = if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") };
     let (status, text) = send_request(server, "GET", &root, None).await?;
-    let list: Value = serde_json::from_str(&text).unwrap_or_default();
+    let list: Value = skiff_json::from_str(&text).unwrap_or_default();
     let resources = list["resources"].as_array().into_iter().flatten();
     let found =
         resources.filter(|_| status == 200).find(|r| r["kind"] == *kind && !r["name"].to_string().contains('/'));
@@ -197,7 +197,7 @@ fn taken(outcome: Outcome) -> Outcome {
 
 async fn post(server: &ApiServer, path: &str, object: &Value) -> anyhow::Result<Outcome> {
     let (status, text) = send_request(server, "POST", path, Some(object)).await?;
-    let answer: Value = serde_json::from_str(&text).unwrap_or_default();
+    let answer: Value = skiff_json::from_str(&text).unwrap_or_default();
     Ok(match status < 400 {
         true => Outcome { status, message: String::new(), lost: kept::lost(object, &answer) },
         false => Outcome { status, message: answer["message"].as_str().unwrap_or(&text).into(), lost: Vec::new() },

@@ -32,7 +32,7 @@ impl<W: Write> Writer<W> {
     pub fn new(output: W, manifest: &Manifest) -> io::Result<Self> {
         let tar = tar::Builder::new(GzEncoder::new(output, Compression::fast()));
         let mut writer = Writer { tar, seconds: manifest.created.as_second().try_into().unwrap_or(0) };
-        writer.add(MANIFEST, &serde_json::to_vec_pretty(manifest)?)?;
+        writer.add(MANIFEST, &skiff_json::to_vec_pretty(manifest)?)?;
         Ok(writer)
     }
 
@@ -65,7 +65,7 @@ impl<W: Write> Writer<W> {
     /// Ends the archive with its summary, or with the error for the reader to report.
     pub fn finish(mut self, result: &anyhow::Result<Summary>) -> io::Result<()> {
         match result {
-            Ok(summary) => self.add(SUMMARY, &serde_json::to_vec_pretty(summary)?)?,
+            Ok(summary) => self.add(SUMMARY, &skiff_json::to_vec_pretty(summary)?)?,
             Err(error) => self.add(ERROR, format!("{error:#}").as_bytes())?,
         }
         self.tar.into_inner()?.finish()?.flush()
@@ -104,7 +104,7 @@ pub fn read(
         let mut entry = entry.map_err(damaged)?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         match file_of(&name)? {
-            SUMMARY => summary = Some(serde_json::from_slice(&document(&mut entry)?).map_err(damaged)?),
+            SUMMARY => summary = Some(skiff_json::from_slice(&document(&mut entry)?).map_err(damaged)?),
             ERROR => {
                 bail!("the server could not finish the backup: {}", String::from_utf8_lossy(&document(&mut entry)?))
             }
@@ -132,12 +132,12 @@ fn document(entry: impl Read) -> anyhow::Result<Vec<u8>> {
 
 /// Checks the format before the other fields, which a later format may change.
 fn parse_manifest(json: &[u8]) -> anyhow::Result<Manifest> {
-    let manifest: serde_json::Value = serde_json::from_slice(json).map_err(damaged)?;
+    let manifest: skiff_json::Value = skiff_json::from_slice(json).map_err(damaged)?;
     if let Some(format) = manifest["format"].as_u64().filter(|format| *format > FORMAT.into()) {
         let version = manifest["version"].as_str().unwrap_or("a later release");
         bail!("the backup has format {format}, and this release reads format {FORMAT}; use Skiff {version} or newer");
     }
-    serde_json::from_value(manifest).map_err(damaged)
+    skiff_json::from_value(manifest).map_err(damaged)
 }
 
 /// The relative path of the file that an entry belongs to.

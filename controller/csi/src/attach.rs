@@ -6,11 +6,11 @@
 use crate::job::{Job, Request, Work, Write, add_finalizer, has_finalizer, remove_finalizer};
 use crate::parameters::secret_key;
 use crate::world::{CsiState, Near, Volume};
-use serde_json::json;
 use skiff_api::{fencing, meta};
 use skiff_csi::calls::sanitize;
 use skiff_csi::convert::StringMap;
 use skiff_csi::csi::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
+use skiff_json::json;
 use skiff_view::claims::claim_of;
 use skiff_view::{Document, Identity, Key};
 use std::collections::BTreeMap;

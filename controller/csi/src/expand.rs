@@ -4,9 +4,9 @@
 use crate::job::{Job, Request, Write, size};
 use crate::parameters::secret_key;
 use crate::world::{CsiState, Near, Volume};
-use serde_json::json;
 use skiff_csi::convert::{RESIZE_PENDING, StringMap, size_bytes};
 use skiff_csi::csi::{CapacityRange, ControllerExpandVolumeRequest};
+use skiff_json::json;
 use skiff_view::claims::{claim_of, storage};
 
 pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {

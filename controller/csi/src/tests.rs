@@ -3,8 +3,8 @@
 use crate::job::{Work, Write};
 use crate::run::jobs;
 use crate::world::{CsiState, LABEL};
-use serde_json::{Value, json};
 use skiff_api::fencing::{FENCES, UNREACHABLE};
+use skiff_json::{Value, json};
 use skiff_reconcile::{Liveness, NodeLiveness};
 use skiff_view::{Key, Resource, View};
 

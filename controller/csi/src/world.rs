@@ -5,9 +5,9 @@
 
 use crate::job::{Call, Request};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_csi::convert::{CsiVolume, StringMap};
+use skiff_json::Value;
 use skiff_reconcile::Liveness;
 use skiff_view::claims::node_terms;
 use skiff_view::{Identity, Key, Resource, View};

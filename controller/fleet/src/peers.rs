@@ -16,14 +16,14 @@ pub(crate) fn is_witness(node: &Node) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn unhealthy_node_is_not_a_witness() {
         let check = |ready: &str, reason: &str, expect: bool| {
             let conditions = json!([{"type": "Ready", "status": ready}, {"type": NETWORK_CONDITION, "status": "False", "reason": reason}]);
             assert_eq!(
-                is_witness(&serde_json::from_value(json!({"status": {"conditions": conditions}})).unwrap()),
+                is_witness(&skiff_json::from_value(json!({"status": {"conditions": conditions}})).unwrap()),
                 expect
             );
         };

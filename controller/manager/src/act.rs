@@ -6,12 +6,12 @@ use crate::runner::Outcome;
 use crate::term::LeaderContext;
 use base64::Engine as _;
 use futures_util::future::join_all;
-use serde_json::{Value, json};
 use skiff_api::Kind;
 use skiff_api::patch::merge_patch;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, feed};
 use skiff_daemon::supervise;
+use skiff_json::{Value, json};
 use skiff_reconcile::{Action, Context, Controller, EventNote, account};
 use skiff_view::{Identity, Key, Resource};
 use std::sync::Arc;
@@ -276,7 +276,7 @@ fn changed(leading: &LeaderContext, object: &Identity, patch: &Value) -> Result<
     let Identity { resource, key, resource_version, .. } = object;
     let version = resource_version.parse().unwrap_or_default();
     let json = feed::full_object(leading.api.objects(), resource, key, version);
-    let stored = json.and_then(|json| serde_json::from_slice::<Value>(&json).ok());
+    let stored = json.and_then(|json| skiff_json::from_slice::<Value>(&json).ok());
     let mut stored =
         stored.ok_or_else(|| Status::conflict(&resource.group, &resource.plural, &key.name, Status::MODIFIED))?;
     if let Some(meta) = stored.get_mut("metadata").and_then(Value::as_object_mut) {

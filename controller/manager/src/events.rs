@@ -1,10 +1,10 @@
 //! Event recording for the control plane.
 
-use serde_json::{Value, json};
 use skiff_api::correlator::{Correlated, Correlator, EventKey};
 use skiff_api::meta::format_time;
 use skiff_api::{kinds, meta};
 use skiff_apiserver::{Client, PatchType};
+use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
 use std::sync::{Mutex, PoisonError};
 

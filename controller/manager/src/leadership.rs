@@ -4,10 +4,10 @@
 use crate::custom_metrics;
 use crate::task;
 use crate::term::LeaderContext;
-use serde_json::json;
 use skiff_api::kinds;
 use skiff_apiserver::{ApiServer, PatchType, UserInfo};
 use skiff_daemon::supervise;
+use skiff_json::json;
 use skiff_reconcile::{CONTROLLERS, EndpointProgrammed, Liveness, Settings};
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;

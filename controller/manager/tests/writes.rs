@@ -2,9 +2,9 @@
 //! cache consistency.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, PatchType, TokenSigner, UserInfo};
+use skiff_json::{Value, json};
 use skiff_manager::{LeaderContext, follow, run_controller};
 use skiff_reconcile::{Action, CONTROLLERS, Context, Controller, Liveness, NodeLiveness, Plan, Reads, Settings};
 use skiff_view::{Change, Key, Resource, View};

@@ -2,7 +2,7 @@
 
 use crate::action::{Action, Context, Plan};
 use crate::{Controller, Reads};
-use serde_json::json;
+use skiff_json::json;
 use skiff_view::{Change, Key, Resource, View};
 
 pub(crate) struct Accounts;

@@ -4,9 +4,9 @@ use crate::clock::after;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
-use serde_json::Value;
 use skiff_api::fencing::Failover;
 use skiff_api::usage::ClusterUsage;
+use skiff_json::Value;
 use skiff_view::{Identity, Key, Resource, View};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -244,7 +244,7 @@ impl Liveness {
 
 pub(crate) fn value(object: &impl Serialize) -> Value {
     // Kubernetes types always serialize to JSON, because all their map keys are strings.
-    serde_json::to_value(object).unwrap_or(Value::Null)
+    skiff_json::to_value(object).unwrap_or(Value::Null)
 }
 
 pub(crate) fn time(at: Timestamp) -> Time {

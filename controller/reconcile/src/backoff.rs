@@ -5,7 +5,7 @@
 
 use crate::clock::after;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_view::Pod;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 use crate::action::{Action, Context, Plan};
 use crate::{Controller, Reads};
 use k8s_openapi::ByteString;
-use serde_json::json;
+use skiff_json::json;
 use skiff_view::{Change, Credential, Key, Purpose, Resource, Secret, View};
 
 pub(crate) struct Credentials;
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
     use crate::action::{Liveness, Settings};
     use jiff::Timestamp;
-    use serde_json::Value;
+    use skiff_json::Value;
 
     const TYPE: &str = "kubernetes.io/service-account-token";
     const ACCOUNT: &str = "kubernetes.io/service-account.name";

@@ -4,7 +4,7 @@
 
 use crate::action::{Action, Context, EventNote, Plan};
 use crate::{Controller, Reads};
-use serde_json::json;
+use skiff_json::json;
 use skiff_view::{Change, Key, Resource, View};
 
 pub(crate) struct Ephemeral;
@@ -74,7 +74,7 @@ impl Controller for Ephemeral {
 mod tests {
     use super::*;
     use crate::testing::{World, check, object, owned_by};
-    use serde_json::Value;
+    use skiff_json::Value;
 
     #[test]
     fn creates_claims_owned_by_the_pod() {

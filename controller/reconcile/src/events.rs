@@ -50,7 +50,7 @@ impl Controller for Events {
 mod tests {
     use super::*;
     use crate::testing::{World, check, object};
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn deletes_event_an_hour_after_last_occurrence() {

@@ -142,7 +142,7 @@ fn could_move_to(pod: &Pod, node: &Node) -> bool {
 mod tests {
     use super::*;
     use crate::testing::{World, merge, object, owned_by};
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     /// The policy of a pod on node `a` in a cluster that also has node `b`. `others` add or replace objects.
     fn of(kind: &str, rest: Value, others: &[Value], cluster: Failover) -> Policy {

@@ -188,8 +188,8 @@ mod tests {
     use crate::action::{Liveness, Settings};
     use crate::testing::{World, object};
     use jiff::Timestamp;
-    use serde_json::json;
     use skiff_api::usage::ClusterUsage;
+    use skiff_json::json;
     use std::sync::LazyLock;
 
     fn context(view: &View) -> Context<'_> {

@@ -37,7 +37,7 @@ impl Controller for NetworkPolicies {
 mod tests {
     use super::*;
     use crate::testing::{World, object};
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn oversized_policy_gets_an_event_and_selects_no_peers() {

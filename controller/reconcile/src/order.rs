@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// The object that an action changes. None for events and for objects with a generated name.
 fn object(action: &Action) -> Option<(Resource, Key)> {
-    let named = |object: &serde_json::Value| {
+    let named = |object: &skiff_json::Value| {
         let text_of = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         Some(Key::new(text_of("namespace"), text_of("name"))).filter(|key| !key.name.is_empty())
     };
@@ -57,7 +57,7 @@ pub fn chains(actions: &[Action]) -> Vec<Vec<&Action>> {
 mod tests {
     use super::*;
     use crate::action::EventNote;
-    use serde_json::json;
+    use skiff_json::json;
     use skiff_view::View;
 
     fn pods() -> Resource {
@@ -80,7 +80,7 @@ mod tests {
         }
     }
 
-    fn create(metadata: serde_json::Value) -> Action {
+    fn create(metadata: skiff_json::Value) -> Action {
         Action::Create { resource: pods(), object: json!({"metadata": metadata}), announce: None }
     }
 

@@ -5,8 +5,8 @@ use crate::owned::{self, Claim, claim, owner_reference};
 use crate::pods;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use serde_json::{Value, json};
 use skiff_api::fencing::{SPARE_FOR, runs_once};
+use skiff_json::{Value, json};
 use skiff_view::{Change, Identity, Key, Labels, Pod, Resource, View};
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const BURST_BYTES_MAX: usize = 4 << 20;
 /// How many pods one plan may create from this template: fewer than [`BURST`] if it is large, because the plan holds
 /// them all.
 pub fn create_burst(template: &impl serde::Serialize) -> usize {
-    let bytes = serde_json::to_vec(template).map_or(0, |json| json.len());
+    let bytes = skiff_json::to_vec(template).map_or(0, |json| json.len());
     (BURST_BYTES_MAX / bytes.max(1)).clamp(1, BURST)
 }
 

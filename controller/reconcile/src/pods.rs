@@ -4,8 +4,8 @@ use crate::action::{Action, Context, EventNote, time};
 use crate::clock::after;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Service, Taint, Toleration};
-use serde_json::json;
 use skiff_api::taints::tolerates;
+use skiff_json::json;
 use skiff_view::{Key, Labels, Pod, Resource};
 
 /// A live node that acknowledges no endpoints delays each rollout step by at most this long.

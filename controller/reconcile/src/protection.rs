@@ -4,7 +4,7 @@
 
 use crate::action::{Action, Context, Plan};
 use crate::{Controller, Reads};
-use serde_json::json;
+use skiff_json::json;
 use skiff_view::{Change, Identity, Key, Pod, Resource, View};
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ fn release(object: &Arc<Identity>, finalizer: &str) -> Action {
 mod tests {
     use super::*;
     use crate::testing::{World, check, merge, object};
-    use serde_json::Value;
+    use skiff_json::Value;
 
     fn held(kind: &str, name: &str, finalizer: &str, rest: Value) -> Value {
         let meta = json!({"metadata": {"finalizers": [finalizer, "x"], "deletionTimestamp": "1970-01-01T00:16:39Z"}});

@@ -5,7 +5,7 @@ use crate::action::{Action, time, value};
 use crate::parent::Parent;
 use jiff::Timestamp;
 use serde::Serialize;
-use serde_json::json;
+use skiff_json::json;
 
 /// The condition type for an owner whose pods are rejected.
 pub const FAILURE: &str = "ReplicaFailure";
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
     use crate::testing::{World, object};
     use crate::{CONTROLLERS, Controller};
-    use serde_json::Value;
+    use skiff_json::Value;
     use skiff_view::Key;
 
     /// The object written by the status update.

@@ -7,9 +7,9 @@ use crate::action::{Action, Plan, value};
 use crate::owned::{self, matches};
 use crate::parent::Parent;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use skiff_api::selector::LabelSelector;
+use skiff_json::{Value, json};
 use skiff_types::read::Decode as _;
 use skiff_view::{Key, Resource, View};
 use std::collections::BTreeSet;
@@ -50,7 +50,7 @@ impl<'a> Revisions<'a> {
     pub fn read(view: &View, parent: Parent<'a>, selector: &LabelSelector, plan: &mut Plan) -> Revisions<'a> {
         let ours = |key: &Key| {
             let revision = view.controller_revisions.get(key)?.read();
-            let mut template = revision.data?.0.pointer("/spec/template")?.clone();
+            let mut template = json!(revision.data?.0.pointer("/spec/template")?);
             template.as_object_mut()?.shift_remove("$patch");
             Some(Revision { name: key.name.clone(), number: revision.revision, template })
         };

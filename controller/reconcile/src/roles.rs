@@ -3,7 +3,7 @@
 use crate::action::{Action, Context, Plan};
 use crate::owned::{matches, selector};
 use crate::{Controller, Reads};
-use serde_json::json;
+use skiff_json::json;
 use skiff_view::{Change, Key, Resource, View};
 
 pub(crate) struct Roles;
@@ -64,7 +64,7 @@ fn aggregated(view: &View) -> Vec<Key> {
 mod tests {
     use super::*;
     use crate::testing::{World, check, object};
-    use serde_json::Value;
+    use skiff_json::Value;
 
     const V1: &str = "rbac.authorization.k8s.io/v1";
 

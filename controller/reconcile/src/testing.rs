@@ -17,9 +17,9 @@
 use crate::action::{Action, Context, EndpointProgrammed, EventNote, Liveness, NodeLiveness, Plan, Settings};
 use crate::controller::Controller;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_api::usage::ClusterUsage;
+use skiff_json::{Value, json};
 use skiff_view::{Change, Key, Resource, View};
 use std::collections::BTreeMap;
 
@@ -236,12 +236,12 @@ fn differences(before: &Value, after: &Value) -> Vec<String> {
         match (before, after) {
             (_, after) if is_empty(after) && !matches!(after, Value::Array(_)) => out.push(format!("{path}-")),
             (before, Value::Object(new)) => {
-                let none = serde_json::Map::new();
+                let none = skiff_json::Map::new();
                 let old = before.as_object().unwrap_or(&none);
                 let gone = old.keys().filter(|field| !new.contains_key(*field));
                 for field in new.keys().chain(gone) {
                     let path = if path.is_empty() { field.clone() } else { format!("{path}.{field}") };
-                    let of = |map: &serde_json::Map<String, Value>| map.get(field).cloned().unwrap_or_default();
+                    let of = |map: &skiff_json::Map| map.get(field).cloned().unwrap_or_default();
                     walk(&path, &of(old), &of(new), out);
                 }
             }

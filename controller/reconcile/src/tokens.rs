@@ -65,7 +65,7 @@ const RETENTION: SignedDuration = SignedDuration::from_hours(1);
 mod tests {
     use super::*;
     use crate::action::{Liveness, Settings};
-    use serde_json::json;
+    use skiff_json::json;
 
     const TYPE: &str = "bootstrap.kubernetes.io/token";
 

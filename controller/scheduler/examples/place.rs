@@ -6,7 +6,7 @@
 //! affect the result. Memory is the RSS growth beyond the view. With several mixes it can read too low, because freed
 //! memory is reused.
 
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_scheduler::{Decision, Scheduler};
 use skiff_view::{Key, Resource, View};
 use std::time::{Duration, Instant};

@@ -159,12 +159,12 @@ impl Sums {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn pod_requests_are_its_peak_usage() {
         let check = |spec: Value, expect: Value| {
-            let spec: PodSpec = serde_json::from_value(spec).unwrap();
+            let spec: PodSpec = skiff_json::from_value(spec).unwrap();
             let found: BTreeMap<_, _> = Amounts::requested_by(&spec).iter().map(|(k, v)| (k.to_owned(), v)).collect();
             assert_eq!(json!(found), expect);
         };

@@ -89,7 +89,7 @@ impl NodeFacts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn derives_pod_placement() {
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn reads_node_allocatable() {
         let check = |node: Value, expect: Option<(i64, i64, bool)>| {
-            let facts = NodeFacts::of(&serde_json::from_value(node.clone()).unwrap());
+            let facts = NodeFacts::of(&skiff_json::from_value(node.clone()).unwrap());
             assert_eq!(facts.map(|f| (f.allocatable.get("cpu"), f.pods_max, f.cordoned)), expect, "{node}");
         };
         check(json!({"metadata": {}}), Some((0, 0, false)));

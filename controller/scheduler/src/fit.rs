@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::facts::PodFacts;
     use crate::node::Nodes;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
     use std::sync::Arc;
 
     fn class(spec: Value) -> PodClass {
@@ -170,7 +170,7 @@ mod tests {
     fn reasons(spec: Value, pod: Value) -> Vec<String> {
         let node = json!({"metadata": {"labels": {"disk": "ssd"}}, "spec": spec, "status": {"allocatable":
             {"cpu": "2", "memory": "1Gi", "pods": "2", "a.example/gpu": "1"}}});
-        let facts = NodeFacts::of(&serde_json::from_value(node).unwrap()).unwrap();
+        let facts = NodeFacts::of(&skiff_json::from_value(node).unwrap()).unwrap();
         let mut nodes = Nodes::default();
         let id = nodes.find_or_insert("n");
         nodes.set(id, Some(Arc::new(facts)));

@@ -57,7 +57,7 @@ fn capacity_topologies(view: &View, key: &Key, class: &StorageClass) -> Option<V
     let places = own.filter_map(|one| {
         Quantity::from_value(one.get("maximumVolumeSize").or(one.get("capacity"))?)
             .filter(|most| most.value() >= requested)?;
-        Some(Selector::of(&serde_json::from_value(one["nodeTopology"].clone()).ok()?, &Labels::new(), None, None))
+        Some(Selector::of(&skiff_json::from_value(one["nodeTopology"].clone()).ok()?, &Labels::new(), None, None))
     });
     Some(places.collect())
 }

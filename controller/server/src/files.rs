@@ -130,7 +130,7 @@ impl ServerFiles {
     pub fn token_keys(&self) -> anyhow::Result<Vec<String>> {
         let (signing, path) = (self.token_key()?, self.dir.join(TOKEN_KEYS));
         let mut keys: Vec<String> = match path.exists() {
-            true => serde_json::from_str(&self.read(TOKEN_KEYS)?)
+            true => skiff_json::from_str(&self.read(TOKEN_KEYS)?)
                 .with_context(|| format!("reading {}; delete it, and the store restores it", path.display()))?,
             false => Vec::new(),
         };
@@ -142,7 +142,7 @@ impl ServerFiles {
     /// Stores [`ServerFiles::token_keys`]. The list is written first, so that a crash loses no key.
     pub fn save_token_keys(&self, keys: &[String]) -> anyhow::Result<()> {
         let signing = keys.first().context("there is no signing key")?;
-        self.write_secret(TOKEN_KEYS, &serde_json::to_string(keys)?)?;
+        self.write_secret(TOKEN_KEYS, &skiff_json::to_string(keys)?)?;
         self.write_secret(TOKEN_KEY, signing)
     }
 
@@ -232,11 +232,11 @@ impl ServerFiles {
             return Ok(None);
         }
         let text = self.read(PEERS)?;
-        serde_json::from_str(&text).map(Some).with_context(|| format!("{} in {}", PEERS, self.dir.display()))
+        skiff_json::from_str(&text).map(Some).with_context(|| format!("{} in {}", PEERS, self.dir.display()))
     }
 
     pub fn remember_peers(&self, peers: &[String]) -> anyhow::Result<()> {
-        self.write_secret(PEERS, &serde_json::to_string(peers)?)
+        self.write_secret(PEERS, &skiff_json::to_string(peers)?)
     }
 
     pub fn admin_kubeconfig(&self) -> PathBuf {

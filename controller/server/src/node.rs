@@ -3,10 +3,10 @@
 use super::{Options, ServerState, join};
 use anyhow::Context as _;
 use jiff::SignedDuration;
-use serde_json::{Value, json};
 use skiff_api::{kinds, meta};
 use skiff_apiserver::{Client, Event, PatchType, Select, next_event};
 use skiff_identity::{Role, Token};
+use skiff_json::{Value, json};
 use skiff_types::keys::NODE_KEY_HASH;
 use skiff_types::node_labels::CONTROL_PLANE;
 use std::sync::Arc;

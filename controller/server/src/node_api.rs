@@ -7,13 +7,13 @@ use super::{ServerState, ca, images, kubelet_certificate, members, reports};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use serde_json::{Map, Value, json};
 use skiff_api::kinds::{self, Kind};
 use skiff_api::local_volumes::{FINALIZER, LocalVolume, should_reclaim};
 use skiff_api::status::Status;
 use skiff_apiserver::{ApiServer, Client, DeleteOptions, PatchType, UserInfo};
 use skiff_fleet::{NodeApi, NodeApiError};
 use skiff_identity::{Role, Subject, Token};
+use skiff_json::{Map, Value, json};
 use skiff_manager::write_event;
 use skiff_proto::fleet as pb;
 use skiff_types::keys::{JOIN_TAINTS, NODE_KEY_HASH};
@@ -46,8 +46,8 @@ fn kind(plural: &str) -> Result<Arc<Kind>, NodeApiError> {
 }
 
 fn parse(json: &[u8]) -> Result<Value, NodeApiError> {
-    let object: Map<String, Value> =
-        serde_json::from_slice(json).map_err(|e| NodeApiError::Rejected(format!("not a JSON object: {e}")))?;
+    let object: Map =
+        skiff_json::from_slice(json).map_err(|e| NodeApiError::Rejected(format!("not a JSON object: {e}")))?;
     Ok(Value::Object(object))
 }
 
@@ -243,7 +243,7 @@ impl NodeClients {
         }
         // Null in a merge patch would delete all labels or annotations.
         let mut take_map = |field: &str| Some(wanted["metadata"][field].take()).filter(Value::is_object);
-        let metadata: serde_json::Map<_, _> = ["labels", "annotations"]
+        let metadata: skiff_json::Map = ["labels", "annotations"]
             .into_iter()
             .filter_map(|field| Some((field.to_owned(), take_map(field)?)))
             .collect();

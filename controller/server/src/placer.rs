@@ -1,12 +1,12 @@
 //! The scheduling loop as a synchronous state machine (`Placer`): it applies cluster changes, picks nodes for pods and
 //! processes binding results. The [task](super::scheduling) or a simulation drives it.
 
-use serde_json::json;
 use skiff_api::status::Status;
 use skiff_api::{bug, kinds};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_daemon::recorded::Durations;
 use skiff_daemon::supervise;
+use skiff_json::json;
 use skiff_manager::LeaderContext;
 use skiff_reconcile::EventNote;
 use skiff_scheduler::{ClaimWrite, Decision, Scheduler};
@@ -319,9 +319,9 @@ async fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
     use skiff_apiserver::node::NoNodes;
     use skiff_apiserver::{ApiServer, Config, TokenSigner};
+    use skiff_json::Value;
 
     /// Creates a leader whose cluster has the pods `urgent` and `victim`, and returns their UIDs.
     async fn leader() -> (LeaderContext, [String; 2]) {

@@ -1,7 +1,7 @@
 //! Merges agent reports into node status, pod status and Event objects, preserving fields that other writers own.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
 
 /// Pod conditions that only the node reports, and only while they are true.

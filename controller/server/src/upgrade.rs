@@ -96,7 +96,7 @@ async fn on_node(shared: &ServerState, name: &str, action: &str, body: Body) -> 
     if !head.status.is_success() {
         return Err(Status::failure(head.status.as_u16(), "Conflict", String::from_utf8_lossy(&body)));
     }
-    serde_json::from_slice(&body).map_err(Status::internal_error)
+    skiff_json::from_slice(&body).map_err(Status::internal_error)
 }
 
 async fn on_server(shared: &ServerState, name: &str, action: &str, body: Body) -> Result<Response, Status> {

@@ -274,7 +274,7 @@ impl Recorder {
     fn slice_changed(&mut self, key: &Key, at: &Observation<'_>) {
         let (mut slice, mut changed) = (None, Vec::new());
         for tracker in self.trackers.get_mut(&key.namespace).into_iter().flatten().filter(|t| t.awaits_endpoints()) {
-            let decode = || serde_json::from_slice::<Slice>(&at.view.endpoint_slices.get(key)?.json()).ok();
+            let decode = || skiff_json::from_slice::<Slice>(&at.view.endpoint_slices.get(key)?.json()).ok();
             let Some(slice) = slice.get_or_insert_with(decode) else { return };
             let Some(incident) = self.incidents.get_mut(&tracker.incident) else { continue };
             if tracker.slice_changed(incident, slice, at.now_ms) {

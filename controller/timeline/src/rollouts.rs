@@ -39,7 +39,7 @@ impl<'v> Rollout<'v> {
 
     pub fn template_hash(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        serde_json::to_vec(self.template).unwrap_or_default().hash(&mut hasher);
+        skiff_json::to_vec(self.template).unwrap_or_default().hash(&mut hasher);
         hasher.finish()
     }
 }

@@ -1,7 +1,7 @@
 //! Scripts of view changes, and the history that the recorder writes for them.
 
 use crate::*;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_reconcile::{Liveness, NodeLiveness};
 use skiff_view::{Change, Key, Resource, View};
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ impl World {
         for (id, incident) in self.with(|recorder, at| recorder.tick(at, &traffic)) {
             self.writes += 1;
             match incident {
-                Some(incident) => self.stored.insert(id, serde_json::from_value(json!(incident)).unwrap()),
+                Some(incident) => self.stored.insert(id, skiff_json::from_value(json!(incident)).unwrap()),
                 None => self.stored.remove(&id),
             };
         }

@@ -20,7 +20,7 @@ fn key(n: usize) -> Key {
 fn pod(n: usize, version: u64) -> Vec<u8> {
     let Key { namespace, name } = key(n);
     let set = n / 10;
-    serde_json::json!({
+    skiff_json::json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {
             "name": name, "namespace": namespace, "uid": format!("5f1c2d3e-0000-4000-8000-{n:012}"),
@@ -55,7 +55,7 @@ fn main() {
         let objects: Vec<_> = (0..count).map(|n| (key(n), pod(n, 1))).collect();
         let begun = Instant::now();
         for (_, json) in &objects {
-            let _ = black_box(serde_json::from_slice::<k8s_openapi::api::core::v1::Pod>(json));
+            let _ = black_box(skiff_json::from_slice::<k8s_openapi::api::core::v1::Pod>(json));
         }
         let parse = each(begun.elapsed(), count);
         let (mut view, before) = (View::default(), resident_kb());

@@ -5,7 +5,7 @@
 //! Memory is the live allocated bytes.
 
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_view::{Key, Resource, View};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;
@@ -41,8 +41,8 @@ fn main() {
     let pods: Vec<Vec<u8>> = (0..PODS).map(|n| pod(n).to_string().into_bytes()).collect();
     println!("{:<44} {:>10} {:>12}", format!("a pod of {} bytes", pods[0].len()), "µs", "bytes held");
     measure("bytes, copied", &pods, each(|json| json.to_vec().into_boxed_slice()));
-    measure("a JSON value", &pods, each(|json| serde_json::from_slice::<Value>(json).ok()));
-    measure("upstream's type", &pods, each(|json| serde_json::from_slice::<Pod>(json).ok().map(Box::new)));
+    measure("a JSON value", &pods, each(|json| skiff_json::from_slice::<Value>(json).ok()));
+    measure("upstream's type", &pods, each(|json| skiff_json::from_slice::<Pod>(json).ok().map(Box::new)));
     measure("in the view, with all its indexes", &pods, view);
     let alone: Vec<Vec<u8>> = (0..PODS).map(|n| unique_pod(n).to_string().into_bytes()).collect();
     measure("the same, where no two have a template", &alone, view);

@@ -5,7 +5,7 @@ use crate::row::{Row, RowContext};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_types::read::Decode;
 
 pub(crate) struct AutoscalerJson(HorizontalPodAutoscaler);
@@ -19,7 +19,7 @@ impl<'de> Deserialize<'de> for AutoscalerJson {
             skiff_api::autoscaling::to_v2(&mut object);
             object["apiVersion"] = "autoscaling/v2".into();
         }
-        serde_json::from_value(object).map(AutoscalerJson).map_err(D::Error::custom)
+        skiff_json::from_value(object).map(AutoscalerJson).map_err(D::Error::custom)
     }
 }
 
@@ -39,11 +39,11 @@ impl Row for HorizontalPodAutoscaler {
 #[cfg(test)]
 mod tests {
     use crate::{Key, Resource, View};
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn reads_v1_and_v2() {
-        let check = |version: &str, spec: serde_json::Value| {
+        let check = |version: &str, spec: skiff_json::Value| {
             let mut spec = spec;
             spec["scaleTargetRef"] = json!({"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"});
             spec["maxReplicas"] = 3.into();

@@ -188,8 +188,8 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
     use skiff_api::object::Resource;
+    use skiff_json::{Value, json};
 
     fn view(objects: &[(&str, &str, Value)]) -> View {
         let mut view = View::default();

@@ -5,7 +5,7 @@ use crate::identity::Identity;
 use crate::metadata::Metadata;
 use crate::row::{Row, RowContext};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use skiff_types::read::Decode;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub struct Document {
 }
 
 impl Row for Document {
-    type Json = Map<String, Value>;
+    type Json = Map;
 
     fn metadata(json: &mut Self::Json) -> Metadata {
         let metadata = json.entry("metadata").or_insert(Value::Null);

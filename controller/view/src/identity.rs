@@ -41,7 +41,7 @@ impl Identity {
     ///
     /// # Errors
     /// The bytes are not an object.
-    pub(crate) fn read(location: &Location, json: &[u8], shared: &SharedParts) -> Result<Identity, serde_json::Error> {
+    pub(crate) fn read(location: &Location, json: &[u8], shared: &SharedParts) -> Result<Identity, skiff_json::Error> {
         Ok(Identity::of(location, &mut MetadataOnly::decode(json)?.metadata, shared))
     }
 

@@ -4,8 +4,8 @@ use crate::identity::Identity;
 use crate::metadata::{Labels, Metadata, MetadataOnly};
 use crate::row::{Row, RowContext};
 use bytes::Bytes;
-use serde_json::Error;
-use serde_json::value::{RawValue, to_raw_value};
+use skiff_json::Error;
+use skiff_json::{RawValue, to_raw_value};
 use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -59,14 +59,14 @@ type Fields<'j> = BTreeMap<String, &'j RawValue>;
 /// # Errors
 /// The input is not a JSON object.
 pub fn without_metadata_fields(json: &[u8], fields: &[&str]) -> Result<Bytes, Error> {
-    let mut object: Fields<'_> = serde_json::from_slice(json)?;
+    let mut object: Fields<'_> = skiff_json::from_slice(json)?;
     let Some(metadata) = object.get("metadata") else { return Ok(Bytes::copy_from_slice(json)) };
-    let mut metadata: Fields<'_> = serde_json::from_str(metadata.get())?;
+    let mut metadata: Fields<'_> = skiff_json::from_str(metadata.get())?;
     metadata.retain(|field, _| !fields.contains(&field.as_str()));
     let metadata = to_raw_value(&metadata)?;
     object.insert("metadata".into(), &metadata);
     // Shrink to fit, because the bytes are cached.
-    Ok(serde_json::to_vec(&object)?.into_boxed_slice().into())
+    Ok(skiff_json::to_vec(&object)?.into_boxed_slice().into())
 }
 
 #[cfg(test)]

@@ -301,12 +301,12 @@ impl Pod {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn pending_resize_counts_as_the_larger_amount() {
         let check = |requested: &str, has: &str, reason: &str, expect: &str| {
-            let mut pod: PodJson = serde_json::from_value(json!({
+            let mut pod: PodJson = skiff_json::from_value(json!({
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": requested}}}]},
                 "status": {"conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
                     "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": has}}]}}))

@@ -70,7 +70,7 @@ pub(crate) trait AnyTable {
         location: &Location,
         json: &[u8],
         shared: &SharedParts,
-    ) -> Result<Arc<Identity>, serde_json::Error>;
+    ) -> Result<Arc<Identity>, skiff_json::Error>;
 
     fn remove(&mut self, key: &Key);
 }
@@ -81,7 +81,7 @@ impl<T: Row> AnyTable for Table<T> {
         location: &Location,
         json: &[u8],
         shared: &SharedParts,
-    ) -> Result<Arc<Identity>, serde_json::Error> {
+    ) -> Result<Arc<Identity>, skiff_json::Error> {
         let mut object = T::Json::decode(json)?;
         let mut metadata = T::metadata(&mut object);
         let identity = Arc::new(Identity::of(location, &mut metadata, shared));

@@ -140,7 +140,7 @@ whole!(PersistentVolume, PersistentVolumeClaim, StorageClass, Ingress, IngressCl
 #[derive(Debug)]
 pub struct Unreadable {
     pub change: Box<Change>,
-    pub error: serde_json::Error,
+    pub error: skiff_json::Error,
 }
 
 impl std::fmt::Display for Unreadable {

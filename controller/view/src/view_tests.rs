@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::metadata::Labels;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 fn resource(plural: &str) -> Resource {
     match plural {

@@ -3,7 +3,7 @@
 
 mod unusual;
 
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_view::{Key, Resource, View};
 use unusual::{KINDS, Odd};
 

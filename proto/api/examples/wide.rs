@@ -4,9 +4,9 @@
 //! `cargo run --release -p skiff-api --example wide`. A 3 MB body can hold hundreds of thousands of items, so a
 //! quadratic rule would block a server thread for minutes. Prints each superlinear step, and fails if there is one.
 
-use serde_json::{Value, json};
 use skiff_api::schema::{ListOwnership, Shape, TypeDef};
 use skiff_api::{Kind, Status, apply, defaults, kinds, patch, strategy, validate, warnings};
+use skiff_json::{Value, json};
 use std::collections::HashSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

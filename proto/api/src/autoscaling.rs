@@ -5,7 +5,7 @@
 //! part of `autoscaling/v1`.
 
 use crate::meta;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
@@ -185,7 +185,7 @@ fn set(object: &mut Value, part: &str, field: &str, value: Value) {
 
 /// Parses an annotation as JSON. Null if it is missing or invalid.
 fn read(object: &Value, name: &str) -> Value {
-    meta::annotation(object, name).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    meta::annotation(object, name).and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default()
 }
 
 fn store_annotation(object: &mut Value, name: &str, values: Vec<Value>) {

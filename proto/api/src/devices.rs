@@ -5,7 +5,7 @@ use crate::meta;
 use crate::requirement::{Labels, NodeTerm};
 use k8s_openapi::api::core::v1::NodeSelector;
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 pub use crate::cel::DeviceSelectors;
 

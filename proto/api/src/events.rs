@@ -8,7 +8,7 @@ use crate::selector::field_paths;
 use crate::table::cells::{number, since, text};
 use crate::table::{Column, columns_from_specs};
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// Field names in `v1` and in `events.k8s.io/v1`. Unlisted fields have the same name in both.
 const NAMES: [(&str, &str); 7] = [
@@ -33,7 +33,7 @@ pub(crate) fn to_new(object: &mut Value) {
 
 fn rename(object: &mut Value, name: impl Fn(&str) -> Option<&'static str>) {
     if let Some(map) = object.as_object_mut() {
-        let old: Map<String, Value> = std::mem::take(map);
+        let old: Map = std::mem::take(map);
         map.extend(old.into_iter().map(|(key, value)| (name(&key).map_or(key, str::to_string), value)));
     }
 }
@@ -173,7 +173,7 @@ pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn conversion_round_trips() {

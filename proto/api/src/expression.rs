@@ -5,7 +5,7 @@
 //! apiserver.config.k8s.io/v1.
 
 use crate::cel::{Program, Scope, Type, UNITS, Untyped, compile_typed, from_json, to_json};
-use serde_json::Value;
+use skiff_json::Value;
 
 skiff_types::message_error! {
     /// A CEL expression that does not compile, or whose evaluation failed.
@@ -130,7 +130,7 @@ impl Expression {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn evaluates_expressions() {

@@ -5,7 +5,7 @@ use crate::object::Resource;
 use crate::quantity::Quantity;
 use imbl::OrdMap;
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 
 skiff_types::message_error! {
     /// A response of a metrics API that has no usable value.
@@ -103,7 +103,7 @@ impl QueryResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn lists_of_both_groups_are_read() {

@@ -3,7 +3,7 @@
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_types::read::Decode as _;
 
 /// The IngressClass of a new cluster.
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn reads_node_ingress_ports() {
         let check = |metadata: Value, expect: &[u16]| {
-            let node: Node = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+            let node: Node = skiff_json::from_value(json!({"metadata": metadata})).unwrap();
             assert_eq!(ports(&node), expect, "{metadata}");
         };
         check(json!({"annotations": {PORTS: "80,443"}}), &[80, 443]);
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn an_ingress_names_its_class_and_its_secrets() {
         let check = |ingress: Value, class: Option<&str>, names: &[&str]| {
-            let ingress: Ingress = serde_json::from_value(ingress).unwrap();
+            let ingress: Ingress = skiff_json::from_value(ingress).unwrap();
             assert_eq!(class_of(&ingress), class);
             assert_eq!(secrets(&ingress).collect::<Vec<_>>(), names);
         };

@@ -3,7 +3,7 @@
 //! Everything here is synchronous and deterministic, with no tokio, sockets, files or clock (callers pass `now`). The
 //! API server, reconcilers and agents share these rules, so they cannot diverge.
 //!
-//! An object is a [`serde_json::Value`].
+//! An object is a [`skiff_json::Value`].
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -5,7 +5,7 @@
 
 use crate::kinds::{self, Kind, Registry};
 use crate::schema::{self, Absent, Field, ListMerge, ListOwnership, ListShape, Schema, Shape, TypeDef};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
@@ -270,7 +270,7 @@ fn type_schema(def: &TypeDef, descriptions: &HashMap<&str, &str>) -> Value {
 /// Converts `type localhostProfile=LocalhostProfile` to its published form.
 fn union_schema(text: &str) -> Value {
     let (discriminator, fields) = text.split_once(' ').unwrap_or((text, ""));
-    let fields: Map<String, Value> =
+    let fields: Map =
         fields.split(' ').filter_map(|pair| pair.split_once('=')).map(|(k, v)| (k.into(), v.into())).collect();
     let mut union = json!({"fields-to-discriminateBy": fields});
     if discriminator != "-" {

@@ -4,7 +4,7 @@
 //! Source of the fields: Kubernetes documentation, "Using Node Authorization", and the Kubernetes API reference, "Pod".
 
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::BTreeSet;
 
 /// Resource and name.
@@ -73,7 +73,7 @@ pub fn of_pod(pod: &Value) -> PodReferences {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn each_field_that_names_an_object_counts() {

@@ -131,12 +131,12 @@ impl NodeTerm {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn operators() {
         let check = |operator: &str, values: Value, have: Option<&str>, expect: bool| {
-            let values: Vec<String> = serde_json::from_value(values.clone()).unwrap();
+            let values: Vec<String> = skiff_json::from_value(values.clone()).unwrap();
             let r = Requirement::new("k", operator, Some(&values));
             assert_eq!(r.holds(have), expect, "{have:?} {operator} {values:?}");
         };
@@ -156,10 +156,10 @@ mod tests {
 
     #[test]
     fn selectors() {
-        let labels = |v: Value| serde_json::from_value::<Labels>(v).unwrap();
+        let labels = |v: Value| skiff_json::from_value::<Labels>(v).unwrap();
         let own = labels(json!({"app": "a", "rev": "2"}));
         let check = |selector: Value, same: &[&str], differ: &[&str], other: Value, expect: bool| {
-            let read: LabelSelector = serde_json::from_value(selector.clone()).unwrap();
+            let read: LabelSelector = skiff_json::from_value(selector.clone()).unwrap();
             let keys = |k: &[&str]| k.iter().map(|k| (*k).to_owned()).collect::<Vec<_>>();
             let s = Selector::of(&read, &own, Some(&keys(same)), Some(&keys(differ)));
             assert_eq!(s.matches(&labels(other.clone())), expect, "{selector} {same:?} {differ:?} {other}");

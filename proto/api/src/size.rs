@@ -5,7 +5,7 @@
 //! value that is nested deeply overflows the stack of the code that later compares, encodes or drops it.
 
 use crate::status::Status;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// Levels of objects and lists, including `managedFields`. JSON parsers commonly stop at 128, and lists and reviews
 /// wrap an object in more levels.
@@ -109,33 +109,33 @@ const READ_DEPTH_MAX: usize = 256;
 ///
 /// Objects and lists below 256 levels are returned empty, so that the object can still be listed, repaired by a patch
 /// and deleted.
-pub fn parse_stored(json: &[u8]) -> serde_json::Result<Value> {
-    serde_json::from_slice(json).or_else(|_| parse_by_level(serde_json::from_slice(json)?, 1))
+pub fn parse_stored(json: &[u8]) -> skiff_json::Result<Value> {
+    skiff_json::from_slice(json).or_else(|_| parse_by_level(skiff_json::from_slice(json)?, 1))
 }
 
 /// A `RawValue` is skipped without recursion, so each level is split off by itself.
-fn parse_by_level(raw: &serde_json::value::RawValue, level: usize) -> serde_json::Result<Value> {
-    use serde_json::value::RawValue;
+fn parse_by_level(raw: &skiff_json::RawValue, level: usize) -> skiff_json::Result<Value> {
+    use skiff_json::RawValue;
     use std::collections::BTreeMap;
     let text = raw.get();
-    if let Ok(value) = serde_json::from_str::<Value>(text)
+    if let Ok(value) = skiff_json::from_str::<Value>(text)
         && level + Size::of(&value).depth <= READ_DEPTH_MAX + 1
     {
         return Ok(value);
     }
     match (text.as_bytes().first(), level > READ_DEPTH_MAX) {
-        (Some(b'{'), true) => Ok(Value::Object(serde_json::Map::new())),
+        (Some(b'{'), true) => Ok(Value::Object(skiff_json::Map::new())),
         (Some(b'['), true) => Ok(Value::Array(Vec::new())),
         (Some(b'{'), false) => {
-            let mut members = serde_json::Map::new();
-            for (key, member) in serde_json::from_str::<BTreeMap<String, &RawValue>>(text)? {
+            let mut members = skiff_json::Map::new();
+            for (key, member) in skiff_json::from_str::<BTreeMap<String, &RawValue>>(text)? {
                 members.insert(key, parse_by_level(member, level + 1)?);
             }
             Ok(Value::Object(members))
         }
         _ => {
             let mut items = Vec::new();
-            for item in serde_json::from_str::<Vec<&RawValue>>(text)? {
+            for item in skiff_json::from_str::<Vec<&RawValue>>(text)? {
                 items.push(parse_by_level(item, level + 1)?);
             }
             Ok(Value::Array(items))
@@ -146,7 +146,7 @@ fn parse_by_level(raw: &serde_json::value::RawValue, level: usize) -> serde_json
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn nested(depth: usize) -> String {
         format!("{}1{}", "{\"a\":".repeat(depth), "}".repeat(depth))

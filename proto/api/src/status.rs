@@ -5,7 +5,7 @@
 
 use crate::validate::FieldError;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::HashSet;
 
 /// Maximum causes reported for one object. Otherwise a response could be hundreds of times larger than its request.
@@ -18,7 +18,7 @@ pub struct Status {
     pub kind: String,
     pub api_version: String,
     #[serde(default)]
-    pub metadata: Map<String, Value>,
+    pub metadata: Map,
     /// `ValidationFailure` or `Success`.
     #[serde(default)]
     pub status: String,
@@ -122,7 +122,7 @@ impl Status {
 
     /// The JSON body. Key order is upstream's.
     pub fn to_value(&self) -> Value {
-        let mut value = serde_json::to_value(self).unwrap_or_default();
+        let mut value = skiff_json::to_value(self).unwrap_or_default();
         if self.code == 0
             && let Some(map) = value.as_object_mut()
         {

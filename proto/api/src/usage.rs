@@ -6,7 +6,7 @@ use crate::meta::{self, format_time};
 use crate::object::Key;
 use imbl::OrdMap;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 
 /// Older samples are ignored.

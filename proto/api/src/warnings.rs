@@ -8,7 +8,7 @@ mod write;
 
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
 pub use write::{no_effect_warnings, of, of_kind};
@@ -168,7 +168,7 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
 }
 
 /// Warns about fractional byte quantities.
-fn fractions(out: &mut Vec<String>, amounts: Option<&Map<String, Value>>, path: &str) {
+fn fractions(out: &mut Vec<String>, amounts: Option<&Map>, path: &str) {
     for (name, value) in sorted(amounts) {
         let counted = name == "memory" || name == "ephemeral-storage" || name.starts_with("hugepages-");
         if counted && Quantity::from_value(value).is_some_and(|q| !q.is_integer()) {
@@ -178,7 +178,7 @@ fn fractions(out: &mut Vec<String>, amounts: Option<&Map<String, Value>>, path: 
     }
 }
 
-fn sorted(map: Option<&Map<String, Value>>) -> Vec<(&String, &Value)> {
+fn sorted(map: Option<&Map>) -> Vec<(&String, &Value)> {
     let mut all: Vec<_> = map.into_iter().flatten().collect();
     all.sort_by_key(|(key, _)| *key);
     all
@@ -188,7 +188,7 @@ fn sorted(map: Option<&Map<String, Value>>) -> Vec<(&String, &Value)> {
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn warns_only_once() {

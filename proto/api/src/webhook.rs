@@ -3,7 +3,7 @@
 //! Source: Kubernetes API reference, `WebhookClientConfig`. Messages match client-go.
 
 use crate::{base64, meta};
-use serde_json::Value;
+use skiff_json::Value;
 use std::fmt;
 
 skiff_types::message_error! {
@@ -180,7 +180,7 @@ pub fn check_review(review: &Value, api_version: &str, kind: &str) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn a_bundle_has_a_certificate_or_none() {

@@ -5,8 +5,8 @@
 //! response to the previous step, so one difference does not hide the next. `SKIFF_GOLDEN_SHOW=1` prints every
 //! difference, and `SKIFF_GOLDEN_ONLY=topic/scenario` selects a subset.
 
-use serde_json::{Map, Value, json};
 use skiff_api::{Kind, apply, defaults, kinds, meta, patch, strategy, validate};
+use skiff_json::{Map, Value, json};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ fn recorded_requests() {
     let mut files: Vec<_> = std::fs::read_dir(&folder).expect("the folder").flatten().map(|e| e.path()).collect();
     files.sort();
     for file in files.iter().filter(|f| f.extension().is_some_and(|e| e == "json")) {
-        let topic: Value = serde_json::from_slice(&std::fs::read(file).expect("a file")).expect("JSON");
+        let topic: Value = skiff_json::from_slice(&std::fs::read(file).expect("a file")).expect("JSON");
         let name = topic["topic"].as_str().unwrap_or_default().to_string();
         for scenario in topic["scenarios"].as_array().into_iter().flatten() {
             let title = format!("{name}/{}", scenario["name"].as_str().unwrap_or_default());
@@ -109,7 +109,7 @@ fn concrete(value: &Value) -> Value {
             Value::String(concrete_text(text))
         }
         Value::Array(items) => Value::Array(items.iter().map(concrete).collect()),
-        Value::Object(map) => map.iter().map(|(k, v)| (concrete_text(k), concrete(v))).collect::<Map<_, _>>().into(),
+        Value::Object(map) => map.iter().map(|(k, v)| (concrete_text(k), concrete(v))).collect::<Map>().into(),
         other => other.clone(),
     }
 }
@@ -145,7 +145,7 @@ fn repeat(value: &Value) -> Value {
         Value::Object(map) => map
             .iter()
             .map(|(k, v)| (repeat(&Value::String(k.clone())).as_str().unwrap_or(k).to_string(), repeat(v)))
-            .collect::<Map<_, _>>()
+            .collect::<Map>()
             .into(),
         other => other.clone(),
     }

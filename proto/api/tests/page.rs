@@ -2,10 +2,10 @@
 //!
 //! To update the page, run this test with `SKIFF_BLESS=1`.
 
-use serde_json::{Value, json};
 use skiff_api::kinds::{self, Kind};
 use skiff_api::openapi::openapi_v3;
 use skiff_api::warnings::no_effect;
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;

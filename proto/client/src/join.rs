@@ -3,8 +3,8 @@
 use crate::{Api, grpc};
 use base64::Engine as _;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::json;
 use skiff_identity::{Role, Token};
+use skiff_json::json;
 use skiff_proto::fleet as pb;
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,7 @@ pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow
 }
 
 /// Builds the bootstrap Secret of a token.
-pub fn token_secret(token: &Token, lifetime: Option<SignedDuration>) -> serde_json::Value {
+pub fn token_secret(token: &Token, lifetime: Option<SignedDuration>) -> skiff_json::Value {
     let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let mut data = json!({
         "token-id": encode(&token.id),

@@ -8,8 +8,8 @@ use base64::Engine as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body, Incoming};
-use serde_json::{Value, json};
 use skiff_identity::{CertPair, ReloadableCert};
+use skiff_json::{Value, json};
 use skiff_proto::fleet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub fn kubeconfig(server: &str, ca: &str, own: &CertPair) -> String {
             "client-certificate-data": base64_of(&own.certificate), "client-key-data": base64_of(&own.key)}}],
         "contexts": [{"name": "skiff", "context": {"cluster": "skiff", "user": "admin", "namespace": "default"}}],
     });
-    let mut text = serde_json::to_string_pretty(&config).unwrap_or_default();
+    let mut text = skiff_json::to_string_pretty(&config).unwrap_or_default();
     text.push('\n');
     text
 }
@@ -331,7 +331,7 @@ impl Api {
     /// Gets a JSON document of media type `accept`.
     pub async fn get_as(&self, path: &str, accept: &str) -> anyhow::Result<Value> {
         let bytes = self.stream(path, accept).await?.collect().await?.to_bytes();
-        serde_json::from_slice(&bytes).with_context(|| format!("the response to GET {path} is not JSON"))
+        skiff_json::from_slice(&bytes).with_context(|| format!("the response to GET {path} is not JSON"))
     }
 
     /// Opens a WebSocket with subprotocol `protocol`.
@@ -434,7 +434,7 @@ pub async fn response_value(response: http::Response<Incoming>) -> anyhow::Resul
         return Err(response_error(response).await?);
     }
     let bytes = response.into_body().collect().await?.to_bytes();
-    Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes))))
+    Ok(skiff_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes))))
 }
 
 /// Converts a kubeconfig user's `as`, `as-uid`, `as-groups` and `as-user-extra` to impersonation headers.
@@ -458,7 +458,7 @@ fn impersonation_headers(user: &Value) -> Vec<(String, String)> {
 async fn response_error(response: http::Response<Incoming>) -> anyhow::Result<anyhow::Error> {
     let code = response.status().as_u16();
     let bytes = response.into_body().collect().await?.to_bytes();
-    let status = serde_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes)));
+    let status = skiff_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes)));
     Ok(ApiError { code, status }.into())
 }
 

@@ -4,8 +4,8 @@
 
 use crate::csi::{Capabilities, MountVolume, Nothing, Numbered, VolumeCapability};
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeSpec};
-use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use skiff_json::Value;
 use skiff_types::quantity::Quantity;
 use skiff_types::{base64, local_volumes};
 use std::collections::BTreeMap;
@@ -140,12 +140,12 @@ pub fn hash(parts: &[&str]) -> String {
 mod tests {
     use super::*;
     use prost::Message as _;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn modes_on_the_wire() {
         let check = |modes: &[&str], counts_writers: bool, expect: u8| {
-            let spec = serde_json::from_value(json!({"accessModes": modes, "volumeMode": "Block"})).unwrap();
+            let spec = skiff_json::from_value(json!({"accessModes": modes, "volumeMode": "Block"})).unwrap();
             let mut found = capability(&spec, None);
             found.fit(counts_writers);
             assert_eq!(found.encode_to_vec(), [0x0a, 0, 0x1a, 2, 0x08, expect], "{modes:?}");

@@ -128,7 +128,7 @@ impl EncryptionKeys {
     /// Fails if the text is malformed or the current key is missing from it.
     pub fn parse(text: &str) -> Result<EncryptionKeys, Error> {
         // Omit the parser's message, which could quote key material.
-        let keys: EncryptionKeys = serde_json::from_str(text)
+        let keys: EncryptionKeys = skiff_json::from_str(text)
             .map_err(|e| Error::EncryptionKeys(format!("the key file is malformed at line {}", e.line())))?;
         match keys.current {
             Some(id) if !keys.contains(id) => {
@@ -140,7 +140,7 @@ impl EncryptionKeys {
 
     /// Serializes the key file. Protect it like the CA key.
     pub fn text(&self) -> String {
-        let mut text = serde_json::to_string_pretty(self).unwrap_or_default();
+        let mut text = skiff_json::to_string_pretty(self).unwrap_or_default();
         text.push('\n');
         text
     }

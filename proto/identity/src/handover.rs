@@ -80,7 +80,7 @@ impl KeyRequest {
         let mut sealed = response.sealed.clone();
         let opened = cipher.open_in_place(nonce(), Aad::from(PURPOSE), &mut sealed);
         let text = opened.map_err(|_| failed("cannot decrypt the response: it is for another server, or corrupt"))?;
-        let key: EncryptionKey = serde_json::from_slice(text).map_err(|_| failed("the response contains no key"))?;
+        let key: EncryptionKey = skiff_json::from_slice(text).map_err(|_| failed("the response contains no key"))?;
         if key.id == response.id { Ok(key) } else { Err(failed("the response contains a different key than it names")) }
     }
 }
@@ -92,7 +92,7 @@ impl KeyRequest {
 pub fn respond(key: &EncryptionKey, to: &[u8]) -> Result<KeyResponse, Error> {
     let (private, from) = pair()?;
     let cipher = cipher(private, to, to, &from)?;
-    let mut sealed = serde_json::to_vec(key).map_err(|_| failed("cannot serialize the key"))?;
+    let mut sealed = skiff_json::to_vec(key).map_err(|_| failed("cannot serialize the key"))?;
     let done = cipher.seal_in_place_append_tag(nonce(), Aad::from(PURPOSE), &mut sealed);
     done.map_err(|_| failed("cannot encrypt the key"))?;
     Ok(KeyResponse { id: key.id, to: to.to_vec(), from, sealed })
@@ -107,15 +107,15 @@ mod tests {
         let key = EncryptionKey::generate().unwrap();
         let ask = KeyRequest::new().unwrap();
         let response = respond(&key, ask.public()).unwrap();
-        let text = serde_json::to_string(&response).unwrap();
-        let inside = serde_json::to_string(&key).unwrap();
+        let text = skiff_json::to_string(&response).unwrap();
+        let inside = skiff_json::to_string(&key).unwrap();
         assert!(!text.contains(&inside));
         assert!(KeyRequest::new().unwrap().decrypt(&response).is_err(), "another key must not decrypt it");
         let mut renamed = response.clone();
         renamed.id = EncryptionKey::generate().unwrap().id;
         let (again, other) = (KeyRequest::new().unwrap(), KeyRequest::new().unwrap());
         assert!(again.decrypt(&renamed).is_err());
-        assert_eq!(ask.decrypt(&serde_json::from_str(&text).unwrap()).unwrap(), key);
+        assert_eq!(ask.decrypt(&skiff_json::from_str(&text).unwrap()).unwrap(), key);
         assert!(respond(&key, b"short").is_err());
         // A low-order point: every party would compute an all-zero secret.
         assert!(respond(&key, &[0; 32]).is_err());

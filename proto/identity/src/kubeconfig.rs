@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
-use serde_json::Value;
+use skiff_json::Value;
 use std::path::{Path, PathBuf};
 
 /// The entries that a kubeconfig's current context selects. With one cluster and one user, the file needs no context.

@@ -118,13 +118,13 @@ pub fn only_node(volume: &PersistentVolume) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn detects_single_writer_volumes() {
         let check = |modes: &[&str], source: &str, expect: bool| {
             let volume = json!({"spec": {"accessModes": modes, source: {}}});
-            assert_eq!(has_one_writer(&serde_json::from_value(volume).unwrap()), expect, "{modes:?} {source}");
+            assert_eq!(has_one_writer(&skiff_json::from_value(volume).unwrap()), expect, "{modes:?} {source}");
         };
         check(&["ReadWriteOnce"], "csi", true);
         check(&["ReadWriteOnce", "ReadWriteMany"], "csi", false);
@@ -139,7 +139,7 @@ mod tests {
     fn detects_single_node_volumes() {
         let check = |terms: Value, expect: Option<&str>| {
             let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
-            assert_eq!(only_node(&serde_json::from_value(volume).unwrap()), expect, "{terms}");
+            assert_eq!(only_node(&skiff_json::from_value(volume).unwrap()), expect, "{terms}");
         };
         let host = |names: Value| json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": names}]});
         let name = |name: &str| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]});

@@ -2,7 +2,7 @@
 //!
 //! Source: the Kubernetes reference, "JSONPath Support". A path that leads nowhere prints nothing.
 
-use serde_json::Value;
+use skiff_json::Value;
 use std::iter::Peekable;
 use std::str::Chars;
 
@@ -266,7 +266,7 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
         Operand::Literal(Value::String(literal(right)?))
     } else {
         Operand::Literal(
-            serde_json::from_str(right).ok().ok_or_else(|| format!("{right:?} is not a valid comparison value"))?,
+            skiff_json::from_str(right).ok().ok_or_else(|| format!("{right:?} is not a valid comparison value"))?,
         )
     };
     Ok(Step::Filter(parse_path(left)?, Some((operator.to_owned(), operand))))
@@ -383,7 +383,7 @@ fn matches(path: &[Step], test: Option<&(String, Operand)>, root: &Value, value:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn templates() {

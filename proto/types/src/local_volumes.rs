@@ -3,7 +3,7 @@
 //! A volume specifies its node but never a path. Each node chooses the base directory, and no API value can escape it.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The name of both the provisioner and the volume driver.
 pub const DRIVER: &str = "local-path.skiff.dev";
@@ -75,10 +75,10 @@ mod tests {
     fn volume_handle_cannot_be_a_path() {
         let check = |handle: &str, expect: Option<&str>| {
             let mut volume = json!({"metadata": {"name": "v"}, "spec": location_spec(handle, "n1", "host")});
-            let read: PersistentVolume = serde_json::from_value(volume.clone()).unwrap();
+            let read: PersistentVolume = skiff_json::from_value(volume.clone()).unwrap();
             assert_eq!(LocalVolume::of(&read).map(|local| local.directory), expect, "{handle}");
             volume["spec"]["csi"]["driver"] = "another".into();
-            assert_eq!(LocalVolume::of(&serde_json::from_value(volume).unwrap()), None);
+            assert_eq!(LocalVolume::of(&skiff_json::from_value(volume).unwrap()), None);
         };
         check("pvc-1", Some("pvc-1"));
         for outside in ["", ".", "..", ".hidden", "a/b", "/etc", "../pods", "a\0"] {

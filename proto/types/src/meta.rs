@@ -5,7 +5,7 @@
 pub mod names;
 
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// The string at `obj.a.b`, empty when absent.
 pub fn str_at<'a>(obj: &'a Value, path: &[&str]) -> &'a str {
@@ -14,33 +14,7 @@ pub fn str_at<'a>(obj: &'a Value, path: &[&str]) -> &'a str {
 
 /// The value at `obj.a.b`.
 pub fn at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    path.iter().try_fold(obj, |v, key| member(v.as_object()?, key))
-}
-
-/// Up to this many keys, a linear scan is faster than hashing.
-const FEW_KEYS: usize = 16;
-
-/// Like `Map::get`, but faster for small maps.
-pub fn member<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
-    match map.len() <= FEW_KEYS {
-        true => map.iter().find_map(|(name, value)| (name == key).then_some(value)),
-        false => map.get(key),
-    }
-}
-
-/// Like `a == b`, but faster when members are in the same order, as in two versions of one object.
-pub fn equal(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Object(a), Value::Object(b)) => {
-            let is_in_b = |((key, value), (other_key, other)): ((&String, _), (&String, _))| match key == other_key {
-                true => equal(value, other),
-                false => member(b, key).is_some_and(|other| equal(value, other)),
-            };
-            a.len() == b.len() && a.iter().zip(b).all(is_in_b)
-        }
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| equal(a, b)),
-        _ => a == b,
-    }
+    path.iter().try_fold(obj, |v, key| v.get(key))
 }
 
 /// Whether two objects are equal except for these members.
@@ -48,7 +22,7 @@ pub fn equal_except(a: &Value, b: &Value, except: &[&str]) -> bool {
     let (Value::Object(a), Value::Object(b)) = (a, b) else { return a == b };
     let counts = |key: &&String| !except.contains(&key.as_str());
     a.keys().filter(counts).count() == b.keys().filter(counts).count()
-        && a.iter().all(|(key, value)| !counts(&key) || member(b, key).is_some_and(|other| equal(value, other)))
+        && a.iter().all(|(key, value)| !counts(&key) || b.get(key) == Some(value))
 }
 
 /// The integer at `obj.a.b`.
@@ -67,7 +41,7 @@ pub fn list_at<'a>(obj: &'a Value, path: &[&str]) -> &'a [Value] {
 }
 
 /// The object at `obj.a.b`.
-pub fn map_at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Map<String, Value>> {
+pub fn map_at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Map> {
     at(obj, path).and_then(Value::as_object)
 }
 
@@ -95,13 +69,13 @@ pub fn resource_version(obj: &Value) -> &str {
 pub fn generation(obj: &Value) -> i64 {
     i64_at(obj, &["metadata", "generation"]).unwrap_or(0)
 }
-pub fn labels(obj: &Value) -> Option<&Map<String, Value>> {
+pub fn labels(obj: &Value) -> Option<&Map> {
     map_at(obj, &["metadata", "labels"])
 }
 pub fn label<'a>(obj: &'a Value, key: &str) -> Option<&'a str> {
     labels(obj)?.get(key)?.as_str()
 }
-pub fn annotations(obj: &Value) -> Option<&Map<String, Value>> {
+pub fn annotations(obj: &Value) -> Option<&Map> {
     map_at(obj, &["metadata", "annotations"])
 }
 pub fn annotation<'a>(obj: &'a Value, key: &str) -> Option<&'a str> {
@@ -147,7 +121,7 @@ pub fn unset(obj: &mut Value, key: &str) {
 }
 
 /// `metadata` as a map; None when `obj` is not an object.
-pub fn metadata_mut(obj: &mut Value) -> Option<&mut Map<String, Value>> {
+pub fn metadata_mut(obj: &mut Value) -> Option<&mut Map> {
     let meta = obj.as_object_mut()?.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
     if !meta.is_object() {
         *meta = Value::Object(Map::new());
@@ -210,7 +184,7 @@ pub fn format_micro_time(at: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn times() {

@@ -87,15 +87,15 @@ impl Quantity {
     ///
     /// # Errors
     /// As for [`Quantity::parse`]. Other JSON types are rejected.
-    pub fn read(value: &serde_json::Value) -> Result<Self, QuantityError> {
+    pub fn read(value: &skiff_json::Value) -> Result<Self, QuantityError> {
         match value {
-            serde_json::Value::String(text) => Self::parse(text.trim_matches([' ', '\t', '\n', '\r'])),
+            skiff_json::Value::String(text) => Self::parse(text.trim_matches([' ', '\t', '\n', '\r'])),
             other => Self::parse(&other.to_string()),
         }
     }
 
     /// Like [`Quantity::read`], but returns `None` on error.
-    pub fn from_value(value: &serde_json::Value) -> Option<Self> {
+    pub fn from_value(value: &skiff_json::Value) -> Option<Self> {
         Self::read(value).ok()
     }
 
@@ -343,15 +343,15 @@ mod tests {
 
     #[test]
     fn ignores_whitespace_around_json_string() {
-        let check = |value: serde_json::Value, expect: Option<&str>| {
+        let check = |value: skiff_json::Value, expect: Option<&str>| {
             assert_eq!(Quantity::from_value(&value).map(|q| q.to_string()).as_deref(), expect, "{value}");
         };
         check("1Gi ".into(), Some("1Gi"));
         check("\t100m\n".into(), Some("100m"));
         check("1 Gi".into(), None);
         check(" ".into(), None);
-        check(serde_json::json!(1.5), Some("1500m"));
-        check(serde_json::json!([1]), None);
+        check(skiff_json::json!(1.5), Some("1500m"));
+        check(skiff_json::json!([1]), None);
     }
 
     #[test]

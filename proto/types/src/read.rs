@@ -11,7 +11,7 @@ use k8s_openapi::api::{apps, batch, core, discovery, networking, policy, rbac, s
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
-use serde_json::{Error, Map, Value};
+use skiff_json::{Error, Map, Value};
 
 /// A type that is decoded from the JSON of an API object.
 ///
@@ -25,7 +25,7 @@ pub trait Decode: DeserializeOwned {
 
     /// Decodes strictly: a field that does not fit its type is an error.
     fn decode_exact(json: &[u8]) -> Result<Self, Error> {
-        serde_json::from_slice(json)
+        skiff_json::from_slice(json)
     }
 }
 
@@ -39,7 +39,7 @@ macro_rules! decode_here {
 
             #[inline(never)]
             fn decode_exact(json: &[u8]) -> Result<Self, Error> {
-                serde_json::from_slice(json)
+                skiff_json::from_slice(json)
             }
         })*
     };
@@ -72,11 +72,11 @@ decode_here!(networking::v1::Ingress, networking::v1::IngressClass);
 decode_here!(policy::v1::PodDisruptionBudget);
 decode_here!(rbac::v1::ClusterRole);
 decode_here!(storage::v1::StorageClass);
-decode_here!(ObjectMeta, Map<String, Value>, Vec<String>);
+decode_here!(ObjectMeta, Map, Vec<String>);
 
 fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(json).or_else(|_| {
-        let object = Value::Object(serde_json::from_slice::<Map<String, Value>>(json)?);
+    skiff_json::from_slice(json).or_else(|_| {
+        let object = Value::Object(skiff_json::from_slice::<Map>(json)?);
         value(&object)
     })
 }
@@ -161,7 +161,7 @@ impl<'de> Deserializer<'de> for Lenient<'de> {
 
 /// The fields of an object. Unreadable ones are treated as absent.
 struct Fields<'v> {
-    rest: serde_json::map::Iter<'v>,
+    rest: skiff_json::Iter<'v>,
     value: &'v Value,
 }
 
@@ -260,7 +260,7 @@ impl<'de> Deserializer<'de> for Nothing {
 mod tests {
     use super::*;
     use k8s_openapi::api::apps::v1::Deployment;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn invalid_fields_are_clamped_or_defaulted() {

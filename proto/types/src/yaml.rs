@@ -1,6 +1,6 @@
 //! Writes JSON values as YAML, in block style with sorted keys, as Kubernetes does.
 
-use serde_json::Value;
+use skiff_json::Value;
 use std::fmt::Write;
 
 /// Appends `value` as a YAML document.
@@ -167,7 +167,7 @@ fn needs_quotes(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn documents() {

@@ -4,8 +4,8 @@ use super::fixture::folder;
 use super::samples::{ResultTable, Samples};
 use super::server::BenchServer;
 use anyhow::ensure;
-use serde_json::json;
 use skiff_client::{Api, ApiConnection};
+use skiff_json::json;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -6,7 +6,7 @@
 use super::folder;
 use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, ensure};
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_runtime::{ContainerSpec, ImageBuilder, ImageStore, Pod, PodSpec, Runtime, RuntimeConfig};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -82,7 +82,7 @@ fn bundle(other: &Path, dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir.join("rootfs/bin"))?;
     std::fs::copy(BUSYBOX, dir.join("rootfs/bin/busybox"))?;
     call(other, dir, &["spec"])?;
-    let mut config: Value = serde_json::from_slice(&std::fs::read(dir.join("config.json"))?)?;
+    let mut config: Value = skiff_json::from_slice(&std::fs::read(dir.join("config.json"))?)?;
     config["process"]["terminal"] = false.into();
     config["process"]["args"] = [BUSYBOX, "true"].into();
     Ok(std::fs::write(dir.join("config.json"), config.to_string())?)

@@ -6,8 +6,8 @@ use super::samples::{ResultTable, Samples};
 use super::server::BenchServer;
 use anyhow::bail;
 use futures_util::future::try_join_all;
-use serde_json::{Map, Value, json};
 use skiff_client::Api;
+use skiff_json::{Map, Value, json};
 use std::time::{Duration, Instant};
 
 const GROUP: &str = "bench.example.com";
@@ -79,10 +79,10 @@ fn definition(n: usize) -> Value {
         (format!("field{n}"), json!({"type": "string", "description": text, "maxLength": 253}))
     };
     let group = |first: usize| {
-        let fields: Map<String, Value> = (first..first + 10).map(field).collect();
+        let fields: Map = (first..first + 10).map(field).collect();
         (format!("part{first}"), json!({"type": "object", "properties": fields}))
     };
-    let spec: Map<String, Value> = (0..FIELDS).step_by(10).map(group).collect();
+    let spec: Map = (0..FIELDS).step_by(10).map(group).collect();
     let schema = json!({"type": "object", "properties": {
         "spec": {"type": "object", "properties": spec}, "status": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});
     json!({

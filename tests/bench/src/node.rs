@@ -4,10 +4,10 @@
 use super::cluster;
 use super::samples::{ResultTable, Samples};
 use nix::sys::signal::Signal;
-use serde_json::json;
 use skiff_cli::commands::cluster::{is_ready, items};
 use skiff_cli::commands::demo::client::DemoClient;
 use skiff_cli::workload::image;
+use skiff_json::json;
 use skiff_local::Direction;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

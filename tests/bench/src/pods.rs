@@ -8,9 +8,9 @@ use anyhow::{Context as _, bail, ensure};
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_cli::commands::cluster::{LocalCluster, items};
 use skiff_client::Api;
+use skiff_json::{Value, json};
 use skiff_runtime::ImageStore;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -159,7 +159,7 @@ async fn execs(api: &Api, pods: usize) -> anyhow::Result<Samples> {
         let mut socket = api.websocket(&path, "v5.channel.k8s.io").await?;
         loop {
             match &socket.next().await.context("an exec ended without a status")??.into_data()[..] {
-                [3, status @ ..] if serde_json::from_slice::<Value>(status)?["status"] == "Success" => break,
+                [3, status @ ..] if skiff_json::from_slice::<Value>(status)?["status"] == "Success" => break,
                 [3, status @ ..] => bail!("an exec failed: {}", String::from_utf8_lossy(status)),
                 _ => {}
             }

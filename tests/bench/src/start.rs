@@ -5,10 +5,10 @@ use super::cluster;
 use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, bail};
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_cli::commands::cluster::is_ready;
 use skiff_cli::workload::image;
 use skiff_client::Api;
+use skiff_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -95,7 +95,7 @@ async fn until_ready(mut watch: hyper::body::Incoming, begun: Instant) -> anyhow
         pending.extend_from_slice(&data);
         while let Some(end) = pending.iter().position(|b| *b == b'\n') {
             let line: Vec<u8> = pending.drain(..=end).collect();
-            let event: Value = serde_json::from_slice(&line).context("an event of the watch is not JSON")?;
+            let event: Value = skiff_json::from_slice(&line).context("an event of the watch is not JSON")?;
             for (stage, (_, is_reached)) in reached.iter_mut().zip(STAGES) {
                 if stage.is_none() && is_reached(&event["object"]) {
                     *stage = Some(now);

@@ -4,11 +4,11 @@
 use super::cluster;
 use super::samples::ResultTable;
 use nix::sys::signal::Signal;
-use serde_json::json;
 use skiff_cli::commands::cluster::is_ready;
 use skiff_cli::commands::demo::client::{DemoClient, now_ms};
 use skiff_cli::commands::demo::traffic::{CLIENTS, between};
 use skiff_cli::workload::image;
+use skiff_json::json;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -10,7 +10,7 @@ use crate::first_hour::software;
 use crate::local::{Local, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_local::Direction;
 use std::time::Instant;
 

@@ -5,7 +5,7 @@ use super::site::{CsiFixture, claim, pod};
 use crate::local::wait_until;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
-use serde_json::json;
+use skiff_json::json;
 use std::fs;
 
 /// Injects a driver fault (`METHOD.HOW`) while `work` runs.

@@ -4,7 +4,7 @@ use crate::busybox;
 use crate::kubectl::Kubectl;
 use crate::local::{Local, text, wait_until};
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -3,7 +3,7 @@
 use super::site::{CsiFixture, claim, pod, secrets};
 use crate::local::text;
 use anyhow::ensure;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::process::Command;
 
 const SNAPSHOTS: &str = "snapshot.storage.k8s.io";
@@ -48,7 +48,7 @@ fn usage_stats(site: &CsiFixture<'_>) -> anyhow::Result<()> {
             && pod["network"]["txBytes"].is_u64()
     };
     let has_it = |text: &str| {
-        serde_json::from_str::<Value>(text)
+        skiff_json::from_str::<Value>(text)
             .is_ok_and(|all| all["pods"].as_array().is_some_and(|pods| pods.iter().any(is_it)))
     };
     site.k.until("get --raw /api/v1/nodes/a1/proxy/stats/summary", has_it).map(drop)

@@ -4,7 +4,7 @@ use super::{ExternalClient, apply};
 use crate::kubectl::{Kubectl, Running};
 use crate::local::wait_until;
 use anyhow::ensure;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_netlink::netns;
 use std::process::{Command, Stdio};
 

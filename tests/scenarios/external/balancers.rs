@@ -4,7 +4,7 @@ use super::{ExternalClient, apply, begin};
 use crate::local::{Local, wait_until};
 use crate::pods;
 use anyhow::ensure;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 fn service(name: &str, port: u16, more: Value) -> Value {
     let mut service = pods::service("web");

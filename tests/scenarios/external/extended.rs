@@ -5,7 +5,7 @@ use super::{ExternalClient, apply};
 use crate::kubectl::Kubectl;
 use crate::local::{TIMEOUT, wait_until};
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_netlink::netns;
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, UdpSocket};

@@ -6,7 +6,7 @@ use crate::kubectl::Kubectl;
 use crate::local::{Local, text};
 use crate::pods;
 use anyhow::ensure;
-use serde_json::json;
+use skiff_json::json;
 use skiff_netlink::netns;
 use std::process::Command;
 

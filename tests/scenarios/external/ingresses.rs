@@ -5,7 +5,7 @@ use crate::busybox::IMAGE;
 use crate::kubectl::Kubectl;
 use crate::local::{Local, wait_until};
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::io::{Read as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 

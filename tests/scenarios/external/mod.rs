@@ -10,7 +10,7 @@ use crate::kubectl::Kubectl;
 use crate::local::{Local, text, wait_until};
 use crate::{busybox, pods};
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_netlink::netns;
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpStream};

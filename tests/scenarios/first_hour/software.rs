@@ -6,8 +6,8 @@
 use crate::local::Local;
 use anyhow::{Context as _, ensure};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
-use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use skiff_json::{Value, json};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};

@@ -6,12 +6,12 @@ use crate::local::{block_on, text_of, wait_until};
 use crate::pods::PODS;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
 use skiff_cli::commands::cluster::LocalCluster;
 use skiff_csi::registration::registration_server::{Registration, RegistrationServer};
 use skiff_csi::registration::{Nothing, PluginInfo, RegistrationStatus};
 use skiff_devices::pb::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
 use skiff_devices::pb::dra::{ClaimList, Device, Prepared, PreparedClaims, Unprepared, UnpreparedClaims};
+use skiff_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -179,7 +179,7 @@ pub fn driver(node: &Node) -> anyhow::Result<()> {
     fs::remove_file(node.path("stuck"))?;
     node.wrote("waits", big)?;
     let records = node.data()?.join("agent/claims.json");
-    wait_until("two pods have claims", || Ok(serde_json::from_slice::<Vec<Value>>(&fs::read(&records)?)?.len() == 2))?;
+    wait_until("two pods have claims", || Ok(skiff_json::from_slice::<Vec<Value>>(&fs::read(&records)?)?.len() == 2))?;
     ensure!(prepared(node) == 2 && node.path("cdi/shared.json").exists(), "{} claims are prepared", prepared(node));
 
     node.delete(PODS)?;

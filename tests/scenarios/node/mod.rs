@@ -13,8 +13,8 @@ use crate::busybox;
 use crate::local::{Local, SKIFF, block_on, wait_until};
 use crate::pods::PODS;
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
 use skiff_cli::commands::cluster::LocalCluster;
+use skiff_json::{Value, json};
 use skiff_local::NodeSpec;
 use std::path::PathBuf;
 

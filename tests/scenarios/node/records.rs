@@ -10,7 +10,7 @@ use super::{NAME, NODE, Node, claims, devices, survival, volumes};
 use crate::local::{block_on, wait_until};
 use crate::pods::PODS;
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::fs;
 use std::os::unix::{fs::symlink, net::UnixStream};
 use tokio::runtime::Runtime;

@@ -7,7 +7,7 @@ use crate::pods::PODS;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_runtime::cgroup::Cgroup;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ fn processes(node: &Node, program: &str, part: &str) -> Vec<Pid> {
 }
 
 fn groups(node: &Node) -> anyhow::Result<Vec<Cgroup>> {
-    Ok(serde_json::from_slice(&std::fs::read(node.data()?.join("agent/run/cgroup.json"))?)?)
+    Ok(skiff_json::from_slice(&std::fs::read(node.data()?.join("agent/run/cgroup.json"))?)?)
 }
 
 fn kill_all(pids: Vec<Pid>) {

@@ -3,10 +3,10 @@
 
 use super::Node;
 use crate::local::block_on;
-use serde_json::json;
 use skiff_csi::csi::identity_server::{Identity, IdentityServer};
 use skiff_csi::csi::node_server::{self, NodeServer};
 use skiff_csi::csi::*;
+use skiff_json::json;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
 //! A direct reference implementation of NetworkPolicy semantics from the Kubernetes documentation. It shares no code
 //! with the enforcement.
 
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 

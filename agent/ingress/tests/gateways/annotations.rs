@@ -10,8 +10,8 @@ use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::Ingress;
-use serde_json::{Value, json};
 use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
+use skiff_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -67,12 +67,12 @@ impl World {
     /// Each Service has three pods, but `empty` has none and `tls` has one with an unknown CA. Namespace `d` has the
     /// Secret `users`.
     async fn new(ingresses: &[Value]) -> World {
-        let ingresses: Vec<Ingress> = serde_json::from_value(json!(ingresses)).unwrap();
+        let ingresses: Vec<Ingress> = skiff_json::from_value(json!(ingresses)).unwrap();
         let (routes, mut table) = (Arc::new(Routes::new(&ingresses, [])), Table::default());
         (table.certificates, table.routes) = (Arc::new(table.certificates.next(&routes, |_, _| None)), routes.clone());
         // ann:{PLAIN}secret
         let users = json!({"metadata": {}, "data": {"auth": "YW5uOntQTEFJTn1zZWNyZXQ="}});
-        let users: Secret = serde_json::from_value(users).unwrap();
+        let users: Secret = skiff_json::from_value(users).unwrap();
         table.load_passwords(|namespace, name| ((namespace, name) == ("d", "users")).then_some(&users));
         for target in routes.targets() {
             let one = || pod(target.service.clone());

@@ -62,7 +62,7 @@ impl ProxyConfig {
             self.authorities.iter().map(|(name, pem)| Part::Authority { name: (*name).into(), pem: pem.clone() }),
         );
         // Round-trip through the wire format.
-        let parts: Vec<Part> = serde_json::from_str(&serde_json::to_string(&parts).unwrap()).unwrap();
+        let parts: Vec<Part> = skiff_json::from_str(&skiff_json::to_string(&parts).unwrap()).unwrap();
         let (routes, mut table) = (Arc::new(Routes::new([], &parts)), Table::default());
         let secret = |_: &str, name: &str| Some(self.secrets.iter().find(|one| one.0 == name)?.1.clone());
         (table.certificates, table.routes) = (Arc::new(before.certificates.next(&routes, secret)), routes.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use serde_json::Value;
+use skiff_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
@@ -41,7 +41,7 @@ pub async fn call(program: &Path, variables: &[(&str, &str)], input: &Value, wit
     };
     let ended = tokio::time::timeout(within, run).await.ok();
     let (status, out, err) = ended.with_context(|| format!("it did not exit within {within:?} and was killed"))?;
-    let (status, output) = (status?, serde_json::from_str::<Value>(&out).unwrap_or_default());
+    let (status, output) = (status?, skiff_json::from_str::<Value>(&out).unwrap_or_default());
     if status.success() {
         return Ok(output);
     }

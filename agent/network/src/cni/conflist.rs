@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use skiff_netlink::Cidr;
 
 use crate::config::{HostPort, PodNetworkOptions};
@@ -24,9 +24,9 @@ pub struct Plugin {
     #[serde(rename = "type")]
     pub program: String,
     #[serde(default)]
-    capabilities: Map<String, Value>,
+    capabilities: Map,
     #[serde(flatten)]
-    rest: Map<String, Value>,
+    rest: Map,
 }
 
 impl Plugin {
@@ -48,7 +48,7 @@ impl ConfList {
                 dir.display()
             )
         })?;
-        let read = || ConfList::of(serde_json::from_slice(&std::fs::read(&file)?)?);
+        let read = || ConfList::of(skiff_json::from_slice(&std::fs::read(&file)?)?);
         read().with_context(|| format!("read {}", file.display()))
     }
 
@@ -57,7 +57,7 @@ impl ConfList {
             value = json!({"cniVersion": value["cniVersion"], "name": value["name"], "plugins": [value]});
         }
         let list: ConfList =
-            serde_json::from_value(value).context("it needs a cniVersion, a name, and plugins with a type")?;
+            skiff_json::from_value(value).context("it needs a cniVersion, a name, and plugins with a type")?;
         ensure!(list.cni_version.as_str() >= "0.3", "cniVersion {} is too old: 0.3.0 at least", list.cni_version);
         ensure!(!list.plugins.is_empty(), "it lists no plugins");
         ensure!(
@@ -72,12 +72,12 @@ impl ConfList {
     }
 
     /// Builds a plugin's stdin. `offered` holds the runtime configuration by capability.
-    pub fn input(&self, plugin: &Plugin, offered: &Map<String, Value>, previous: Option<&Value>) -> Value {
+    pub fn input(&self, plugin: &Plugin, offered: &Map, previous: Option<&Value>) -> Value {
         let mut input = Value::Object(plugin.rest.clone());
         for (field, text) in [("cniVersion", &self.cni_version), ("name", &self.name), ("type", &plugin.program)] {
             input[field] = text.as_str().into();
         }
-        let taken: Map<_, _> =
+        let taken: Map =
             offered.clone().into_iter().filter(|(capability, _)| plugin.has_capability(capability)).collect();
         if !taken.is_empty() {
             input["runtimeConfig"] = taken.into();
@@ -90,7 +90,7 @@ impl ConfList {
 }
 
 /// The runtime configuration by capability. `ranges` are this node's pod CIDRs.
-pub fn offered(options: &PodNetworkOptions, ranges: &[Cidr]) -> Map<String, Value> {
+pub fn offered(options: &PodNetworkOptions, ranges: &[Cidr]) -> Map {
     let port = |port: &HostPort| {
         let at = port.host_ip.map(|ip| ip.to_string()).unwrap_or_default();
         json!({"hostPort": port.host_port, "containerPort": port.container_port, "protocol": port.protocol.as_str(), "hostIP": at})

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use skiff_netlink::route::Rt;
 use skiff_netlink::{Cidr, netns};
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -52,7 +52,7 @@ struct AttachmentRecord {
     uid: String,
     arguments: String,
     list: ConfList,
-    offered: Map<String, Value>,
+    offered: Map,
     /// On disk only when all plugins have succeeded.
     result: Option<Value>,
 }
@@ -186,12 +186,12 @@ impl CniPlugins {
     }
 
     fn load(&self, uid: &str) -> Option<AttachmentRecord> {
-        serde_json::from_slice(&std::fs::read(self.file(uid)).ok()?).ok()
+        skiff_json::from_slice(&std::fs::read(self.file(uid)).ok()?).ok()
     }
 
     /// Synced, because plugin state survives a power failure.
     async fn save(&self, record: &AttachmentRecord) -> Result<()> {
-        let (file, bytes) = (self.file(&record.uid), serde_json::to_vec(record)?);
+        let (file, bytes) = (self.file(&record.uid), skiff_json::to_vec(record)?);
         let write = move || {
             let mut fresh = File::create(file.with_extension("new"))?;
             fresh.write_all(&bytes)?;

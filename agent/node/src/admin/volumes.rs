@@ -35,7 +35,7 @@ pub fn routes(data_dir: &Path, pods: PodDirectory) -> Router {
                 false => Err(std::io::Error::other("the node has no data for it")),
             };
             let result = result.map_err(|error| error.to_string().chars().take(500).collect::<String>());
-            let _ = write!(output, "\n{}", serde_json::json!(result)).and_then(|()| output.flush());
+            let _ = write!(output, "\n{}", skiff_json::json!(result)).and_then(|()| output.flush());
         });
         Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES))
     };

@@ -78,7 +78,7 @@ async fn serve(sockets: &Sockets, service: &Key, port: u16, ready: &watch::Recei
 }
 
 fn response((namespace, name): &Key, ready: usize) -> http::Result<Response<Full<Bytes>>> {
-    let body = serde_json::json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": ready, "serviceProxyHealthy": true});
+    let body = skiff_json::json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": ready, "serviceProxyHealthy": true});
     Response::builder()
         .status(if ready > 0 { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE })
         .header("content-type", "application/json")

@@ -69,8 +69,8 @@ fn port<'s>(service: &'s Service, wanted: &Port) -> Option<&'s ServicePort> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
     use skiff_api::ingress::{EXCLUDED, PORTS, WITHHELD};
+    use skiff_json::{Value, json};
     use skiff_proto::fleet::Object;
 
     #[test]

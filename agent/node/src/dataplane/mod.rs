@@ -89,7 +89,7 @@ impl DataPlane {
             link: link.clone(),
             node: options.node.clone(),
             started: Instant::now(),
-            config: serde_json::to_string(&config)?,
+            config: skiff_json::to_string(&config)?,
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
             status: watch::Sender::default(),

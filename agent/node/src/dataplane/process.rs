@@ -60,7 +60,7 @@ pub fn maybe_run() {
 /// stdin.
 fn detach() -> anyhow::Result<((Config, String), std::os::unix::net::UnixStream)> {
     let text = std::env::var(protocol::CONFIG_VARIABLE).context("only an agent starts this process")?;
-    let config: Config = serde_json::from_str(&text).context("reading the configuration")?;
+    let config: Config = skiff_json::from_str(&text).context("reading the configuration")?;
     nix::unistd::setsid().context("starting a session")?;
     nix::sys::prctl::set_name(c"skiff-dataplane")?;
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));

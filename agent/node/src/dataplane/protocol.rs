@@ -103,7 +103,7 @@ impl Update {
         for (key, was, is) in before.differences(now) {
             let [was, is] = [was, is].map(|object| object.filter(|object| is_needed(key, object)));
             if was.is_some() || is.is_some() {
-                let json = is.and_then(|object| serde_json::to_vec(&**object).ok()).unwrap_or_default().into();
+                let json = is.and_then(|object| skiff_json::to_vec(&**object).ok()).unwrap_or_default().into();
                 let (namespace, name) = key.clone();
                 self.objects.push(Object { resource: resource.into(), namespace, name, json, ..Object::default() });
             }
@@ -177,7 +177,7 @@ pub async fn read_tag(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn only_secrets_with_a_certificate_leave_the_agent() {

@@ -1,8 +1,8 @@
 //! Pod network and disk usage for the kubelet Summary API and volume metrics. It requires directory walks and CSI
 //! calls, so it is not part of the samples sent with heartbeats.
 
-use serde_json::{Value, json};
 use skiff_daemon::metrics::{family, labels};
+use skiff_json::{Value, json};
 use skiff_pods::{DiskUsage, PodDirectory, PodSnapshot, claim_of};
 use skiff_volumes::{VolumeStats, VolumeUsage};
 use std::collections::BTreeMap;

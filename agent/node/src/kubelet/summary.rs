@@ -1,7 +1,7 @@
 //! `/stats/summary`: the kubelet Summary API. Source: the `stats.k8s.io/v1alpha1` types.
 
 use super::sample::{PodSample, UsageSample};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_runtime::Stats;
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

@@ -279,7 +279,7 @@ impl Link {
         match report {
             Report::Pressure(pressure) => self.change_state(|state| state.pressure = pressure),
             Report::PodStatus { namespace, name, uid, status } => {
-                let status_json = serde_json::to_vec(&*status).unwrap_or_default().into();
+                let status_json = skiff_json::to_vec(&*status).unwrap_or_default().into();
                 lock(&self.inner.outbox).set_status(pb::PodStatus { namespace, name, uid, status_json });
             }
             Report::PodGone { namespace, name, uid } => {

@@ -98,7 +98,7 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use std::sync::Arc;
 
     fn sent(outbox: &mut Outbox) -> String {
@@ -126,7 +126,7 @@ mod tests {
         for (uid, reason) in pods {
             let conditions = json!([{"type": "Ready", "status": "False", "reason": reason}]);
             let pod = json!({"metadata": {"uid": uid}, "status": {"conditions": conditions}});
-            let pod = serde_json::from_value(pod).expect("a pod");
+            let pod = skiff_json::from_value(pod).expect("a pod");
             desired.pods.insert(("a".into(), (*uid).into()), Arc::new(pod));
         }
         desired

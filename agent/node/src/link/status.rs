@@ -60,7 +60,7 @@ pub fn is_status_stale(tables: &Tables, own: &str, ready: bool, objects: &[pb::O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn corrections_are_rate_limited() {

@@ -10,7 +10,7 @@ use super::mirror::{MIRROR, api_uid, is_mirror, local_uid};
 use super::requests::request;
 use files::ManifestFiles;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_pods::{DesiredState, Key, ObjectMap, PodEvent, Report};
 use skiff_types::meta;
 use std::collections::BTreeMap;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use skiff_api::admission::limits::pod_total;
+use skiff_json::json;
 use tokio::sync::watch;
 
 use crate::spec::resources::{NodeCapacity, overhead};

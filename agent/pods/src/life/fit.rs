@@ -202,17 +202,17 @@ impl Drop for Occupant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     /// The reason for which a pod with this spec is rejected beside one with 1 CPU, 1 GPU and two host ports.
     fn reason(spec: Value) -> String {
-        let pod = |spec: Value| -> Pod { serde_json::from_value(json!({ "spec": spec })).unwrap() };
+        let pod = |spec: Value| -> Pod { skiff_json::from_value(json!({ "spec": spec })).unwrap() };
         let ports = json!([{"hostPort": 80}, {"hostPort": 53, "hostIP": "192.0.2.1", "protocol": "UDP"}]);
         let other = pod(
             json!({"containers": [{"ports": ports, "resources": {"requests": {"cpu": "1", "a.example/gpu": "1"}}}]}),
         );
         let node = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}, "status": {"allocatable": {"a.example/gpu": "2"}}});
-        let node = serde_json::from_value(node).unwrap();
+        let node = skiff_json::from_value(node).unwrap();
         let capacity = NodeCapacity { cpu_millis: 2000, memory_bytes: 1000, ephemeral_storage_bytes: 1000 };
         let (pod, offer) = (pod(spec), NodeAllocatable { capacity, max_pods: 2, node: Some(&node) });
         rejection(&pod, &Footprint::of(&pod), &[&Footprint::of(&other)], &offer)

@@ -187,7 +187,7 @@ impl LeaseHolder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn lapse_raises_required_revision() {
@@ -207,7 +207,7 @@ mod tests {
         let pod = |metadata: Value, volume: Value| -> Pod {
             let mut pod = json!({"metadata": metadata, "spec": {"containers": [], "volumes": [volume]}});
             (pod["metadata"]["name"], pod["metadata"]["namespace"]) = (json!("p"), json!("d"));
-            serde_json::from_value(pod).unwrap()
+            skiff_json::from_value(pod).unwrap()
         };
         let scratch = || json!({"name": "v", "emptyDir": {}});
         let leased = || json!({"uid": "u", "annotations": {LEASE: "7"}});

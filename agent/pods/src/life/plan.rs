@@ -312,15 +312,15 @@ fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &Obs
 mod tests {
     use super::*;
     use crate::life::observed::Exit;
-    use serde_json::json;
+    use skiff_json::json;
 
-    fn pod(spec: serde_json::Value, deleted: bool) -> Pod {
+    fn pod(spec: skiff_json::Value, deleted: bool) -> Pod {
         let mut object = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         if deleted {
             object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
             object["metadata"]["deletionGracePeriodSeconds"] = json!(7);
         }
-        serde_json::from_value(object).unwrap()
+        skiff_json::from_value(object).unwrap()
     }
 
     fn exited(code: i32, finished_ms: u64) -> Stage {
@@ -382,7 +382,7 @@ mod tests {
 
     #[test]
     fn containers_in_order() {
-        let check = |spec: serde_json::Value, stages: &[(&str, Stage, bool)], expect: &str| {
+        let check = |spec: skiff_json::Value, stages: &[(&str, Stage, bool)], expect: &str| {
             let pod = pod(spec.clone(), false);
             let got =
                 plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed(stages), 1_000_000);

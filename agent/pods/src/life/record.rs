@@ -30,7 +30,7 @@ impl PodRecord {
     pub fn save(&self, dir: &Path) -> io::Result<()> {
         private::dir(dir)?;
         let fresh = dir.join("record.json.new");
-        private::write(&fresh, &serde_json::to_vec(self)?)?;
+        private::write(&fresh, &skiff_json::to_vec(self)?)?;
         // ext4 flushes a file that is renamed over another, which would delay the next save.
         match renameat2(AT_FDCWD, &fresh, AT_FDCWD, &dir.join(FILE), RenameFlags::RENAME_EXCHANGE) {
             Ok(()) => fs::remove_file(fresh),
@@ -40,6 +40,6 @@ impl PodRecord {
 
     /// The record in a pod's directory, if there is a readable one.
     pub fn load(dir: &Path) -> Option<PodRecord> {
-        serde_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()
+        skiff_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()
     }
 }

@@ -78,22 +78,22 @@ pub fn message(pod: &Pod, what: &str, error: &str) -> String {
         generation: pod.metadata.generation.unwrap_or(0),
         error,
     };
-    format!("{what}: {}", serde_json::to_string(&all).unwrap_or_default())
+    format!("{what}: {}", skiff_json::to_string(&all).unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn resize_policy_applies_per_resource() {
-        let container: Container = serde_json::from_value(json!({"name": "c", "resizePolicy": [
+        let container: Container = skiff_json::from_value(json!({"name": "c", "resizePolicy": [
             {"resourceName": "cpu", "restartPolicy": "NotRequired"},
             {"resourceName": "memory", "restartPolicy": "RestartContainer"}]}))
         .unwrap();
-        let check = |from: serde_json::Value, to: serde_json::Value, expect: bool| {
-            let of = |value: &serde_json::Value| serde_json::from_value(value.clone()).unwrap();
+        let check = |from: skiff_json::Value, to: skiff_json::Value, expect: bool| {
+            let of = |value: &skiff_json::Value| skiff_json::from_value(value.clone()).unwrap();
             assert_eq!(needs_restart(&container, &of(&from), &of(&to)), expect, "{from} {to}");
         };
         let limits = |cpu: &str, memory: &str| json!({"limits": {"cpu": cpu, "memory": memory}});
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn event_message_lists_all_resources() {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"generation": 2},
+        let pod: Pod = skiff_json::from_value(json!({"metadata": {"generation": 2},
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1"}}}]}}))
         .unwrap();
         let expect =

@@ -89,7 +89,7 @@ mod tests {
     use super::RestartAction::{Nothing, Restart, RestartAll};
     use super::*;
     use crate::life::observed::{ContainerObserved, Exit};
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     fn rule(action: &str, operator: &str, code: i32) -> Value {
         json!({"action": action, "exitCodes": {"operator": operator, "values": [code]}})
@@ -101,7 +101,7 @@ mod tests {
         let check = |list: &str, pod: &str, own: Option<&str>, rules: &[Value], expect: [RestartAction; 3]| {
             let spec =
                 json!({"restartPolicy": pod, list: [{"name": "c", "restartPolicy": own, "restartPolicyRules": rules}]});
-            let typed = serde_json::from_value(spec.clone()).unwrap();
+            let typed = skiff_json::from_value(spec.clone()).unwrap();
             assert_eq!([0, 1, 2].map(|code| next(&typed, "c", code)), expect, "{spec}");
         };
         let (main, init, never) = ("containers", "initContainers", Some("Never"));
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn restart_all_backs_off() {
         let trigger = json!({"name": "c", "restartPolicyRules": [rule("RestartAllContainers", "In", 0)]});
-        let spec = serde_json::from_value(json!({"containers": [trigger]})).unwrap();
+        let spec = skiff_json::from_value(json!({"containers": [trigger]})).unwrap();
         let containers = [("c".to_owned(), ContainerObserved::default())].into();
         let mut observed = ObservedPod { containers, ..ObservedPod::default() };
         for (finished_ms, expect) in [(1_000, 1_000), (2_000, 12_000), (13_000, 33_000)] {

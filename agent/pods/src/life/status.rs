@@ -429,11 +429,11 @@ impl Conditions<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn rejected_pod_reports_only_its_reason() {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": {
+        let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": {
             "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}}))
         .unwrap();
         let end =
@@ -449,7 +449,7 @@ mod tests {
         let written =
             json!([{"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": "old"}]);
         let pod: Pod =
-            serde_json::from_value(json!({"spec": {"containers": []}, "status": {"conditions": written}})).unwrap();
+            skiff_json::from_value(json!({"spec": {"containers": []}, "status": {"conditions": written}})).unwrap();
         let check = |disruption: Option<&str>, expect: &str| {
             let observed = ObservedPod { disruption: disruption.map(str::to_owned), ..ObservedPod::default() };
             let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn while_init_containers_run() {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": {
+        let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": {
             "initContainers": [{"name": "i"}, {"name": "side", "restartPolicy": "Always"}], "containers": [{"name": "a"}]}}))
         .unwrap();
         let check = |stages: &[(&str, Stage)], expect: &[(&str, bool, &str)], message: &str| {

@@ -133,7 +133,7 @@ impl Transitions {
 mod tests {
     use super::*;
     use crate::pressure::signals::Signal;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn condition_persists_for_transition_period() {
@@ -160,7 +160,7 @@ mod tests {
     fn admission_under_pressure() {
         let check = |pressure: [bool; 3], spec: Value, expect: &str| {
             let [memory, disk, pids] = pressure;
-            let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            let pod = skiff_json::from_value(json!({"spec": spec})).unwrap();
             let end = Pressure { memory, disk, pids }.rejection(&pod);
             assert_eq!(end.map(|end| end.message).unwrap_or_default(), expect, "{pressure:?} {spec}");
         };

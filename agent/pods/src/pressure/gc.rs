@@ -90,12 +90,12 @@ pub fn remove_logs(config: &PodsConfig, directory: &PodDirectory) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn lists_images_that_a_pod_needs() {
         let check = |phase: &str, spec: Value, expect: &[&str]| {
-            let pod = serde_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap();
+            let pod = skiff_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap();
             assert_eq!(named_images(&pod), expect, "{phase} {spec}");
         };
         let one = |image: &str| json!([{"name": "c", "image": image}]);

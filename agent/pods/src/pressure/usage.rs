@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
-use serde_json::json;
 use skiff_api::admission::limits::pod_total;
+use skiff_json::json;
 use skiff_runtime::Pod as RuntimePod;
 use skiff_types::quantity::Quantity;
 

@@ -112,16 +112,16 @@ async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn builds_checks_from_probes() {
-        let container: Container = serde_json::from_value(
+        let container: Container = skiff_json::from_value(
             json!({"env": [{"name": "A", "value": "1"}], "ports": [{"name": "web", "containerPort": 8080}]}),
         )
         .unwrap();
-        let check = |probe: serde_json::Value, expect: Result<ProbeCheck, &str>| {
-            let probe: Probe = serde_json::from_value(probe).unwrap();
+        let check = |probe: skiff_json::Value, expect: Result<ProbeCheck, &str>| {
+            let probe: Probe = skiff_json::from_value(probe).unwrap();
             let got = ProbeCheck::from_probe(&probe, &container);
             match expect {
                 Ok(run) => assert_eq!(got, Ok(run)),

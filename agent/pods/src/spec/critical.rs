@@ -21,12 +21,12 @@ pub fn is_static(pod: &Pod) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn by_priority_or_source() {
         let check = |pod: Value, expect: bool| {
-            assert_eq!(is_critical(&serde_json::from_value(pod.clone()).unwrap()), expect, "{pod}");
+            assert_eq!(is_critical(&skiff_json::from_value(pod.clone()).unwrap()), expect, "{pod}");
         };
         let noted = |key: &str, value: &str| json!({"metadata": {"annotations": {key: value}}});
         check(json!({}), false);

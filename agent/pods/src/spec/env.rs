@@ -198,7 +198,7 @@ fn service_variables(service: &Service) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use std::sync::Arc;
 
     fn desired() -> DesiredState {
@@ -207,16 +207,16 @@ mod tests {
         let service = json!({"metadata": {"name": "my-web", "namespace": "n"},
             "spec": {"clusterIP": "10.43.0.7", "ports": [{"port": 80, "name": "http"}]}});
         let mut desired = DesiredState::default();
-        desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(serde_json::from_value(map).unwrap()));
-        desired.secrets.insert(("n".into(), "s".into()), Arc::new(serde_json::from_value(secret).unwrap()));
-        desired.services.insert(("n".into(), "my-web".into()), Arc::new(serde_json::from_value(service).unwrap()));
+        desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(skiff_json::from_value(map).unwrap()));
+        desired.secrets.insert(("n".into(), "s".into()), Arc::new(skiff_json::from_value(secret).unwrap()));
+        desired.services.insert(("n".into(), "my-web".into()), Arc::new(skiff_json::from_value(service).unwrap()));
         desired
     }
 
     #[test]
     fn sources() {
-        let check = |container: serde_json::Value, expect: Result<&[(&str, &str)], &str>| {
-            let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"},
+        let check = |container: skiff_json::Value, expect: Result<&[(&str, &str)], &str>| {
+            let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"},
                 "spec": {"containers": [container], "enableServiceLinks": false}}))
             .unwrap();
             let own = &pod.spec.as_ref().unwrap().containers[0];

@@ -59,11 +59,11 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn paths() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = skiff_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"a": "1", "b/c": "x\"y"}},
             "spec": {"containers": [], "serviceAccountName": "sa"}
         }))

@@ -27,7 +27,7 @@ fn requested(resources: Option<&ResourceRequirements>) -> Pages {
 }
 
 fn total(pod: &Pod) -> Pages {
-    let all = pod_total(&serde_json::json!(pod), "limits");
+    let all = pod_total(&skiff_json::json!(pod), "limits");
     all.iter().filter_map(|(name, amount)| Some((size(name)?, u64::try_from(amount.value()).ok()?))).collect()
 }
 

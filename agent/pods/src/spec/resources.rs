@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use serde_json::json;
 use skiff_api::admission::limits::pod_total;
+use skiff_json::json;
 use skiff_runtime::Resources;
 use skiff_types::quantity::Quantity as Parsed;
 
@@ -227,13 +227,13 @@ pub fn resource_field(
 mod tests {
     use super::*;
 
-    fn container(resources: serde_json::Value) -> Container {
-        serde_json::from_value(json!({"name": "c", "resources": resources})).unwrap()
+    fn container(resources: skiff_json::Value) -> Container {
+        skiff_json::from_value(json!({"name": "c", "resources": resources})).unwrap()
     }
 
     #[test]
     fn limits_for_the_kernel() {
-        let check = |resources: serde_json::Value, shares: u64, quota: i64, memory: u64| {
+        let check = |resources: skiff_json::Value, shares: u64, quota: i64, memory: u64| {
             let got = container_resources(&container(resources.clone()));
             assert_eq!((got.cpu_shares, got.cpu_quota_us, got.memory_bytes), (shares, quota, memory), "{resources}");
         };
@@ -249,7 +249,7 @@ mod tests {
             let init = json!({"restartPolicy": policy, "resources": {"requests": {"cpu": init}}});
             let pod =
                 json!({"spec": {"initContainers": [init], "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
-            assert_eq!(pod_resources(&serde_json::from_value(pod).unwrap()).cpu_shares, expect, "{init}");
+            assert_eq!(pod_resources(&skiff_json::from_value(pod).unwrap()).cpu_shares, expect, "{init}");
         };
         check("500m", None, 1024);
         check("2", None, 2048);
@@ -258,9 +258,9 @@ mod tests {
 
     #[test]
     fn classes() {
-        let check = |resources: serde_json::Value, expect: &str| {
+        let check = |resources: skiff_json::Value, expect: &str| {
             let pod: Pod =
-                serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
+                skiff_json::from_value(json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
                     .unwrap();
             assert_eq!(qos_class(&pod), expect, "{pod:?}");
         };

@@ -31,14 +31,14 @@ fn named<'a>(pod: &'a Pod, container: &'a Container) -> Result<Option<&'a str>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn container_profile_overrides_pod() {
         let local = |name: &str| json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}});
-        let pod = serde_json::from_value(json!({"spec": {"securityContext": local("pod")}})).unwrap();
+        let pod = skiff_json::from_value(json!({"spec": {"securityContext": local("pod")}})).unwrap();
         let check = |own: Value, expect: Result<Option<&str>, ()>| {
-            let container = serde_json::from_value(json!({"securityContext": own})).unwrap();
+            let container = skiff_json::from_value(json!({"securityContext": own})).unwrap();
             assert_eq!(named(&pod, &container).map_err(drop), expect, "{own}");
         };
         check(json!({}), Ok(Some("pod")));

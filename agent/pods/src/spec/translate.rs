@@ -335,16 +335,16 @@ fn signal_number(text: &str) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn spec(
-        pod_security: serde_json::Value,
-        container: serde_json::Value,
+        pod_security: skiff_json::Value,
+        container: skiff_json::Value,
         user: &str,
     ) -> Result<ContainerSpec, String> {
         let mut container = container;
         container["name"] = json!("c");
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"},
+        let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"containers": [container], "securityContext": pod_security}}))
         .unwrap();
         let config = ImageConfig {
@@ -384,7 +384,7 @@ mod tests {
 
     #[test]
     fn commands() {
-        let check = |container: serde_json::Value, expect: &[&str]| {
+        let check = |container: skiff_json::Value, expect: &[&str]| {
             let got = spec(json!({}), container, "").unwrap();
             assert_eq!(got.args, expect);
             assert_eq!(got.env[0].1, "own");
@@ -400,7 +400,7 @@ mod tests {
     #[test]
     fn users() {
         let check =
-            |pod: serde_json::Value, container: serde_json::Value, user: &str, expect: Result<Option<u32>, &str>| {
+            |pod: skiff_json::Value, container: skiff_json::Value, user: &str, expect: Result<Option<u32>, &str>| {
                 let got = spec(pod, json!({ "securityContext": container }), user).map(|spec| spec.security.uid);
                 match expect {
                     Ok(uid) => assert_eq!(got, Ok(uid)),
@@ -442,7 +442,7 @@ mod tests {
     fn no_seccomp_profile_is_unconfined_unless_the_node_has_a_default() {
         let check = |kind: Option<&str>, expect: [bool; 2]| {
             let profile = kind.map(|kind| json!({"type": kind}));
-            let container = serde_json::from_value(json!({"securityContext": {"seccompProfile": profile}})).unwrap();
+            let container = skiff_json::from_value(json!({"securityContext": {"seccompProfile": profile}})).unwrap();
             let unconfined = |default| {
                 security(&Pod::default(), &container, &ImageConfig::default(), default).unwrap().seccomp_unconfined
             };

@@ -201,16 +201,16 @@ pub fn resolver(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn resolvers() {
         let host = ResolvConf::parse("nameserver 127.0.0.53\nnameserver 9.9.9.9\nsearch lan .\noptions edns0\n");
         assert_eq!(host.nameservers, ["9.9.9.9"]);
-        let check = |spec: serde_json::Value, expect: &str| {
+        let check = |spec: skiff_json::Value, expect: &str| {
             let mut spec = spec;
             spec["containers"] = json!([]);
-            let spec: PodSpec = serde_json::from_value(spec).unwrap();
+            let spec: PodSpec = skiff_json::from_value(spec).unwrap();
             assert_eq!(resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &host).text(), expect, "{spec:?}");
         };
         check(
@@ -239,11 +239,11 @@ mod tests {
 
     #[test]
     fn sets_hostname_as_fqdn() {
-        let check = |spec: serde_json::Value, expect: Result<&str, &str>| {
+        let check = |spec: skiff_json::Value, expect: Result<&str, &str>| {
             let mut spec = spec;
             spec["containers"] = json!([]);
             let pod: Pod =
-                serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).unwrap();
+                skiff_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).unwrap();
             let got = kernel_hostname(&pod, &hostname(&pod, "node"), "cluster.local");
             match expect {
                 Ok(name) => assert_eq!(got.as_deref(), Ok(name)),
@@ -259,8 +259,8 @@ mod tests {
 
     #[test]
     fn names() {
-        let check = |pod: serde_json::Value, expect_name: &str, expect_line: &str| {
-            let pod: Pod = serde_json::from_value(pod).unwrap();
+        let check = |pod: skiff_json::Value, expect_name: &str, expect_line: &str| {
+            let pod: Pod = skiff_json::from_value(pod).unwrap();
             let name = hostname(&pod, "node");
             assert_eq!(name, expect_name);
             let text = hosts(&pod, &name, "cluster.local", &["10.0.0.1".into()], "1.2.3.4 host");

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use serde_json::json;
 use skiff_api::admission::limits::pod_total;
+use skiff_json::json;
 use skiff_runtime::{Phase, Pod as RuntimePod};
 use skiff_types::quantity::Quantity;
 
@@ -141,7 +141,7 @@ impl StorageLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
+    use skiff_json::Value;
 
     fn pod(limits: [&str; 2], size_limit: Value) -> Pod {
         let container = |name: &str, limit: &str| match limit {
@@ -151,7 +151,7 @@ mod tests {
         let volumes = json!([{"name": "v", "emptyDir": {"sizeLimit": size_limit}},
             {"name": "m", "emptyDir": {"medium": "Memory", "sizeLimit": "1"}}]);
         let containers = json!([container("a", limits[0]), container("b", limits[1])]);
-        serde_json::from_value(json!({"spec": {"containers": containers, "volumes": volumes}})).unwrap()
+        skiff_json::from_value(json!({"spec": {"containers": containers, "volumes": volumes}})).unwrap()
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub fn create(volume: &Path, path: &Path, what: EntryKind) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use std::fs;
 
     #[test]
@@ -70,7 +70,7 @@ mod tests {
         let check = |mounts: &[(&str, &str)], expect: &[(&str, &str)]| {
             let mounts: Vec<_> = mounts.iter().map(|(name, at)| json!({"name": name, "mountPath": at})).collect();
             let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": mounts}]}});
-            let found = by_volume(&serde_json::from_value(pod).unwrap()).remove("v").unwrap_or_default();
+            let found = by_volume(&skiff_json::from_value(pod).unwrap()).remove("v").unwrap_or_default();
             let found: Vec<_> =
                 found.iter().map(|point| (point.path.to_str().unwrap(), point.volume.as_str())).collect();
             assert_eq!(found, expect, "{mounts:?}");

@@ -214,19 +214,19 @@ pub fn fs_group(pod: &Pod) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use std::sync::Arc;
 
     #[test]
     fn content() {
         let mut desired = DesiredState::default();
         let map = json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AA=="}});
-        desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(serde_json::from_value(map).unwrap()));
+        desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(skiff_json::from_value(map).unwrap()));
         let tokens = BTreeMap::from([(("api".to_owned(), 600), "token".to_owned())]);
-        let check = |volume: serde_json::Value, expect: Result<&[(&str, &str, u32)], &str>| {
+        let check = |volume: skiff_json::Value, expect: Result<&[(&str, &str, u32)], &str>| {
             let mut volume = volume;
             volume["name"] = json!("v");
-            let pod: Pod = serde_json::from_value(
+            let pod: Pod = skiff_json::from_value(
                 json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [], "volumes": [volume]}}),
             )
             .unwrap();
@@ -278,7 +278,7 @@ mod tests {
         let check = |pod: Option<i64>, own: [Option<i64>; 2], expect: Option<u32>| {
             let [main, init] = own.map(|user| json!([{"securityContext": {"runAsUser": user}}]));
             let spec = json!({"securityContext": {"runAsUser": pod}, "containers": main, "initContainers": init});
-            assert_eq!(only_user(&serde_json::from_value(json!({"spec": spec})).unwrap()), expect, "{spec}");
+            assert_eq!(only_user(&skiff_json::from_value(json!({"spec": spec})).unwrap()), expect, "{spec}");
         };
         check(Some(5), [None, None], Some(5));
         check(None, [Some(6), Some(6)], Some(6));

@@ -54,7 +54,7 @@ fn is_used(volume: &PersistentVolume, directory: &PodDirectory) -> bool {
     let claim = ("persistentvolumeclaims", name.clone());
     let pods = directory.all();
     let mut in_namespace = pods.iter().filter(|((of, _), _)| of == namespace);
-    in_namespace.any(|(_, pod)| reads::of_pod(&serde_json::json!(*pod.object)).contains(&claim))
+    in_namespace.any(|(_, pod)| reads::of_pod(&skiff_json::json!(*pod.object)).contains(&claim))
 }
 
 /// Returns true if the data is gone.

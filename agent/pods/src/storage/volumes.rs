@@ -287,13 +287,13 @@ fn host_path(path: &Path, source: &HostPathVolumeSource) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use std::sync::Arc;
 
     #[test]
     fn memory_and_unknown_kinds() {
-        let check = |volume: serde_json::Value, expect: Option<bool>| {
-            let volume: Volume = serde_json::from_value(volume).unwrap();
+        let check = |volume: skiff_json::Value, expect: Option<bool>| {
+            let volume: Volume = skiff_json::from_value(volume).unwrap();
             let at = VolumeRoots {
                 own: Path::new("/v"),
                 persistent: Path::new("/kept"),
@@ -315,10 +315,10 @@ mod tests {
 
     #[test]
     fn resolves_persistent_volumes() {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).unwrap();
-        let check = |volume: serde_json::Value, spec: serde_json::Value, expect: Result<(&str, bool), &str>| {
+        let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).unwrap();
+        let check = |volume: skiff_json::Value, spec: skiff_json::Value, expect: Result<(&str, bool), &str>| {
             let mut volumes = ObjectMap::default();
-            let bound = serde_json::from_value(json!({"metadata": {"name": "pv"}, "spec": spec})).unwrap();
+            let bound = skiff_json::from_value(json!({"metadata": {"name": "pv"}, "spec": spec})).unwrap();
             volumes.insert(("n".into(), "c".into()), Arc::new(bound));
             let mut wanted = volume.clone();
             wanted["name"] = json!("v");
@@ -330,7 +330,7 @@ mod tests {
                 node: "n1",
                 volumes: &volumes,
             };
-            let found = resolve(&pod, &serde_json::from_value(wanted).unwrap(), at);
+            let found = resolve(&pod, &skiff_json::from_value(wanted).unwrap(), at);
             match expect {
                 Ok((path, read_only)) => {
                     let found = found.unwrap();

@@ -1,7 +1,7 @@
 //! Node admission of pods that bypass the scheduler.
 
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 use super::fixture::{Node, Test, equal, once, ready, script, with};
 

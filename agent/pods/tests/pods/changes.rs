@@ -1,7 +1,7 @@
 //! Tests of changes to a running pod: ephemeral containers, storage limits and image patches.
 
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 use super::fixture::{IMAGE, Test, equal, once, ready, script, with};
 

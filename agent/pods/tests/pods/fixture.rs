@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodStatus};
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_pods::{
     ContainerDefaults, DesiredState, HostPort, Lease, LogRange, LogRequest, NodeCapacity, NodeSource, PodEvent,
     PodIdentity, PodManager, PodNetwork, PodsConfig, PodsDeps, PressureConfig, RegistryImages, Report, RuntimeClasses,
@@ -98,7 +98,7 @@ struct Labelled;
 impl NodeSource for Labelled {
     fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, skiff_pods::NodeError>> {
         let node = json!({"metadata": {"name": "node-1", "labels": {"disk": "ssd"}}});
-        async { serde_json::from_value(node).map_err(|error| error.to_string().into()) }.boxed()
+        async { skiff_json::from_value(node).map_err(|error| error.to_string().into()) }.boxed()
     }
 }
 
@@ -224,7 +224,7 @@ impl Node {
         self.desired.send_modify(|desired| {
             let mut object = json!({"metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}")}});
             merge(&mut object, change);
-            let pod: Pod = serde_json::from_value(object).unwrap();
+            let pod: Pod = skiff_json::from_value(object).unwrap();
             let desired = Arc::make_mut(desired);
             desired.pods.insert(("default".into(), name.into()), Arc::new(pod));
         });

@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 
 use super::fixture::{Test, once, ready, script, with};
 

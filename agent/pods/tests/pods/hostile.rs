@@ -1,7 +1,7 @@
 //! Tests with resource-hungry containers: each is limited and reported in an event, without affecting its neighbour.
 
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 use skiff_pods::SoftEviction;
 
 use super::fixture::{Test, equal, once, ready, script, with};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 
 use super::fixture::{IMAGE, Test, equal, with};
 
@@ -88,7 +88,7 @@ fn a_missing_object_is_one_event() -> Result<(), Failed> {
         }
         let map = json!({"metadata": {"name": "late"}, "data": {"a": "here"}});
         node.change(|desired| {
-            let map = std::sync::Arc::new(serde_json::from_value(map).unwrap());
+            let map = std::sync::Arc::new(skiff_json::from_value(map).unwrap());
             desired.config_maps.insert(("default".into(), "late".into()), map);
         });
         node.until_ready("waits").await

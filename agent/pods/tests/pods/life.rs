@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 
 use super::fixture::{IMAGE, Test, UNLUCKY, equal, ready, with};
 
@@ -20,7 +20,7 @@ pub const TESTS: &[Test] = &[
     ("life::panic_affects_only_one_pod", panic_affects_only_one_pod),
 ];
 
-fn sh(script: &str) -> serde_json::Value {
+fn sh(script: &str) -> skiff_json::Value {
     json!({"name": "main", "image": IMAGE, "command": ["sh", "-c", script]})
 }
 
@@ -31,9 +31,9 @@ fn everything_at_once() -> Result<(), Failed> {
             let map = json!({"metadata": {"name": "cm"}, "data": {"color": "blue", "size": "9"}});
             let secret = json!({"metadata": {"name": "s"}, "data": {"pw": "c2VjcmV0"}});
             let root = json!({"metadata": {"name": "kube-root-ca.crt"}, "data": {"ca.crt": "CA"}});
-            desired.config_maps.insert(key("cm"), Arc::new(serde_json::from_value(map).unwrap()));
-            desired.config_maps.insert(key("kube-root-ca.crt"), Arc::new(serde_json::from_value(root).unwrap()));
-            desired.secrets.insert(key("s"), Arc::new(serde_json::from_value(secret).unwrap()));
+            desired.config_maps.insert(key("cm"), Arc::new(skiff_json::from_value(map).unwrap()));
+            desired.config_maps.insert(key("kube-root-ca.crt"), Arc::new(skiff_json::from_value(root).unwrap()));
+            desired.secrets.insert(key("s"), Arc::new(skiff_json::from_value(secret).unwrap()));
         });
         let token = json!({"name": "token", "projected": {"sources": [{"serviceAccountToken": {"path": "token"}},
             {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
@@ -80,7 +80,7 @@ fn everything_at_once() -> Result<(), Failed> {
         // A changed ConfigMap reaches the running container.
         node.change(|desired| {
             let map = json!({"metadata": {"name": "cm"}, "data": {"color": "red", "size": "9"}});
-            desired.config_maps.insert(("default".into(), "cm".into()), Arc::new(serde_json::from_value(map).unwrap()));
+            desired.config_maps.insert(("default".into(), "cm".into()), Arc::new(skiff_json::from_value(map).unwrap()));
         });
         let file = node.dir.join("pods/uid-all/volumes/cm/color");
         let mut looks = 0;
@@ -107,7 +107,7 @@ fn everything_at_once() -> Result<(), Failed> {
 }
 
 /// The pod's current desired spec.
-fn status_spec(node: &super::fixture::Node, name: &str) -> serde_json::Value {
+fn status_spec(node: &super::fixture::Node, name: &str) -> skiff_json::Value {
     let desired = node.desired.borrow();
     let pod = desired.pods.get(&("default".into(), name.into()));
     json!(pod.and_then(|pod| pod.spec.clone()))
@@ -185,7 +185,7 @@ fn reports_and_waits_for_missing_objects() -> Result<(), Failed> {
             let map = json!({"metadata": {"name": "late"}, "data": {"a": "here"}});
             desired
                 .config_maps
-                .insert(("default".into(), "late".into()), Arc::new(serde_json::from_value(map).unwrap()));
+                .insert(("default".into(), "late".into()), Arc::new(skiff_json::from_value(map).unwrap()));
         });
         node.until_ready("env").await?;
         node.until_log("env", "main", "here\n").await

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use libtest_mimic::Failed;
 use nix::sys::signal::{Signal, kill};
-use serde_json::json;
+use skiff_json::json;
 use skiff_pods::{TokenRequest, TokenSource};
 use skiff_runtime::{ContainerSpec, PodSpec, SeccompProfile, Security};
 use tokio::sync::watch;

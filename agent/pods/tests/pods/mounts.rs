@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::sync::Arc;
 
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 use super::fixture::{Test, equal, once, script, with};
 
@@ -56,7 +56,7 @@ fn applies_fs_group() -> Result<(), Failed> {
         fs::write(&outside, "")?;
         symlink(&outside, dir.join("link"))?;
         let spec = skiff_types::local_volumes::location_spec("pvc-1", "node-1", "node-1");
-        let volume = Arc::new(serde_json::from_value(json!({"metadata": {"name": "pvc-1"}, "spec": spec}))?);
+        let volume = Arc::new(skiff_json::from_value(json!({"metadata": {"name": "pvc-1"}, "spec": spec}))?);
         node.change(|desired| desired.volumes.insert(("default".into(), "c".into()), volume));
         let main =
             [script("main", "mknod /v/n c 1 3 && cat /v/n && rm /v/n && stat -c '%g %a' /v/dir/file", json!({}))];

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_types::local_volumes;
 
 use super::fixture::{IMAGE, Test, equal, with};
@@ -26,7 +26,7 @@ fn data_persists_until_volume_is_deleted() -> Result<(), Failed> {
         let mut spec = local_volumes::location_spec("pvc-1", "node-1", "node-1");
         spec["claimRef"] = json!({"namespace": "default", "name": "c"});
         let object = json!({"metadata": {"name": "pvc-1", "uid": "u1"}, "spec": spec});
-        let object: Arc<PersistentVolume> = Arc::new(serde_json::from_value(object)?);
+        let object: Arc<PersistentVolume> = Arc::new(skiff_json::from_value(object)?);
         // The volume appears just after the pod, which causes no event.
         node.apply("first", pod("echo kept > /data/file"));
         node.until("the pod's status is reported", |news| news.statuses.contains_key("first")).await?;
@@ -59,7 +59,7 @@ fn data_persists_until_volume_is_deleted() -> Result<(), Failed> {
 fn mount_options() -> Result<(), Failed> {
     with(async |node| {
         let spec = json!({"hostPath": {"path": node.dir.join("host")}, "mountOptions": ["ro,noexec", "nosuid", "noatime", "nodiratime", "discard"]});
-        let volume = Arc::new(serde_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec}))?);
+        let volume = Arc::new(skiff_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec}))?);
         node.change(|desired| desired.volumes.insert(("default".into(), "c".into()), volume));
         node.apply(
             "p",

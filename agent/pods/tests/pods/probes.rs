@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 
 use super::fixture::{Test, equal, once, ready, script, with};
 

@@ -1,7 +1,7 @@
 //! Tests of rejected pod settings, and of those allowed in a pod's own namespaces.
 
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 
 use super::fixture::{IMAGE, Test, equal, once, script, with};
 
@@ -39,7 +39,7 @@ fn rejects_host_sysctls() -> Result<(), Failed> {
 
 fn rejects_unsupported_settings() -> Result<(), Failed> {
     with(async |node| {
-        let pod = |spec: serde_json::Value, container: serde_json::Value| {
+        let pod = |spec: skiff_json::Value, container: skiff_json::Value| {
             let mut spec = spec;
             let main = json!({"name": "main", "image": IMAGE, "command": ["sh", "-c", "sleep 100"], "securityContext": container});
             spec["containers"] = json!([main]);

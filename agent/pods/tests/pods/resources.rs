@@ -1,7 +1,7 @@
 //! Pod-level resources, and their resize in place.
 
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_pods::{ExecRequest, Output};
 
 use super::fixture::{Node, Test, equal, once, script, with};

@@ -1,7 +1,7 @@
 //! Tests of container-level restart policies and rules.
 
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 use super::fixture::{Node, Test, equal, once, script, with};
 

@@ -2,7 +2,7 @@
 
 use libtest_mimic::Failed;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_pods::PodEvent;
 use skiff_runtime::cgroup::Cgroup;
 use skiff_runtime::{ContainerSpec, Device, PodSpec};
@@ -20,7 +20,7 @@ pub const TESTS: &[Test] = &[
 /// Checks the name and weight (cgroup v1 and v2) of a pod's parent cgroup.
 fn class(node: &Node, pod: &str, name: &str, weights: [&str; 2]) -> Result<(), Failed> {
     let record = std::fs::read(node.runtime.pod_dir(&format!("uid-{pod}")).join("pod.json"))?;
-    let group: Cgroup = serde_json::from_value(serde_json::from_slice::<Value>(&record)?["cgroup"].take())?;
+    let group: Cgroup = skiff_json::from_value(skiff_json::from_slice::<Value>(&record)?["cgroup"].take())?;
     let (above, version) = (group.dirs[0].1.parent().ok_or("no group")?, usize::from(group.unified));
     let weight = std::fs::read_to_string(above.join(["cpu.shares", "cpu.weight"][version]))?;
     equal((above.ends_with(name), weight.trim()), (true, weights[version]))
@@ -107,7 +107,7 @@ fn names_and_paths() -> Result<(), Failed> {
     with(async |node| {
         let service =
             json!({"metadata": {"name": "my-db"}, "spec": {"clusterIP": "10.43.0.7", "ports": [{"port": 5432}]}});
-        let service = std::sync::Arc::new(serde_json::from_value(service)?);
+        let service = std::sync::Arc::new(skiff_json::from_value(service)?);
         node.change(|desired| desired.services.insert(("default".into(), "my-db".into()), service));
         let mounts =
             json!([{"name": "v", "mountPath": "/v"}, {"name": "v", "mountPath": "/own", "subPathExpr": "of/$(WHO)"}]);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 use skiff_pods::{ExecRequest, ExecStream, LogRange, LogRequest, Output, PodDirectory};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -1,7 +1,7 @@
 //! Pods with `hostUsers: false`.
 
 use libtest_mimic::Failed;
-use serde_json::json;
+use skiff_json::json;
 
 use super::fixture::{IMAGE, Test, equal, once, script, with};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 use super::fixture::{Node, Test, equal, once, script, with};
 
@@ -14,7 +14,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 fn config_map(node: &Node, value: &str) -> Result<(), Failed> {
-    let map = Arc::new(serde_json::from_value(json!({"data": {"key": value}}))?);
+    let map = Arc::new(skiff_json::from_value(json!({"data": {"key": value}}))?);
     node.change(|desired| desired.config_maps.insert(("default".into(), "map".into()), map));
     Ok(())
 }

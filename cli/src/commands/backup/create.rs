@@ -83,7 +83,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
 
 async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
     let step = progress.step(format!("waiting for {} to take a backup", api.host()));
-    let taken = api.post(NOW, &serde_json::Value::Null).await.map_err(explain)?;
+    let taken = api.post(NOW, &skiff_json::Value::Null).await.map_err(explain)?;
     drop(step);
     tell!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());
     taken["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))

@@ -48,11 +48,11 @@ fn table(backups: &[Stored]) -> String {
 
 async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     let api = cluster.api()?;
-    let status: ClusterStatus = serde_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
+    let status: ClusterStatus = skiff_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
     status.problem().inspect(|problem| eprintln!("warning: {problem}"));
     let mut backups: Vec<_> = status.servers.into_iter().flat_map(|server| server.files).collect();
     match api.get(BUCKET).await {
-        Ok(objects) => backups.extend(serde_json::from_value::<Vec<Stored>>(objects)?),
+        Ok(objects) => backups.extend(skiff_json::from_value::<Vec<Stored>>(objects)?),
         Err(error) => eprintln!("warning: {error:#}"),
     }
     Ok(backups)
@@ -68,7 +68,7 @@ pub struct BackupHealth {
 pub async fn health(api: &Api) -> anyhow::Result<Option<BackupHealth>> {
     let status: ClusterStatus = match api.get(STATUS).await {
         Err(error) if error.downcast_ref::<ApiError>().is_some_and(|e| matches!(e.code, 403 | 404)) => return Ok(None),
-        status => serde_json::from_value(status?)?,
+        status => skiff_json::from_value(status?)?,
     };
     Ok(Some(BackupHealth { summary: status.summary(), problem: status.problem() }))
 }

@@ -17,7 +17,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<()> {
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
     let backup = args.source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
     let store = skiff_store::snapshot_status(&dir.0.join(SNAPSHOT))?;
-    let mut json = serde_json::to_value(&backup)?;
+    let mut json = skiff_json::to_value(&backup)?;
     (json["revision"], json["keys"]) = (store.revision.into(), store.keys.into());
     args.output.print(&json, || describe(&backup, &store))
 }

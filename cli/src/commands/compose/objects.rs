@@ -2,9 +2,9 @@
 
 use crate::commands::kube::{encode, is_missing, query};
 use anyhow::Context as _;
-use serde_json::{Value, json};
 use skiff_client::Api;
 use skiff_compose::{PROJECT_LABEL, SERVICE_LABEL};
+use skiff_json::{Value, json};
 use skiff_types::meta;
 
 pub const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];

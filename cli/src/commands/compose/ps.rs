@@ -4,8 +4,8 @@ use super::objects::{Objects, service};
 use super::state::status;
 use crate::commands::kube::JsonArgs;
 use serde::Serialize;
-use serde_json::Value;
 use skiff_compose::dns_label;
+use skiff_json::Value;
 use skiff_types::meta;
 
 /// List the project's pods and published ports

@@ -3,8 +3,8 @@
 use super::objects::{Objects, describe, kind, service};
 use crate::progress::ProgressArgs;
 use anyhow::{bail, ensure};
-use serde_json::Value;
 use skiff_compose::Condition;
+use skiff_json::Value;
 use skiff_types::meta;
 use std::time::{Duration, Instant};
 

@@ -6,9 +6,9 @@ use super::ps;
 use super::state::{POLL_INTERVAL, WaitArgs, is_finished};
 use crate::commands::kube::{encode, query};
 use anyhow::{Context as _, bail, ensure};
-use serde_json::Value;
 use skiff_client::ApiError;
 use skiff_compose::{Build, Condition, Conversion, HASH_ANNOTATION, PROJECT_LABEL, Service};
+use skiff_json::Value;
 use skiff_runtime::image::ImageName;
 use skiff_types::meta;
 

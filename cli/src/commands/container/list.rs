@@ -1,7 +1,7 @@
 //! `skiff container ps`: a table with the applicable columns of `docker ps`, or JSON.
 
 use super::host::{CREATED_MS, IMAGE, LocalContainer, PORTS};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_runtime::{ContainerState, Phase};
 
 /// Maximum number of characters of a command to display.

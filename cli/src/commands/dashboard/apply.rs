@@ -5,9 +5,9 @@ use crate::commands::kube::apply::{Change, changes};
 use axum::extract::{Query, State};
 use axum::routing::post;
 use axum::{Json, Router};
-use serde_json::{Value, json};
 use skiff_api::manifest::{Document, parse_leniently};
 use skiff_dashboard::{Failure, Upstream};
+use skiff_json::{Value, json};
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 

@@ -9,10 +9,10 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::StreamExt as _;
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_client::Api;
 use skiff_dashboard::{Failure, Upstream};
 use skiff_identity::{CertPair, split_certificates};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use crate::commands::kube::timeline;
 use axum::extract::{Query, State};
 use axum::routing::get;
 use axum::{Json, Router};
-use serde_json::Value;
 use skiff_dashboard::{Failure, Upstream};
+use skiff_json::Value;
 use tokio::sync::watch;
 
 /// The demo's current step, which the page shows above its content.

@@ -6,8 +6,8 @@ use crate::commands::kube::{encode, explain};
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use serde_json::{Value, json};
 use skiff_dashboard::{Failure, Upstream};
+use skiff_json::{Value, json};
 use skiff_view::Key;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use crate::commands::cluster::{LocalCluster, is_ready, items};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use serde_json::Value;
 use skiff_client::Api;
+use skiff_json::Value;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";

@@ -2,7 +2,7 @@
 //! 100 ms.
 
 use super::client::DemoClient;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 
 pub const CLIENTS: [&str; 2] = ["client-1", "client-2"];
@@ -40,7 +40,7 @@ pub async fn between(world: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow
     let mut sum = Traffic::default();
     for client in CLIENTS {
         for line in world.log(client).await?.lines() {
-            let Ok(line) = serde_json::from_str::<Value>(line) else { continue };
+            let Ok(line) = skiff_json::from_str::<Value>(line) else { continue };
             let within = |at: u64| (from_ms..=to_ms).contains(&at);
             let failed = line["failed_begun_ms"].as_array().into_iter().flatten().filter_map(Value::as_u64);
             let failed: Vec<_> = failed.filter(|begun| within(*begun)).map(|begun| begun - from_ms).collect();

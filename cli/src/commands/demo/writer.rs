@@ -1,7 +1,7 @@
 //! Background API writer for `skiff demo`, which records acknowledged writes to verify that none is lost.
 
 use crate::commands::cluster::LocalCluster;
-use serde_json::json;
+use skiff_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

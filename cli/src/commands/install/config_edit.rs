@@ -1,7 +1,7 @@
 //! Sets keys in the text of a configuration file, and keeps its other lines and its comments.
 
 use crate::config_file::{self, Keys, texts};
-use serde_json::Value;
+use skiff_json::Value;
 
 const HEADER: &str = "# Each key is a flag of `skiff server` or `skiff agent`. Restart the service after a change.\n";
 
@@ -71,7 +71,7 @@ fn yaml(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn merged(file: &str, given: Value) -> String {
         merge(file.as_bytes(), given.as_object().unwrap()).unwrap()

@@ -59,7 +59,7 @@ impl Data {
     /// Kills the pods, their helpers and the data plane process. Local clusters have subtrees in the same cgroup.
     pub fn kill_pods(&self) -> anyhow::Result<()> {
         let recorded = std::fs::read(self.dir.join("agent/run/cgroup.json")).ok();
-        let recorded: Option<Vec<Cgroup>> = recorded.and_then(|text| serde_json::from_slice(&text).ok());
+        let recorded: Option<Vec<Cgroup>> = recorded.and_then(|text| skiff_json::from_slice(&text).ok());
         let default =
             || Cgroup::base().map(|base| base.child(self.cgroup.trim_start_matches('/'))).into_iter().collect();
         for tree in recorded.unwrap_or_else(default) {

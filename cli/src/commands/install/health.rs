@@ -3,8 +3,8 @@
 use super::settings::{Role, Settings};
 use crate::commands::cluster::is_ready;
 use anyhow::{Context as _, bail, ensure};
-use serde_json::Value;
 use skiff_client::{Api, grpc, kubeconfig};
+use skiff_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -34,8 +34,8 @@ pub fn agent_apis(settings: &Settings) -> anyhow::Result<Vec<Api>> {
     let ca = std::fs::read_to_string(dir.join("ca.crt")).context("reading the agent's ca.crt")?;
     let api = Api::from_text(&kubeconfig("https://localhost", &ca, &own), &dir)?;
     let known: Value =
-        serde_json::from_slice(&std::fs::read(dir.join("servers.json")).unwrap_or_default()).unwrap_or_default();
-    let mut servers: Vec<String> = serde_json::from_value(known["servers"].clone()).unwrap_or_default();
+        skiff_json::from_slice(&std::fs::read(dir.join("servers.json")).unwrap_or_default()).unwrap_or_default();
+    let mut servers: Vec<String> = skiff_json::from_value(known["servers"].clone()).unwrap_or_default();
     let given = settings.get("server").and_then(|server| grpc::server_address(&server).ok());
     servers.extend(given.filter(|given| !servers.contains(given)));
     ensure!(!servers.is_empty(), "the agent knows no server");

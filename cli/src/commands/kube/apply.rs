@@ -10,9 +10,9 @@ use super::is_missing;
 use super::output::print_text;
 use super::target::{ClusterArgs, flag, query};
 use anyhow::{Context as _, anyhow, bail};
-use serde_json::Value;
 use skiff_api::manifest::{Document, field_errors};
 use skiff_client::{Api, ApiError};
+use skiff_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -300,7 +300,7 @@ fn applied(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn an_exported_version_guards_only_the_object_that_it_came_from() {

@@ -46,7 +46,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Status { output, cluster } => {
             let now = cluster.api()?.rotation("").await?;
-            let data = serde_json::json!({"step": now.step, "old": now.old, "new": now.new, "waiting": now.waiting});
+            let data = skiff_json::json!({"step": now.step, "old": now.old, "new": now.new, "waiting": now.waiting});
             output.print(&data, || describe(&now))?;
         }
         Verb::Rotate { issue, finish, timeout, cluster } => {

@@ -7,8 +7,8 @@ use super::output::print_text;
 use super::target::{ClusterArgs, query};
 use super::{documents, is_missing};
 use anyhow::{Context as _, bail};
-use serde_json::{Value, json};
 use skiff_client::Api;
+use skiff_json::{Value, json};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -172,7 +172,7 @@ async fn wait_until_gone(api: &Api, one: &DeleteTarget<'_>, uid: &str) -> anyhow
         let mut lines =
             LineReader::new(api.stream(&format!("{collection}{}", query(&pairs)), "application/json").await?);
         while let Some(line) = lines.next().await? {
-            let event: Value = serde_json::from_slice(&line).unwrap_or_default();
+            let event: Value = skiff_json::from_slice(&line).unwrap_or_default();
             if event["type"] == "DELETED" || event["type"] == "ERROR" {
                 break;
             }

@@ -11,8 +11,8 @@ use super::output::print_text;
 use super::target::{ClusterArgs, query};
 use anyhow::bail;
 use page::Page;
-use serde_json::Value;
 use skiff_client::Api;
+use skiff_json::Value;
 use std::process::ExitCode;
 
 /// Show details and events of objects

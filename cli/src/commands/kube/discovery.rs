@@ -2,8 +2,8 @@
 
 use super::target::encode;
 use anyhow::{anyhow, bail};
-use serde_json::Value;
 use skiff_client::Api;
+use skiff_json::Value;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
@@ -145,7 +145,7 @@ impl Discovery {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     pub fn sample() -> Discovery {
         let resource = |plural: &str, kind: &str, short: &str, scope: &str, category: &str| {

@@ -8,9 +8,9 @@ use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use anyhow::{Context as _, bail, ensure};
-use serde_json::Value;
 use skiff_api::fencing::{Failover, LAPSED_MS};
 use skiff_client::Api;
+use skiff_json::Value;
 use skiff_reconcile::failover::{Policy, policy};
 use skiff_scheduler::Decision;
 use skiff_view::{Key, Lease, Pod};
@@ -215,7 +215,7 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use skiff_view::Resource;
 
     #[test]

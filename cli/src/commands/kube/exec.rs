@@ -9,7 +9,7 @@ use super::{names, output};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
 use std::process::ExitCode;
@@ -88,7 +88,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
                     Message::Binary(data) if !data.is_empty() => match data[0] {
                         STDOUT => output::print_bytes(&data[1..])?,
                         STDERR => std::io::stderr().lock().write_all(&data[1..])?,
-                        STATUS => return exit_code(&serde_json::from_slice(&data[1..]).context("the closing status is not JSON")?),
+                        STATUS => return exit_code(&skiff_json::from_slice(&data[1..]).context("the closing status is not JSON")?),
                         _ => {}
                     },
                     Message::Close(_) => bail!("the server closed the connection before the command ended"),

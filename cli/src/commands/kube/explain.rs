@@ -7,8 +7,8 @@ use super::output::print_text;
 use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use anyhow::{Context as _, bail};
-use serde_json::Value;
 use skiff_client::Api;
+use skiff_json::Value;
 use skiff_scheduler::{NodeEvaluation, Score};
 use skiff_view::Key;
 use std::fmt::Write as _;
@@ -87,7 +87,7 @@ fn text(pod: &Key, node: Option<&str>, outlooks: &[NodeEvaluation]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use skiff_view::Resource;
 
     #[test]

@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail};
 use bytes::{Buf as _, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use serde_json::Value;
 use skiff_client::{Api, ApiError};
+use skiff_json::Value;
 use std::process::ExitCode;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -274,7 +274,7 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
         let mut lines = LineReader::new(api.stream(&format!("{path}{}", query(&pairs)), accept).await?);
         // The server closes watches periodically; resume from the last resourceVersion.
         while let Some(line) = lines.next().await? {
-            let event: Value = serde_json::from_slice(&line).context("the server's watch event is not JSON")?;
+            let event: Value = skiff_json::from_slice(&line).context("the server's watch event is not JSON")?;
             let object = &event["object"];
             if event["type"] == "ERROR" {
                 let code = object["code"].as_u64().unwrap_or(500) as u16;

@@ -4,7 +4,7 @@ use super::output::{JsonArgs, print_text};
 use super::push::{self, read_docker_config};
 use super::target::ClusterArgs;
 use crate::progress::{ProgressArgs, Step};
-use serde_json::json;
+use skiff_json::json;
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::PullProgress;
 use std::path::PathBuf;
@@ -136,7 +136,7 @@ pub fn describe(record: &pb::ImageRecord) -> String {
 }
 
 /// An image in the output of `-o json`.
-fn entry(pb::ImageRecord { reference, digest, manifest, created, size, .. }: &pb::ImageRecord) -> serde_json::Value {
+fn entry(pb::ImageRecord { reference, digest, manifest, created, size, .. }: &pb::ImageRecord) -> skiff_json::Value {
     json!({"name": reference, "id": digest, "manifest": manifest, "created": created, "sizeBytes": size})
 }
 

@@ -5,9 +5,9 @@ use super::target::{ClusterArgs, encode};
 use super::{errors::is_missing, token::join_address};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
-use serde_json::{Value, json};
 use skiff_client::{Api, ApiError, LOCAL_CLUSTER_DIR};
 use skiff_identity::{CertPair, LEAF_LIFE, user};
+use skiff_json::{Value, json};
 use skiff_types::{base64, meta};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -114,7 +114,7 @@ async fn create(api: &Api, args: &CreateArgs) -> anyhow::Result<String> {
         None => "no role was bound, so only existing bindings of the user and its groups apply".into(),
     };
     let text = skiff_client::kubeconfig(&format!("https://{server}"), &api.ca, &CertPair { certificate, key });
-    let (mut config, context): (Value, _) = (serde_json::from_str(&text)?, format!("{}@skiff", args.name));
+    let (mut config, context): (Value, _) = (skiff_json::from_str(&text)?, format!("{}@skiff", args.name));
     config["users"][0]["name"] = json!(args.name);
     config["contexts"][0] =
         json!({"name": context, "context": {"cluster": "skiff", "user": args.name, "namespace": api.namespace}});

@@ -2,7 +2,7 @@
 
 use super::output::{JsonArgs, print_text};
 use super::target::ClusterArgs;
-use serde_json::json;
+use skiff_json::json;
 use skiff_proto::fleet as pb;
 use std::process::ExitCode;
 

@@ -3,8 +3,8 @@
 use super::discovery::{Discovery, Resource};
 use super::target::{encode, query};
 use anyhow::{Context as _, bail};
-use serde_json::Value;
 use skiff_client::Api;
+use skiff_json::Value;
 
 /// A resource, and an object name unless the entire collection is selected.
 pub type ResourceRef<'d> = (&'d Resource, Option<String>);
@@ -91,7 +91,7 @@ fn selector_of(object: &Value) -> Option<String> {
 mod tests {
     use super::super::discovery::tests::sample;
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn words() {

@@ -1,6 +1,6 @@
 //! Output formatting: server-side tables, and objects as YAML, JSON, names or JSONPath.
 
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_types::jsonpath::Template;
 use std::io::Write as _;
 use std::str::FromStr;
@@ -86,7 +86,7 @@ pub fn object(format: &OutputFormat, object: &Value) -> String {
             out
         }
         OutputFormat::JsonPath(template) => template.render(object),
-        _ => format!("{}\n", serde_json::to_string_pretty(object).unwrap_or_default()),
+        _ => format!("{}\n", skiff_json::to_string_pretty(object).unwrap_or_default()),
     }
 }
 

@@ -3,11 +3,11 @@
 use super::output::print_text;
 use super::target::ClusterArgs;
 use anyhow::{Context as _, bail};
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::network_policy::trace::{Direction, Pod, Target, TraceEndpoint, Verdict, verdict};
 use skiff_api::network_policy::{Labels, NetworkPolicy};
 use skiff_client::Api;
+use skiff_json::Value;
 use std::net::IpAddr;
 use std::process::ExitCode;
 

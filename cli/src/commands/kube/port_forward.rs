@@ -10,8 +10,8 @@ use super::target::{ClusterArgs, encode};
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
-use serde_json::Value;
 use skiff_client::{Api, Socket};
+use skiff_json::Value;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -226,7 +226,7 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn resolves_ports_of_pods_and_services() {

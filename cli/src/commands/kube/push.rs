@@ -106,7 +106,7 @@ pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
     let read = || {
         let text = skiff_runtime::text::read(&path)?;
         if !text.trim().is_empty() {
-            serde_json::from_str::<serde::de::IgnoredAny>(&text).context("it is not JSON")?;
+            skiff_json::from_str::<serde::de::IgnoredAny>(&text).context("it is not JSON")?;
         }
         anyhow::Ok(text.into_bytes())
     };

@@ -8,8 +8,8 @@ use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use anyhow::bail;
-use serde_json::json;
 use skiff_client::Api;
+use skiff_json::json;
 use skiff_view::{Key, Pod};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -142,7 +142,7 @@ async fn execute(api: &Api, step: &Move) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
+    use skiff_json::Value;
     use skiff_view::Resource;
 
     /// Checks the planned moves for 4-core nodes with 1-core pods.

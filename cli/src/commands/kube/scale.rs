@@ -5,7 +5,7 @@ use super::names;
 use super::output::print_text;
 use super::target::ClusterArgs;
 use anyhow::bail;
-use serde_json::json;
+use skiff_json::json;
 use std::process::ExitCode;
 
 /// Set the replica count of a Deployment or ReplicaSet

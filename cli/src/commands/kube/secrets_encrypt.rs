@@ -3,8 +3,8 @@
 use super::output::{JsonArgs, print_text};
 use super::target::ClusterArgs;
 use anyhow::{Context as _, ensure};
-use serde_json::json;
 use skiff_client::Api;
+use skiff_json::json;
 use skiff_server::encryption::admin::{DROP, EncryptionStatus, FORGET, PATH, ROTATE};
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -86,8 +86,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(report: serde_json::Value) -> anyhow::Result<EncryptionStatus> {
-    serde_json::from_value(report).context("cannot parse the response; the server may run another version")
+fn read(report: skiff_json::Value) -> anyhow::Result<EncryptionStatus> {
+    skiff_json::from_value(report).context("cannot parse the response; the server may run another version")
 }
 
 async fn fetch_report(api: &Api) -> anyhow::Result<EncryptionStatus> {

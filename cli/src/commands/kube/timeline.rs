@@ -4,8 +4,8 @@ use super::output::JsonArgs;
 use super::target::{ClusterArgs, encode};
 use anyhow::bail;
 use jiff::{Timestamp, tz::TimeZone};
-use serde_json::Value;
 use skiff_client::{Api, ApiError};
+use skiff_json::Value;
 use skiff_timeline::{Incident, IncidentType, Outcome, PATH, Phase, Rates, Report, Step};
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -39,7 +39,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Err(error) if namespace.is_none() && has_code(&error, 403) => fetch(&api, &api.namespace, 0).await,
         other => other,
     };
-    let Report { now_ms, mut incidents, .. } = serde_json::from_value(report?)?;
+    let Report { now_ms, mut incidents, .. } = skiff_json::from_value(report?)?;
     let since_ms = options.since.and_then(|since| now_ms.checked_sub_unsigned(since.as_millis() as u64));
     incidents.retain_mut(|incident| {
         since_ms.is_none_or(|since_ms| incident.end_ms.unwrap_or(now_ms) >= since_ms)
@@ -65,7 +65,7 @@ pub async fn fetch(api: &Api, namespace: &str, after: u64) -> anyhow::Result<Val
     api.get(&format!("{PATH}?namespace={}&after={after}", encode(namespace))).await.map_err(|mut error| {
         if let Some(error) = error.downcast_mut::<ApiError>().filter(|error| error.code == 404) {
             let message = "this server records no timeline; upgrade it with `skiff upgrade`";
-            error.status = serde_json::json!({"reason": "NotFound", "message": message});
+            error.status = skiff_json::json!({"reason": "NotFound", "message": message});
         }
         error
     })
@@ -195,7 +195,7 @@ fn details(incident: &Incident, zone: &TimeZone) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn failover() -> Incident {
         let phase = |step: &str, from: i64, to: i64| json!({"step": step, "fromMs": from, "toMs": to, "longestMs": to - from, "count": 1});
@@ -206,7 +206,7 @@ mod tests {
                 {"kind": "Deployment", "namespace": "d", "name": "web", "replicas": 1, "pods": [{"name": "web-x"}],
                     "phases": [phase("creation", 2050, 2560), phase("readiness", 2600, 2612)]},
                 {"kind": "Odd\u{1b}[2J", "namespace": "d", "name": "db", "replicas": 2}]});
-        serde_json::from_value(incident).unwrap()
+        skiff_json::from_value(incident).unwrap()
     }
 
     #[test]

@@ -4,9 +4,9 @@ use super::output::print_text;
 use super::target::ClusterArgs;
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
 use skiff_client::{Api, join};
 use skiff_identity::{Role, Token};
+use skiff_json::{Value, json};
 use skiff_types::{base64, meta};
 use std::process::ExitCode;
 

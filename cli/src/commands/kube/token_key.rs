@@ -5,8 +5,8 @@ use super::output::print_text;
 use super::target::ClusterArgs;
 use crate::confirm::ConfirmArgs;
 use anyhow::{anyhow, ensure};
-use serde_json::json;
 use skiff_client::Api;
+use skiff_json::json;
 use skiff_server::token_keys::{KeyStatus, PATH};
 use skiff_types::meta;
 use std::process::ExitCode;
@@ -80,7 +80,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 async fn request(api: &Api, method: &str, step: &str) -> anyhow::Result<KeyStatus> {
     let response = api.call(method, &format!("{PATH}{step}"), "", bytes::Bytes::new()).await;
     let too_old = || anyhow!("the server at {} is too old to rotate this key; upgrade all servers first", api.host());
-    Ok(serde_json::from_value(response.map_err(|error| if is_missing(&error) { too_old() } else { error })?)?)
+    Ok(skiff_json::from_value(response.map_err(|error| if is_missing(&error) { too_old() } else { error })?)?)
 }
 
 /// Starts a step and waits until every server has applied it.
@@ -119,7 +119,7 @@ fn key_of(data: &str) -> Option<String> {
     let token = String::from_utf8(skiff_types::base64::decode(data)?).ok()?;
     let header = token.split('.').next()?.replace('-', "+").replace('_', "/");
     let header = skiff_types::base64::decode(&format!("{header:=<0$}", header.len().next_multiple_of(4)))?;
-    Some(serde_json::from_slice::<serde_json::Value>(&header).ok()?["kid"].as_str()?.to_owned())
+    Some(skiff_json::from_slice::<skiff_json::Value>(&header).ok()?["kid"].as_str()?.to_owned())
 }
 
 fn describe(status: &KeyStatus) -> String {

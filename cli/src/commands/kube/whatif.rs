@@ -2,8 +2,8 @@
 
 use crate::commands::cluster::items;
 use anyhow::Context as _;
-use serde_json::Value;
 use skiff_client::Api;
+use skiff_json::Value;
 use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;

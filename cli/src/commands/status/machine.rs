@@ -125,7 +125,7 @@ impl MachineStatus {
         if settings.runs_pods() {
             let pods = in_time(api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name))).await?;
             let is_finished =
-                |pod: &serde_json::Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+                |pod: &skiff_json::Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
             let pods: Vec<_> = items(&pods).filter(|pod| !is_finished(pod)).collect();
             self.pods = Some(Pods { total: pods.len(), ready: pods.iter().filter(|pod| is_ready(pod)).count() });
             let node = health::node(&[api], &self.name).await?;

@@ -30,7 +30,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let local = LocalCluster::open(&args.dir.clone().unwrap_or_else(default_dir));
     if args.data_dir.is_some() || local.is_err() && args.dir.is_none() && args.restart.is_none() {
         if let Some(status) = machine::read(args.data_dir.as_deref()).await? {
-            tell!("{}", if is_json { serde_json::to_string_pretty(&status)? } else { status.text() });
+            tell!("{}", if is_json { skiff_json::to_string_pretty(&status)? } else { status.text() });
             return Ok(if status.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         if let Some(dir) = &args.data_dir {
@@ -43,6 +43,6 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let status = local::read(&cluster).await?;
-    tell!("{}", if is_json { serde_json::to_string_pretty(&status)? } else { status.text() });
+    tell!("{}", if is_json { skiff_json::to_string_pretty(&status)? } else { status.text() });
     Ok(ExitCode::SUCCESS)
 }

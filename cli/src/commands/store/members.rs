@@ -2,7 +2,7 @@
 
 use super::member::MemberArgs;
 use anyhow::bail;
-use serde_json::json;
+use skiff_json::json;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;

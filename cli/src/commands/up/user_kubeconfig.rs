@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use nix::unistd::{Gid, Uid, User, setfsgid, setfsuid};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_local::MergedKubeconfig;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};

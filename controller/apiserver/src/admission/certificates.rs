@@ -9,9 +9,9 @@ use crate::auth::authorize;
 use crate::auth::rbac::{Attributes, Decision};
 use crate::auth::user::MASTERS;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 use x509_parser::prelude::FromDer as _;
 
 const GROUP: &str = "certificates.k8s.io";

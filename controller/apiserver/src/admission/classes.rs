@@ -5,15 +5,15 @@ use super::{Admission, Operation};
 use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::quantity::Quantity;
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 
 /// All objects of a cluster-scoped kind.
 async fn all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
     let found = context.scan(&keys::prefix_of(group, resource)).await?;
-    Ok(found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok()).collect())
+    Ok(found.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
 }
 
 /// The class that is marked as the default: the newest, where there are several.

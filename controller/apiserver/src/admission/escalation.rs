@@ -5,9 +5,9 @@
 
 use super::{Admission, Operation};
 use crate::auth::rbac::{Attributes, RoleRef, Rule, escalation_message, rules_of, uncovered};
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -63,7 +63,7 @@ pub async fn check_escalation(admission: &mut Admission<'_>, object: &Value) -> 
 
 fn bound_role(binding: &Value) -> RoleRef {
     let reference = binding.get("roleRef").cloned().unwrap_or_default();
-    serde_json::from_value(reference).unwrap_or_default()
+    skiff_json::from_value(reference).unwrap_or_default()
 }
 
 /// The attributes of an action on one role.

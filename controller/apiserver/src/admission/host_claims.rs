@@ -7,10 +7,10 @@
 use super::Admission;
 use crate::context::Context;
 use crate::storage::keys;
-use serde_json::Value;
 use skiff_api::ingress::{CONTROLLER, DEFAULT};
 use skiff_api::meta::{self, list_at, str_at};
 use skiff_api::status::Status;
+use skiff_json::Value;
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, listener_claim, wildcards_over};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,13 +66,13 @@ pub async fn is_own_ingress(context: &Context, ingress: &Value) -> Result<bool, 
         named.map_or(meta::annotation(class, DEFAULT) == Some("true"), |name| name == meta::name(class))
     };
     let classes = context.scan(&keys::prefix_of(NETWORKING, "ingressclasses")).await?;
-    let mut classes = classes.kvs.iter().filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok());
+    let mut classes = classes.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok());
     Ok(classes.any(|class| is_meant(&class) && class["spec"]["controller"] == CONTROLLER))
 }
 
 async fn serves_gateways(context: &Context) -> Result<bool, Status> {
     let classes = context.scan(&keys::prefix_of(GATEWAY_API, "gatewayclasses")).await?;
-    let mut classes = classes.kvs.iter().filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok());
+    let mut classes = classes.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok());
     Ok(classes.any(|class| class["spec"]["controllerName"] == skiff_routing::GATEWAY_CONTROLLER))
 }
 
@@ -102,7 +102,7 @@ async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<B
     let texts = all.kvs.iter().filter_map(|kv| std::str::from_utf8(&kv.value).ok());
     let candidates = texts.filter(|text| text.contains(&second) || text.contains(CLAIMED_AT));
     let mut recent = BTreeMap::new();
-    for other in candidates.filter_map(|text| serde_json::from_str::<Value>(text).ok()) {
+    for other in candidates.filter_map(|text| skiff_json::from_str::<Value>(text).ok()) {
         let times = times(&other);
         let claims = names("Ingress", &other).into_iter().map(|host| (times.since(&host), host));
         let claims: Vec<_> = claims.filter(|(since, _)| (now..=now + AHEAD_SECONDS_MAX).contains(since)).collect();

@@ -3,15 +3,15 @@
 use super::{Admission, Operation};
 use crate::context::Context;
 use crate::storage::keys;
-use serde_json::Value;
 use skiff_api::admission::limits;
 use skiff_api::meta;
 use skiff_api::size::{self, Size, TooLarge};
 use skiff_api::status::{Status, aggregate};
+use skiff_json::Value;
 
 async fn ranges(context: &Context, namespace: &str) -> Result<Vec<Value>, Status> {
     let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "limitranges"))).await?;
-    Ok(found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok()).collect())
+    Ok(found.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
 }
 
 /// Whether LimitRanges apply to this write. A pod's resources only change through a resize.

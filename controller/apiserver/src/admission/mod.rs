@@ -25,9 +25,9 @@ mod webhook;
 
 use crate::call::Call;
 
-use serde_json::Value;
 use skiff_api::admission::webhook::Reinvocation;
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 pub use chain::AdmissionChain;
 pub use namespace::check_target_namespace;

@@ -7,10 +7,10 @@
 use super::Admission;
 use super::host_claims::is_own_ingress;
 use crate::storage::keys;
-use serde_json::Value;
 use skiff_api::meta::{self, list_at, str_at};
 use skiff_api::network_policy::NetworkPolicy;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use skiff_routing::annotations::Settings;
 use skiff_routing::service_limits;
 use std::collections::BTreeSet;
@@ -83,7 +83,7 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
     let mut pooled: BTreeSet<_> =
         admission.chain.context.config.balancer_pool.iter().filter(|ip| added.contains(ip)).collect();
     let all = admission.chain.context.scan(&keys::prefix_of("", "services")).await?;
-    for other in all.kvs.iter().filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok()) {
+    for other in all.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok()) {
         if meta::namespace(&other) == admission.call.key_namespace() {
             assigned_ips(&other).for_each(|ip| pooled.retain(|one| **one != ip));
             continue;

@@ -7,9 +7,9 @@ use crate::auth::pod_graph::used_by;
 use crate::auth::user::{NODE_USER_PREFIX, NODES, UserInfo};
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use serde_json::{Map, Value, json};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::{Map, Value, json};
 use skiff_types::keys::NODE_KEY_HASH;
 use skiff_types::node_labels::is_restricted;
 use std::collections::BTreeSet;
@@ -174,7 +174,7 @@ fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
     if let Some(reason) = on_node(node, old, "update pod status for pods") {
         return Some(reason);
     }
-    let map = |v: Option<&Map<String, Value>>| v.cloned().unwrap_or_default();
+    let map = |v: Option<&Map>| v.cloned().unwrap_or_default();
     if map(meta::labels(new)) != map(meta::labels(old)) {
         return Some(format!("node {node:?} cannot update labels through pod status"));
     }

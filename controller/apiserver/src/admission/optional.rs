@@ -4,8 +4,8 @@
 use crate::config_file;
 use anyhow::Context as _;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use skiff_api::meta;
+use skiff_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -162,7 +162,7 @@ pub(super) fn adds_image(pod: &Value, old: Option<&Value>) -> bool {
     old.is_none_or(|old| !images(pod).is_subset(&images(old)))
 }
 
-fn each_container(pod: &mut Value, mut act: impl FnMut(&mut Map<String, Value>)) {
+fn each_container(pod: &mut Value, mut act: impl FnMut(&mut Map)) {
     for list in CONTAINERS {
         let containers = pod.get_mut("spec").and_then(|spec| spec.get_mut(list)).and_then(Value::as_array_mut);
         containers.into_iter().flatten().filter_map(Value::as_object_mut).for_each(&mut act);
@@ -195,11 +195,7 @@ fn tolerate_extended(pod: &mut Value) {
 }
 
 /// Merges the namespace's node selector with the pod's.
-pub(super) fn select_nodes(
-    pod: &Value,
-    required: &Labels,
-    allowed: &Labels,
-) -> Result<Map<String, Value>, &'static str> {
+pub(super) fn select_nodes(pod: &Value, required: &Labels, allowed: &Labels) -> Result<Map, &'static str> {
     let mut own = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
     if required.iter().any(|(key, value)| own.get(key).is_some_and(|own| own != value)) {
         return Err("pod node label selector conflicts with its namespace node label selector");

@@ -5,9 +5,9 @@ use super::Admission;
 use super::pod::MIRROR;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use serde_json::Value;
 use skiff_api::status::Status;
 use skiff_api::{meta, reads};
+use skiff_json::Value;
 
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 

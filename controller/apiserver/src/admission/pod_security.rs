@@ -4,10 +4,10 @@
 use super::{Admission, Operation};
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use serde_json::Value;
 use skiff_api::admission::pod_security::{SecurityPolicy, Violation};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 /// Maximum number of pods checked when a namespace's level is raised, as upstream.
 const PODS_MAX: usize = 3000;
@@ -81,7 +81,7 @@ async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, ne
     // Pods with the same violations are reported together, under the first one's name.
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for kv in pods.kvs.iter().take(PODS_MAX) {
-        let Ok(pod) = serde_json::from_slice::<Value>(&kv.value) else { continue };
+        let Ok(pod) = skiff_json::from_slice::<Value>(&kv.value) else { continue };
         let violations = policy.violations(&pod);
         if violations.is_empty() {
             continue;

@@ -3,7 +3,7 @@
 use super::AdmissionChain;
 use super::operation::Operation;
 use crate::call::Call;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// One write that is going through admission.
 pub struct Admission<'a> {

@@ -117,7 +117,7 @@ async fn fetch_metric(
     let mark = if query.is_empty() { "" } else { "?" };
     let path = format!("{}{path}{mark}{}", service.path(), query.join("&"));
     let bytes = backend::get(aggregator, service, &path, "application/json").await.map_err(failed)?;
-    let list = serde_json::from_slice(&bytes).map_err(|error| failed(format!("{path}: {error}")))?;
+    let list = skiff_json::from_slice(&bytes).map_err(|error| failed(format!("{path}: {error}")))?;
     QueryResponse::from_metrics(&list).map_err(|error| failed(error.0))
 }
 

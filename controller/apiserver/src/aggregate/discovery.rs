@@ -6,8 +6,8 @@ use super::backend;
 use super::documents::{AggregatedGroup, DocumentMap, GroupDocuments};
 use crate::endpoints;
 use futures_util::future::join_all;
-use serde_json::{Value, json};
 use skiff_api::aggregation::{self, ApiService};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ async fn load(aggregator: &Aggregator, service: Arc<ApiService>) -> (String, Opt
 
 async fn json_of(aggregator: &Aggregator, service: &ApiService, path: &str) -> Result<Value, String> {
     let bytes = backend::get(aggregator, service, path, "application/json").await?;
-    serde_json::from_slice(&bytes).map_err(|error| format!("{path}: {error}"))
+    skiff_json::from_slice(&bytes).map_err(|error| format!("{path}: {error}"))
 }
 
 async fn fetch_documents(aggregator: &Aggregator, service: &ApiService) -> Result<GroupDocuments, String> {

@@ -1,7 +1,7 @@
 //! Cache of the discovery and OpenAPI documents of aggregated API groups.
 
-use serde_json::Value;
 use skiff_api::aggregation::ApiService;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 

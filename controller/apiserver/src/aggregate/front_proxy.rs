@@ -83,7 +83,7 @@ async fn authority(store: &ObjectStore) -> anyhow::Result<CertPair> {
         let known = found.kvs.first();
         match known.map(|kv| store.decrypt(kv)) {
             Some(Ok(value)) => {
-                let Record { certificate, key } = serde_json::from_slice(&value)?;
+                let Record { certificate, key } = skiff_json::from_slice(&value)?;
                 return Ok(CertPair { certificate, key });
             }
             Some(Err(why)) if !has_keys => return Err(why.into()),
@@ -91,7 +91,7 @@ async fn authority(store: &ObjectStore) -> anyhow::Result<CertPair> {
             None => {}
         }
         let CertPair { certificate, key } = Ca::generate()?.pair().clone();
-        let put = Op::put(FRONT_PROXY_KEY, serde_json::to_vec(&Record { certificate, key })?);
+        let put = Op::put(FRONT_PROXY_KEY, skiff_json::to_vec(&Record { certificate, key })?);
         // If another server wins the race, the next iteration loads its CA.
         let unchanged = Compare::mod_revision(FRONT_PROXY_KEY, known.map_or(0, |kv| kv.mod_revision));
         store.txn(Txn { compare: vec![unchanged], ..Txn::of(put) }).await?;

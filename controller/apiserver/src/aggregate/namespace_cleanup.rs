@@ -7,10 +7,10 @@ use super::discovery::aggregated_groups;
 use crate::auth::user::UserInfo;
 use futures_util::future::try_join_all;
 use http::Method;
-use serde_json::Value;
 use skiff_api::aggregation::ApiService;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 /// Page size for lists, which could otherwise exceed the response limit.
 const PAGE_SIZE: usize = 500;
@@ -57,7 +57,7 @@ async fn delete_all(
         async |method, path: &str| backend::send(aggregator, service, user, (method, path), "application/json").await;
     let remaining = async || {
         let listed = send(Method::GET, &format!("{path}?limit={PAGE_SIZE}")).await?;
-        let listed: Value = serde_json::from_slice(&listed).map_err(|error| format!("{path}: {error}"))?;
+        let listed: Value = skiff_json::from_slice(&listed).map_err(|error| format!("{path}: {error}"))?;
         Ok::<_, String>(meta::list_at(&listed, &["items"]).iter().map(|item| meta::name(item).to_owned()).collect())
     };
     let names: Vec<String> = remaining().await?;

@@ -7,12 +7,12 @@ use crate::auth::remote;
 use crate::client::{Client, PatchType};
 use crate::cluster_info;
 use crate::verbs::delete_options::DeleteOptions;
-use serde_json::{Value, json};
 use skiff_api::aggregation::{self, ApiService};
 use skiff_api::kinds::{self, Kind};
 use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_identity::Trust;
+use skiff_json::{Value, json};
 
 const TRUST_MAP: &str = "extension-apiserver-authentication";
 

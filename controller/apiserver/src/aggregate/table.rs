@@ -3,11 +3,11 @@
 use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
-use serde_json::Value;
 use skiff_api::aggregation::{self, ApiService};
 use skiff_api::status::Status;
 use skiff_daemon::metrics::{family, labels};
 use skiff_daemon::recorded::Counter;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ struct Table {
 impl Index for Table {
     fn apply(&mut self, name: &str, object: Option<&[u8]>) {
         let was_available = self.all.get(name).is_some_and(|service| service.is_available);
-        match object.map(serde_json::from_slice::<Value>) {
+        match object.map(skiff_json::from_slice::<Value>) {
             None => drop(self.all.remove(name)),
             Some(Ok(object)) => drop(self.all.insert(name.to_owned(), Arc::new(ApiService::read(&object)))),
             Some(Err(error)) => {

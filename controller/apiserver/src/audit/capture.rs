@@ -3,8 +3,8 @@
 
 use super::policy::Level;
 use crate::decode::yaml;
-use serde_json::{Map, Value, json};
 use skiff_api::{Kind, defaults, meta};
+use skiff_json::{Map, Value, json};
 
 #[derive(Debug, Default)]
 pub struct CapturedBody {
@@ -51,7 +51,7 @@ impl CapturedBody {
         if self.wants_objects() && !bytes.is_empty() {
             self.object = match media.ends_with("yaml") {
                 true => yaml(bytes).ok().map(|document| document.value),
-                false => serde_json::from_slice(bytes).ok(),
+                false => skiff_json::from_slice(bytes).ok(),
             };
         }
     }

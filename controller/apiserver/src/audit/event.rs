@@ -4,8 +4,8 @@
 
 use super::policy::{Level, Stage};
 use serde::Serialize;
-use serde_json::Value;
-use serde_json::value::RawValue;
+use skiff_json::RawValue;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Serialize)]

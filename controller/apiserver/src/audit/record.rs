@@ -16,9 +16,9 @@ use crate::http::protobuf;
 use crate::http::request::RequestInfo;
 use crate::in_flight;
 use axum::response::Response;
-use serde_json::value::RawValue;
-use serde_json::{Map, Value, json};
 use skiff_api::meta;
+use skiff_json::RawValue;
+use skiff_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// Subresources that upstream treats as long-running.
@@ -177,7 +177,7 @@ impl AuditRecord {
         self.event.response_object = as_it_is.or_else(|| {
             let mut object = match protobuf::decode(body) {
                 Err(protobuf::DecodeError::Magic) => {
-                    serde_json::from_slice(body).ok().or_else(|| Some(decode::yaml(body).ok()?.value))
+                    skiff_json::from_slice(body).ok().or_else(|| Some(decode::yaml(body).ok()?.value))
                 }
                 found => found.ok(),
             }?;
@@ -192,7 +192,7 @@ impl AuditRecord {
     pub fn status(&mut self, status: &Value) {
         let fields = ["status", "message", "reason", "details", "code"];
         let found = fields.iter().filter_map(|key| Some((key.to_string(), status.get(*key)?.clone())));
-        let all: Map<String, Value> = std::iter::once(("metadata".to_string(), json!({}))).chain(found).collect();
+        let all: Map = std::iter::once(("metadata".to_string(), json!({}))).chain(found).collect();
         self.event.response_status = Some(Value::Object(all));
         if self.wants_response() {
             self.set_response(status.to_string().as_bytes());

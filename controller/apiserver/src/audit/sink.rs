@@ -72,11 +72,11 @@ impl Audit {
 
     pub fn emit(&self, event: &mut Event) {
         self.0.events.fetch_add(1, Ordering::Relaxed);
-        let mut text = serde_json::to_vec(event).unwrap_or_default();
+        let mut text = skiff_json::to_vec(event).unwrap_or_default();
         if text.len() > EVENT_BYTES_MAX {
             (event.request_object, event.response_object) = (None, None);
             event.annotations.insert(TRUNCATED.into(), "true".into());
-            text = serde_json::to_vec(event).unwrap_or_default();
+            text = skiff_json::to_vec(event).unwrap_or_default();
         }
         let text = Bytes::from(text);
         [&self.0.log, &self.0.hook].into_iter().flatten().for_each(|queue| queue.put(text.clone()));

@@ -13,9 +13,9 @@ use crate::storage::read::Consistency;
 use base64::Engine;
 use http::HeaderMap;
 use jiff::Timestamp;
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::sync::Arc;
 
 /// The sources of identity besides client certificates and the cluster's own tokens.
@@ -242,7 +242,7 @@ pub fn user_of_certificate(der: &[u8]) -> Option<UserInfo> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn unparsable_expiration_counts_as_expired() {

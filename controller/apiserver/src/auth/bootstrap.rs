@@ -5,11 +5,11 @@
 
 use super::user::UserInfo;
 use crate::client::{Client, Select};
-use serde_json::{Map, Value, json};
 use skiff_api::kinds;
 use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::{ingress, local_volumes};
+use skiff_json::{Map, Value, json};
 
 const DATA: &str = include_str!("../../data/bootstrap-rbac.json");
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -22,7 +22,7 @@ pub async fn run(client: &Client) -> Result<(), Status> {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         ensure(client, "", "namespaces", "", namespace).await?;
     }
-    let data: Value = serde_json::from_str(DATA).map_err(Status::internal_error)?;
+    let data: Value = skiff_json::from_str(DATA).map_err(Status::internal_error)?;
     let section = |name: &str| data.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
     for (name, role) in section("clusterRoles") {
         ensure(client, GROUP, "clusterroles", "", cluster_role(&name, &role)).await?;
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn the_data_is_well_formed() {
-        let data: Value = serde_json::from_str(DATA).unwrap();
+        let data: Value = skiff_json::from_str(DATA).unwrap();
         let roles = data["clusterRoles"].as_object().unwrap();
         for (name, role) in roles {
             assert!(role.get("rules").is_some() || role.get("aggregate").is_some(), "{name}");

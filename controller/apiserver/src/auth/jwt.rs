@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use p256::ecdsa::signature::{Signer as _, Verifier as _};
 use p256::ecdsa::{Signature, SigningKey, VerifyingKey};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use skiff_json::{Value, json};
 
 /// Why a token is rejected.
 #[derive(Debug, thiserror::Error, PartialEq)]
@@ -111,7 +111,7 @@ impl TokenSigner {
     /// Whether the token's unverified `iss` claim names this issuer. Other tokens belong to other authenticators.
     pub fn is_own_issuer(&self, token: &str) -> bool {
         let claims = token.split('.').nth(1).and_then(|p| B64.decode(p).ok());
-        let claims: Option<Value> = claims.and_then(|c| serde_json::from_slice(&c).ok());
+        let claims: Option<Value> = claims.and_then(|c| skiff_json::from_slice(&c).ok());
         claims.is_some_and(|c| c.get("iss").and_then(Value::as_str) == Some(&self.issuer))
     }
 
@@ -121,7 +121,7 @@ impl TokenSigner {
         let (header, payload) = text.split_once('.').ok_or(TokenError::Malformed)?;
         let decode = |part: &str| {
             let bytes = B64.decode(part).map_err(|_| TokenError::Malformed)?;
-            serde_json::from_slice::<Value>(&bytes).map_err(|_| TokenError::Malformed)
+            skiff_json::from_slice::<Value>(&bytes).map_err(|_| TokenError::Malformed)
         };
         let (header, claims) = (decode(header)?, decode(payload)?);
         if header.get("alg").and_then(Value::as_str) != Some("ES256") {

@@ -7,10 +7,10 @@ use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::peek::{Paths, project};
 use crate::storage::watch_cache::{Index, WatchCache};
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::reads;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
@@ -84,7 +84,7 @@ impl Index for PodGraph {
         {
             return;
         }
-        let pod: Option<Value> = object.and_then(|bytes| serde_json::from_slice(bytes).ok());
+        let pod: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         let node = pod.as_ref().map(|pod| meta::str_at(pod, &["spec", "nodeName"]).to_string()).unwrap_or_default();
         self.forget(key);
         let (Some(pod), Some((namespace, _))) = (pod, key.split_once('/')) else { return };
@@ -154,7 +154,7 @@ impl PodGraphCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn node_can_read_objects_its_pods_reference() {

@@ -25,7 +25,7 @@ impl Index for Policy {
             // A custom kind in this group must not grant anything.
             _ => return,
         };
-        let object = object.and_then(|v| serde_json::from_slice(v).ok());
+        let object = object.and_then(|v| skiff_json::from_slice(v).ok());
         self.update(kind, namespace, name, object.as_ref());
     }
 }
@@ -75,7 +75,7 @@ impl PolicyCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use skiff_store::{Op, Store, Txn};
 
     /// A denial does not re-read the roles, and always reflects acknowledged writes.
@@ -84,7 +84,7 @@ mod tests {
         let store = ObjectStore::from(Store::in_memory().await);
         let cache = PolicyCache::default();
         let following = tokio::spawn(cache.clone().follow(store.clone()));
-        let put = async |key: String, value: serde_json::Value| {
+        let put = async |key: String, value: skiff_json::Value| {
             store.txn(Txn::of(Op::put(key.into_bytes(), value.to_string().into_bytes()))).await.unwrap();
         };
         let attributes = |name: &str| Attributes {

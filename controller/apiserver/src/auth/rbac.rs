@@ -7,8 +7,8 @@
 
 use super::user::UserInfo;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use skiff_api::selector::FieldSelector;
+use skiff_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -322,9 +322,9 @@ impl Policy {
             }
             (PolicyKind::Binding, Some(object)) => {
                 let part = |k: &str| object.get(k).cloned().unwrap_or(Value::Null);
-                let role = serde_json::from_value(part("roleRef")).unwrap_or_default();
+                let role = skiff_json::from_value(part("roleRef")).unwrap_or_default();
                 let subjects = part("subjects").as_array().cloned().unwrap_or_default();
-                let subjects = subjects.into_iter().filter_map(|s| serde_json::from_value(s).ok()).collect();
+                let subjects = subjects.into_iter().filter_map(|s| skiff_json::from_value(s).ok()).collect();
                 self.bindings.insert(id, Arc::new(Binding { name: name.to_string(), role, subjects }));
             }
             (PolicyKind::Binding, None) => {
@@ -428,13 +428,13 @@ fn join_problems(problems: &[String]) -> String {
 /// The rules in a Role or ClusterRole; one that cannot be read is left out.
 pub fn rules_of(object: &Value) -> Vec<Rule> {
     let list = object.get("rules").and_then(Value::as_array).cloned().unwrap_or_default();
-    list.into_iter().filter_map(|r| serde_json::from_value(r).ok()).collect()
+    list.into_iter().filter_map(|r| skiff_json::from_value(r).ok()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn policy() -> Policy {
         let mut policy = Policy::default();

@@ -1,6 +1,6 @@
 //! The authenticated user, and the well-known user and group names.
 
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Members of `system:masters` bypass authorization.
@@ -63,7 +63,7 @@ impl UserInfo {
 
     /// As `status.userInfo` of a review; empty fields are left out.
     pub fn to_value(&self) -> Value {
-        let mut out = serde_json::Map::new();
+        let mut out = skiff_json::Map::new();
         if !self.name.is_empty() {
             out.insert("username".into(), json!(self.name));
         }

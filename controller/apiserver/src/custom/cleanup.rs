@@ -14,10 +14,10 @@ use crate::storage::keys;
 use crate::storage::peek::peek_text;
 use crate::verbs::delete::{DeleteAdmission, delete_one};
 use crate::verbs::delete_options::DeleteOptions;
-use serde_json::Value;
 use skiff_api::custom::{self, CLEANUP_FINALIZER, Definition};
 use skiff_api::status::Status;
 use skiff_api::{Kind, kinds, meta};
+use skiff_json::Value;
 use skiff_store::{Compare, KeyValue, Op, Term, Txn};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -182,7 +182,7 @@ mod tests {
     use crate::config::Config;
     use crate::node::NoNodes;
     use crate::server::ApiServer;
-    use serde_json::json;
+    use skiff_json::json;
 
     async fn client() -> Client {
         let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));

@@ -9,10 +9,10 @@ use crate::metrics::Metrics;
 use crate::storage::encode::Stored;
 use crate::storage::forms;
 use bytes::Bytes;
-use serde_json::{Value, json};
 use skiff_api::custom::{Conversion, conversion_failed};
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta, size};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Value};
 use skiff_api::schema::{PROBLEMS_MAX, Step, Trail};
+use skiff_json::{Map, Value};
 use std::fmt;
 
 /// A parsed body, before its kind is checked.
@@ -17,7 +17,7 @@ pub struct Document {
 /// Parses JSON. Duplicates are recorded and the last one wins. Errors use Go's wording.
 pub fn json(bytes: &[u8]) -> Result<Document, String> {
     let mut duplicates = Vec::new();
-    let mut decoder = serde_json::Deserializer::from_slice(bytes);
+    let mut decoder = skiff_json::Deserializer::from_slice(bytes);
     let seed = Node { at: None, duplicates: &mut duplicates };
     let value = seed.deserialize(&mut decoder).map_err(|e| json_problem(&e, bytes))?;
     decoder.end().map_err(|e| json_problem(&e, bytes))?;
@@ -25,7 +25,7 @@ pub fn json(bytes: &[u8]) -> Result<Document, String> {
 }
 
 /// Formats a JSON syntax error in Go's wording.
-pub fn json_problem(error: &serde_json::Error, bytes: &[u8]) -> String {
+pub fn json_problem(error: &skiff_json::Error, bytes: &[u8]) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".into();
     }
@@ -186,7 +186,7 @@ impl<'de> Visitor<'de> for Node<'_> {
         Ok(value.into())
     }
     fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
-        serde_json::Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("a number that is not finite"))
+        skiff_json::Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("a number that is not finite"))
     }
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {
         Ok(Value::String(value.to_string()))
@@ -314,10 +314,10 @@ mod tests {
         }
         // Realistic input: a few anchors, and a file of the maximum body size.
         let document = yaml(b"a: &a {x: 1}\nb: *a\nc: {<<: *a, z: 2}\n").unwrap();
-        assert_eq!(document.value, serde_json::json!({"a": {"x": 1}, "b": {"x": 1}, "c": {"x": 1, "z": 2}}));
+        assert_eq!(document.value, skiff_json::json!({"a": {"x": 1}, "b": {"x": 1}, "c": {"x": 1, "z": 2}}));
         let text = "w".repeat(100);
         let large = (0..20_000).map(|n| format!("k{n}: [a, {{c: {text}}}]\n")).collect::<String>();
-        assert_eq!(yaml(large.as_bytes()).unwrap().value.as_object().map(serde_json::Map::len), Some(20_000));
+        assert_eq!(yaml(large.as_bytes()).unwrap().value.as_object().map(skiff_json::Map::len), Some(20_000));
     }
 
     /// Many errors under long keys, where each error path would repeat the keys.

@@ -4,9 +4,9 @@
 
 use super::trust;
 use anyhow::{Context as _, bail};
-use serde_json::json;
 use skiff_api::webhook::WebhookEndpoint;
 use skiff_identity::kubeconfig::Kubeconfig;
+use skiff_json::json;
 use std::path::Path;
 
 /// Reads the endpoint of the current context. A file with one cluster and one user needs no context.
@@ -49,7 +49,7 @@ fn parse(text: &str, folder: &Path) -> anyhow::Result<WebhookEndpoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
+    use skiff_json::Value;
 
     #[test]
     fn parses_endpoint_and_credentials() {

@@ -110,7 +110,7 @@ mod tests {
     async fn unreachable_pod_returns_error_with_reason() {
         let (ours, agent) = NodeStream::pair();
         let refused = skiff_api::status::Status::internal_error("connection refused");
-        let word = Frame { channel: channel::ERROR, data: serde_json::to_vec(&refused).expect("a status").into() };
+        let word = Frame { channel: channel::ERROR, data: skiff_json::to_vec(&refused).expect("a status").into() };
         agent.send.send(word).await.expect("the pipe listens");
         let error = Pipe::of(ours).read_u8().await.expect_err("the connection fails");
         assert!(error.to_string().contains("connection refused"), "{error}");

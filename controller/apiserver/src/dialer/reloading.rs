@@ -61,9 +61,9 @@ impl ReloadingEndpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
     use skiff_api::webhook::Credentials;
     use skiff_identity::{CertPair, Subject};
+    use skiff_json::json;
 
     #[tokio::test(start_paused = true)]
     async fn reloads_files_named_by_kubeconfig() {

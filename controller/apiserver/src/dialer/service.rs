@@ -5,10 +5,10 @@ use crate::storage::errors::store_status;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::storage::selector::SelectorQuery;
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::selector::{FieldSelector, LabelSelector};
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 const SLICES: &str = "endpointslices";
 const SLICES_GROUP: &str = "discovery.k8s.io";
@@ -107,7 +107,7 @@ fn one(endpoint: &Value, namespace: &str, port: u16) -> Option<Backend> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn selects_ready_backends() {

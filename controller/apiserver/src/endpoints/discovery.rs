@@ -7,12 +7,12 @@ use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
 use http::header::{CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skiff_api::Kind;
 use skiff_api::aggregation::{self, ApiService};
 use skiff_api::kinds::{Registry, api_version};
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 use std::cmp::Reverse;
 use std::sync::Arc;
 

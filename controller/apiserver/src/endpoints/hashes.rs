@@ -1,10 +1,10 @@
 //! Builds OpenAPI v3 documents from the kinds, and caches their hashes.
 
-use serde_json::Value;
 use sha2::{Digest, Sha512};
 use skiff_api::Kind;
 use skiff_api::kinds::Registry;
 use skiff_api::openapi::openapi_v3;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -17,10 +17,10 @@ use crate::state::State;
 use axum::response::Response;
 use request::advertised;
 pub use request::{PathRequest, not_found_page, version};
-use serde_json::json;
 use skiff_api::aggregation::ApiService;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
+use skiff_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

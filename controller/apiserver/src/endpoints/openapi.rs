@@ -10,8 +10,8 @@ use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
 use http::header::{CACHE_CONTROL, ETAG, HeaderName, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
-use serde_json::{Map, json};
 use skiff_api::status::Status;
+use skiff_json::{Map, json};
 
 /// `aggregated` groups appear in the index; requests for their documents are proxied.
 pub fn v3(

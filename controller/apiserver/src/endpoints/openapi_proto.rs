@@ -4,7 +4,7 @@
 //! fields that Skiff's documents use. Untyped values (defaults, `x-` members) are sent as JSON text, which is valid
 //! YAML.
 
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// The media types that clients request. Responses and newer clients use the second.
 pub const MEDIA_TYPES: [&str; 2] = [
@@ -193,7 +193,7 @@ fn parameter(out: &mut Message, of: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn bytes_of_a_small_document() {

@@ -3,7 +3,7 @@
 //! v2 is a single document. It places references and request bodies differently, has no schema alternatives, and puts
 //! the type directly on each parameter.
 
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 /// Merges all schemas and paths into one document.
 pub fn from_v3(documents: impl Iterator<Item = Value>) -> Value {

@@ -1,10 +1,10 @@
 //! Generates the `paths` of an OpenAPI document from the kind registry. kubectl uses them to look up a path's kind and
 //! parameters before it applies. Client generators derive class and method names from the tags and operation IDs.
 
-use serde_json::{Map, Value, json};
 use skiff_api::Kind;
 use skiff_api::kinds::Registry;
 use skiff_api::schema::openapi_name;
+use skiff_json::{Map, Value, json};
 
 /// All paths of the kinds of one group and version.
 pub fn of(kinds: &Registry, version: &str) -> Value {
@@ -73,14 +73,7 @@ fn own(kind: &Kind) -> PathKind {
     }
 }
 
-fn add(
-    paths: &mut Map<String, Value>,
-    path: &str,
-    kind: &Kind,
-    verbs: &[(&str, &str)],
-    path_kind: &PathKind,
-    namespaced: bool,
-) {
+fn add(paths: &mut Map, path: &str, kind: &Kind, verbs: &[(&str, &str)], path_kind: &PathKind, namespaced: bool) {
     let mut operations = Map::new();
     for (method, verb) in verbs.iter().filter(|(_, verb)| path_kind.verbs.iter().any(|v| v == verb)) {
         let mut operation = operation(path, kind, method, verb, path_kind);
@@ -234,7 +227,7 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
     };
     if !media.is_empty() {
         let schema = if verb == "patch" { json!({"type": "object"}) } else { reference };
-        let content: Map<String, Value> = media.iter().map(|m| (m.to_string(), json!({"schema": schema}))).collect();
+        let content: Map = media.iter().map(|m| (m.to_string(), json!({"schema": schema}))).collect();
         operation["requestBody"] = json!({"content": content, "required": true});
     }
     operation

@@ -7,8 +7,8 @@ use crate::state::State;
 use axum::response::Response;
 use http::HeaderMap;
 use http::header::{ACCEPT, HOST};
-use serde_json::{Value, json};
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 
 /// A request for a non-resource path.
 pub struct PathRequest<'a> {

@@ -13,11 +13,11 @@ use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
 use http::HeaderValue;
-use serde_json::Value;
 use skiff_api::fairness::{
     Classifier, Dispatched, FlowRequest, FlowSchema, GROUP, PriorityLevel, QueuePosition, Seat, Seats,
 };
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -39,7 +39,7 @@ struct Table {
 impl Index for Table {
     fn apply(&mut self, key: &str, object: Option<&[u8]>) {
         let Some((resource, name)) = key.split_once('/') else { return };
-        let object: Option<Value> = object.and_then(|bytes| serde_json::from_slice(bytes).ok());
+        let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         match (resource, object) {
             ("flowschemas", Some(object)) => drop(self.schemas.insert(name.into(), FlowSchema::read(&object))),
             ("flowschemas", None) => drop(self.schemas.remove(name)),

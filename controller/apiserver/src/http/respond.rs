@@ -12,9 +12,9 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
-use serde_json::{Value, json};
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta};
+use skiff_json::{Value, json};
 
 /// Encodes a successful reply.
 pub fn reply(reply: Reply, output: ResponseFormat, include: &str) -> Result<Response, Status> {
@@ -102,7 +102,7 @@ fn not_a_list(kind: &Kind, is_list: bool) -> Status {
 pub fn document(code: u16, json: Vec<u8>, output: ResponseFormat) -> Response {
     match output.format {
         Format::Json if output.pretty => {
-            let pretty = serde_json::from_slice::<Value>(&json).and_then(|value| serde_json::to_vec_pretty(&value));
+            let pretty = skiff_json::from_slice::<Value>(&json).and_then(|value| skiff_json::to_vec_pretty(&value));
             let mut text = pretty.unwrap_or(json);
             text.push(b'\n');
             response(code, "application/json", text)
@@ -122,7 +122,7 @@ pub fn document(code: u16, json: Vec<u8>, output: ResponseFormat) -> Response {
 
 /// YAML with sorted keys, as Kubernetes writes it. A document that is too deep to parse stays JSON, which is YAML too.
 fn yaml(json: Vec<u8>) -> Vec<u8> {
-    let Ok(value) = serde_json::from_slice::<Value>(&json) else { return json };
+    let Ok(value) = skiff_json::from_slice::<Value>(&json) else { return json };
     let mut out = String::new();
     skiff_types::yaml::write(&value, &mut out);
     out.into_bytes()
@@ -226,7 +226,7 @@ pub fn streaming_cost(list: &List<RawItems>) -> usize {
 }
 
 fn to_bytes(value: &Value) -> Vec<u8> {
-    serde_json::to_vec(value).unwrap_or_default()
+    skiff_json::to_vec(value).unwrap_or_default()
 }
 
 fn partial_list(list: &List, beta: bool) -> Vec<u8> {

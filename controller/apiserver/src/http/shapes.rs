@@ -5,9 +5,9 @@ use crate::reply::List;
 use crate::storage::encode::Stored;
 use crate::storage::peek::peek;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta, table};
+use skiff_json::{Value, json};
 
 /// Which part of an object a row of a table carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub fn row(kind: &Kind, object: &Stored, include: Include, beta: bool) -> Value 
 
 pub fn table_of(kind: &Kind, rows: Vec<Value>, metadata: Value, beta: bool, columns: bool) -> Value {
     let columns = match columns {
-        true => serde_json::to_value(table::columns(kind)).unwrap_or_default(),
+        true => skiff_json::to_value(table::columns(kind)).unwrap_or_default(),
         false => Value::Null,
     };
     json!({

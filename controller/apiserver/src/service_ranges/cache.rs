@@ -4,9 +4,9 @@ use crate::service_cidr::ServiceCidr;
 use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 
 pub(super) const GROUP: &str = "networking.k8s.io";
@@ -35,7 +35,7 @@ pub(super) struct Table(BTreeMap<String, (Vec<ServiceCidr>, bool)>);
 
 impl Index for Table {
     fn apply(&mut self, name: &str, object: Option<&[u8]>) {
-        let object: Option<Value> = object.and_then(|bytes| serde_json::from_slice(bytes).ok());
+        let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         let Some(object) = object else { return drop(self.0.remove(name)) };
         // The default range does not need a Ready condition.
         let is_open = !meta::is_being_deleted(&object) && (name == DEFAULT_NAME || is_ready(&object));
@@ -98,7 +98,7 @@ impl ServiceRanges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn only_ready_ranges_are_allocatable() {

@@ -6,7 +6,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The position of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl ContinueToken {
     pub fn decode(text: &str) -> Result<Self, String> {
         let invalid = |why: String| format!("invalid continue token: continue key is not valid: {why}");
         let bytes = B64.decode(text).map_err(|e| invalid(base64_problem(&e, text)))?;
-        let value: Value = serde_json::from_slice(&bytes).map_err(|_| invalid(json_problem(&bytes)))?;
+        let value: Value = skiff_json::from_slice(&bytes).map_err(|_| invalid(json_problem(&bytes)))?;
         if value.get("v").and_then(Value::as_str) != Some("meta.k8s.io/v1") {
             return Err(invalid("server does not recognize this encoded version".into()));
         }

@@ -5,7 +5,7 @@
 //! omit kind and apiVersion, so they begin at `"metadata"`.
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use skiff_store::{KeyValue, Revision};
 
 const METADATA: &[u8] = b"\"metadata\":{";
@@ -58,7 +58,7 @@ impl Stored {
     pub fn decode(&self) -> Value {
         let mut value: Value = skiff_api::size::parse_stored(&self.bytes).unwrap_or_else(|error| {
             tracing::error!(revision = self.revision, %error, "a stored object is not valid JSON");
-            serde_json::json!({"metadata": {}})
+            skiff_json::json!({"metadata": {}})
         });
         if self.revision != 0
             && let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut)
@@ -112,7 +112,7 @@ impl Stored {
 
 fn push(out: &mut Vec<u8>, value: &Value) {
     // Writing JSON to memory fails only for maps with keys that are not text, which a Value cannot hold.
-    serde_json::to_writer(out, value).unwrap_or_default();
+    skiff_json::to_writer(out, value).unwrap_or_default();
 }
 
 fn field(out: &mut Vec<u8>, key: &str, value: &Value, first: &mut bool) {
@@ -127,7 +127,7 @@ fn field(out: &mut Vec<u8>, key: &str, value: &Value, first: &mut bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn the_revision_is_spliced_in() {

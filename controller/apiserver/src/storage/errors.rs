@@ -28,7 +28,7 @@ pub fn store_status(error: impl Into<ObjectsError>) -> Status {
 pub fn too_large_version(requested: u64, current: u64) -> Status {
     let mut status = Status::timeout(&format!("Too large resource version: {requested}, current: {current}"), 1);
     if let Some(details) = &mut status.details {
-        let cause = serde_json::json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});
+        let cause = skiff_json::json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});
         details.causes.push(cause);
     }
     status

@@ -2,15 +2,15 @@
 //! `custom::convert` handles conversions that need a webhook.
 
 use super::encode::Stored;
-use serde_json::{Value, json};
 use skiff_api::{Kind, defaults, meta};
+use skiff_json::{Value, json};
 
 /// The object in the version of `kind`, unchanged if no conversion is needed.
 pub fn as_kind(stored: Stored, kind: &Kind) -> Stored {
     if !kind.rules.has_other_versions() || needs_no_conversion(&stored, kind) {
         return stored;
     }
-    let Ok(mut object) = serde_json::from_slice::<Value>(&stored.bytes) else { return stored };
+    let Ok(mut object) = skiff_json::from_slice::<Value>(&stored.bytes) else { return stored };
     fill(&mut object, kind);
     if !kind.is_version(meta::api_version(&object)) {
         object = value_as(object, kind);

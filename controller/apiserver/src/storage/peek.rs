@@ -2,13 +2,13 @@
 //! each object.
 
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::Value;
+use skiff_json::Value;
 use std::borrow::Cow;
 use std::fmt;
 
 /// The value at `path`, if it exists.
 pub fn peek(json: &[u8], path: &[&str]) -> Option<Value> {
-    let mut decoder = serde_json::Deserializer::from_slice(json);
+    let mut decoder = skiff_json::Deserializer::from_slice(json);
     Step(path).deserialize(&mut decoder).ok().flatten()
 }
 
@@ -51,7 +51,7 @@ impl Paths {
 
 /// The object reduced to the given paths. Returns `None` if the bytes are not a JSON object.
 pub fn project(json: &[u8], paths: &Paths) -> Option<Value> {
-    let mut decoder = serde_json::Deserializer::from_slice(json);
+    let mut decoder = skiff_json::Deserializer::from_slice(json);
     Part(paths).deserialize(&mut decoder).ok().filter(Value::is_object)
 }
 
@@ -76,7 +76,7 @@ impl<'de> Visitor<'de> for Part<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut found = serde_json::Map::new();
+        let mut found = skiff_json::Map::new();
         while let Some(key) = map.next_key::<Cow<'de, str>>()? {
             match self.0.0.iter().find(|(name, _)| *name == key) {
                 Some((name, below)) => drop(found.insert(name.clone(), map.next_value_seed(Part(below))?)),

@@ -179,7 +179,7 @@ async fn to_client(
 
 /// The exit status in the oldest protocols: a failure's message, or nothing on success.
 fn failure(status: &[u8]) -> Option<Bytes> {
-    match serde_json::from_slice::<Status>(status) {
+    match skiff_json::from_slice::<Status>(status) {
         Ok(status) if status.status == "Success" => None,
         Ok(status) => Some(status.message.into()),
         Err(_) => Some(Bytes::copy_from_slice(status)),

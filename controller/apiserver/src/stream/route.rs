@@ -14,7 +14,7 @@ pub struct PodRoute {
 
 /// Parses the final status of a node's stream.
 pub fn parse_final_status(status: &[u8]) -> Result<(), Status> {
-    match serde_json::from_slice::<Status>(status) {
+    match skiff_json::from_slice::<Status>(status) {
         Ok(status) if status.status == "Success" => Ok(()),
         Ok(status) => Err(status),
         Err(_) => Err(Status::internal_error(String::from_utf8_lossy(status))),

@@ -3,8 +3,8 @@
 use crate::call::Call;
 use crate::reply::Reply;
 use crate::state::State;
-use serde_json::{Value, json};
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 
 const STORE: &str = "store";
 

@@ -15,10 +15,10 @@ use axum::body::Body;
 use axum::response::Response;
 use http::request::Parts;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
+use skiff_json::Value;
 
 pub async fn handle(state: &State, call: &mut Call, parts: &mut Parts) -> Result<Response, Status> {
     match call.info.subresource.as_str() {
@@ -154,7 +154,7 @@ async fn log(state: &State, call: &Call) -> Result<Response, Status> {
                     return Some((Ok::<_, std::io::Error>(data), (stream, left)));
                 }
                 channel::ERROR => {
-                    let status: Status = serde_json::from_slice(&frame.data).ok()?;
+                    let status: Status = skiff_json::from_slice(&frame.data).ok()?;
                     if status.status == "Success" {
                         return None;
                     }
@@ -170,7 +170,7 @@ async fn log(state: &State, call: &Call) -> Result<Response, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn log_options_handle_extreme_numbers() {

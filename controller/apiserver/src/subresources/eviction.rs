@@ -13,11 +13,11 @@ use crate::verbs::delete::{DeleteAdmission, delete_one};
 use crate::verbs::delete_options::DeleteOptions;
 use crate::verbs::options;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::selector::LabelSelector;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
+use skiff_json::{Value, json};
 
 const ATTEMPTS_MAX: usize = 8;
 
@@ -80,7 +80,7 @@ async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(St
     let prefix = format!("{}{}/", keys::prefix_of("policy", "poddisruptionbudgets"), call.namespace());
     let mut found = None;
     for kv in state.scan(&prefix).await?.kvs {
-        let budget: Value = serde_json::from_slice(&kv.value).unwrap_or_default();
+        let budget: Value = skiff_json::from_slice(&kv.value).unwrap_or_default();
         let Some(selector) = meta::at(&budget, &["spec", "selector"]).filter(|s| !s.is_null()) else { continue };
         let selector = LabelSelector::from_json(selector).map_err(|e| Status::bad_request(e.to_string()))?;
         if !selector.matches(meta::labels(pod)) {

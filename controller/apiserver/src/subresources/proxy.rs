@@ -16,9 +16,9 @@ use http::header::{HOST, HeaderName, HeaderValue, LOCATION};
 use http::uri::PathAndQuery;
 use http::{Method, Request, StatusCode, Uri};
 use rustls::pki_types::ServerName;
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The port at which clients expect a kubelet.
@@ -237,7 +237,7 @@ async fn connect(state: &State, proxy_target: &ProxyTarget) -> Result<Connection
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn names_with_schemes_and_ports() {

@@ -12,10 +12,10 @@ use crate::verbs::patch::{self, Document};
 use crate::verbs::update::{Changed, change};
 use crate::verbs::{create, options, update};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_api::{Kind, apply, meta, validate};
+use skiff_json::{Value, json};
 
 pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let paths = ScalePaths::of(&call.kind);

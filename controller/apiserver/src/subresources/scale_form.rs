@@ -1,7 +1,7 @@
 //! Conversion between an object and its Scale.
 
-use serde_json::{Value, json};
 use skiff_api::{Kind, meta};
+use skiff_json::{Value, json};
 
 /// The paths of a kind's Scale fields.
 pub struct ScalePaths {

@@ -15,10 +15,10 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
 use crate::verbs::options;
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::{apply, defaults, strategy, validate};
+use skiff_json::Value;
 use skiff_store::Compare;
 
 /// Maximum attempts when a generated name or IP collides.

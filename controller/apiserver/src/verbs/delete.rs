@@ -13,10 +13,10 @@ use crate::verbs::delete_options::DeleteOptions;
 use crate::verbs::read;
 use bytes::Bytes;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::kinds::Deletion;
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta, strategy};
+use skiff_json::{Value, json};
 
 const ATTEMPTS_MAX: usize = 16;
 
@@ -304,7 +304,7 @@ mod tests {
         check(json!({"metadata": {"name": "a"}}), DeleteOptions::default(), "remove");
         let marked = r#"{"name":"a","finalizers":["foregroundDeletion"],"deletionTimestamp":"2026-01-02T03:04:05Z","deletionGracePeriodSeconds":0}"#;
         check(json!({"metadata": {"name": "a"}}), foreground.clone(), marked);
-        check(json!({"metadata": serde_json::from_str::<Value>(marked).unwrap()}), foreground, "stay");
+        check(json!({"metadata": skiff_json::from_str::<Value>(marked).unwrap()}), foreground, "stay");
         let generation = r#"{"name":"a","generation":3,"finalizers":["x/y"],"deletionTimestamp":"2026-01-02T03:04:05Z","deletionGracePeriodSeconds":0}"#;
         let with_finalizer = json!({"metadata": {"name": "a", "generation": 2, "finalizers": ["x/y"]}});
         check(with_finalizer, DeleteOptions::default(), generation);

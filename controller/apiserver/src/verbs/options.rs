@@ -1,9 +1,9 @@
 //! Validates the query options of write requests.
 
 use crate::call::Call;
-use serde_json::json;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
+use skiff_json::json;
 
 /// Checks dryRun, fieldValidation and fieldManager. `options` is the kind to name in errors, such as `CreateOptions`.
 pub fn check(call: &Call, options: &str) -> Result<(), Status> {

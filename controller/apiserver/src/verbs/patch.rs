@@ -8,11 +8,11 @@ use crate::storage::read::Consistency;
 use crate::verbs::update::{Changed, change, check_name};
 use crate::verbs::{create, options};
 use bytes::Bytes;
-use serde_json::Value;
 use skiff_api::schema::TypeDef;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_api::{Kind, apply, defaults, meta, patch, size};
+use skiff_json::Value;
 
 /// Media types of patches.
 pub const JSON: &str = "application/json-patch+json";

@@ -12,8 +12,8 @@ use crate::storage::raw::RawItems;
 use crate::storage::read::Consistency;
 use crate::verbs::selection::Selection;
 use crate::verbs::versions::{check_options, parse_version, wait_for_revision};
-use serde_json::json;
 use skiff_api::status::Status;
+use skiff_json::json;
 use skiff_store::{Error as StoreError, KeyRange, KeyValue, RangeRequest, RangeResponse, Revision};
 
 /// Keys read per batch when a selector may skip many.

@@ -16,11 +16,11 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
 use crate::verbs::{create, delete, options};
-use serde_json::Value;
 use skiff_api::bug;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_api::{Kind, apply, defaults, meta, strategy, validate};
+use skiff_json::Value;
 use skiff_store::Revision;
 
 /// Maximum attempts under concurrent writes.
@@ -113,7 +113,7 @@ pub async fn change(
 
 /// Whether two encodings are equal, ignoring key order.
 fn is_same(a: &[u8], b: &[u8]) -> bool {
-    let value = |bytes| serde_json::from_slice::<Value>(bytes).ok();
+    let value = |bytes| skiff_json::from_slice::<Value>(bytes).ok();
     a == b || a.len() == b.len() && value(a).is_some_and(|a| Some(a) == value(b))
 }
 

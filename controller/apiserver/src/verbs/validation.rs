@@ -5,10 +5,10 @@ use crate::ip_families;
 use crate::state::State;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::validate::{self, FieldError};
+use skiff_json::Value;
 use x509_parser::prelude::{FromDer as _, X509CertificationRequest, X509Error};
 use x509_parser::public_key::PublicKey;
 

@@ -4,8 +4,8 @@
 use crate::memory::MEASURING;
 use crate::random::Random;
 use crate::server::{FuzzRequest, send_checked, setting, start};
-use serde_json::{Value, json};
 use skiff_apiserver::ApiServer;
+use skiff_json::{Value, json};
 
 const THINGS: &str = "/apis/fuzz.example.com/v1/things";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -152,7 +152,7 @@ async fn sequences_of_patches_leave_a_readable_object() {
         let get = FuzzRequest { method: "GET", path: THINGS.into(), media: JSON, accept: JSON, body: Vec::new() };
         let (_, list) = send_checked(&server, &get).await.expect("a list");
         assert!(list.len() < 5 << 20, "step {step}: {} bytes", list.len());
-        serde_json::from_slice::<Value>(&list).unwrap_or_else(|error| panic!("step {step}: {error}"));
+        skiff_json::from_slice::<Value>(&list).unwrap_or_else(|error| panic!("step {step}: {error}"));
         let _ = server.store().compact(server.store().revision(), true).await;
     }
     assert!(codes.contains(&200) && codes.contains(&413), "{codes:?}");

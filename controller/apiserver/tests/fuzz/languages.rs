@@ -1,7 +1,7 @@
 //! Generators for the API's small languages: selectors, CEL expressions and CRD schemas.
 
 use crate::random::Random;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 pub fn selector(random: &mut Random) -> String {
     let one = |random: &mut Random| {
@@ -126,7 +126,7 @@ pub fn schema(random: &mut Random, depth: usize) -> Value {
     if depth > 0 {
         let names = ["a", "list", "spec", "status", "metadata", "kind", "x-y"];
         if kind == "object" && random.percent(80) {
-            let properties: Map<String, Value> =
+            let properties: Map =
                 (0..random.below(4)).map(|_| (random.of(&names).to_string(), schema(random, depth - 1))).collect();
             out.insert("properties".into(), properties.into());
         }

@@ -13,11 +13,11 @@ mod random;
 mod server;
 
 use random::Random;
-use serde_json::{Value, json};
 use server::{FuzzRequest, send_checked, setting, start};
 use skiff_api::expression::{Expression, ExpressionInput, ResultType};
 use skiff_api::kinds::Registry;
 use skiff_api::{Kind, kinds};
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

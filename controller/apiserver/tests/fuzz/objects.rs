@@ -1,9 +1,9 @@
 //! Generates almost-valid objects from their schemas, so that they get deep into the request pipeline.
 
 use crate::random::Random;
-use serde_json::{Map, Value, json};
 use skiff_api::Kind;
 use skiff_api::schema::{ListMerge, Shape, TypeDef};
+use skiff_json::{Map, Value, json};
 
 const DEPTH_MAX: usize = 9;
 

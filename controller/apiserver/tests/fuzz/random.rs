@@ -1,6 +1,6 @@
 //! A seeded random number generator, and a dictionary of valid, almost valid and hostile values.
 
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 pub struct Random(pub u64);

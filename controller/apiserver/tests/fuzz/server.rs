@@ -6,10 +6,10 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, TokenSigner, UserInfo};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub async fn send_checked(server: &ApiServer, fuzz_request: &FuzzRequest) -> Res
         Err(_) => Err(format!("no response within {REQUEST_MAX:?}")),
         Ok(Err(panic)) => Err(panic.to_string()),
         Ok(Ok((code, bytes))) => {
-            let status: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+            let status: Value = skiff_json::from_slice(&bytes).unwrap_or_default();
             let message = status["message"].as_str().unwrap_or_default().to_owned();
             // Protobuf errors are not decoded; the same errors also occur in JSON.
             if code == 500 && !bytes.starts_with(b"k8s\0") && !is_intentional(&status) {

@@ -3,7 +3,7 @@
 //! Unknown fields are rejected, so that additions to the format are noticed.
 
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::path::Path;
 
 #[derive(Debug, Deserialize)]
@@ -35,15 +35,15 @@ pub struct Step {
     #[serde(default)]
     pub content_type: Option<String>,
     #[serde(default)]
-    pub headers: Map<String, Value>,
+    pub headers: Map,
     #[serde(default)]
     pub body: Option<Value>,
     #[serde(default)]
-    pub capture: Map<String, Value>,
+    pub capture: Map,
     #[serde(default)]
     pub delay: Option<f64>,
     #[serde(default)]
-    pub until: Option<Map<String, Value>>,
+    pub until: Option<Map>,
     #[serde(default)]
     pub within: Option<f64>,
     #[serde(default)]
@@ -77,7 +77,7 @@ pub struct Expected {
     #[serde(default)]
     pub warnings: Vec<String>,
     #[serde(default)]
-    pub headers: Map<String, Value>,
+    pub headers: Map,
     #[serde(default)]
     pub body: Option<Value>,
     #[serde(default)]
@@ -99,7 +99,7 @@ pub fn read(folder: &Path) -> Vec<Topic> {
         let path = entry.expect("an entry of the corpus folder").path();
         if path.extension().is_some_and(|e| e == "json") {
             let text = std::fs::read(&path).unwrap_or_else(|e| panic!("reading {}: {e}", path.display()));
-            topics.push(serde_json::from_slice(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display())));
+            topics.push(skiff_json::from_slice(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display())));
         }
     }
     topics.sort_by(|a: &Topic, b: &Topic| a.topic.cmp(&b.topic));

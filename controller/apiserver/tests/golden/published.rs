@@ -1,8 +1,8 @@
 //! Compares the `x-kubernetes-*` merge and ownership extensions in the published OpenAPI documents with upstream's.
 
 use libtest_mimic::Failed;
-use serde_json::{Map, Value};
 use skiff_api::kinds;
+use skiff_json::{Map, Value};
 use std::path::Path;
 
 /// Upstream lists more kinds for these types than Skiff serves.
@@ -15,7 +15,7 @@ pub fn compare(folder: &Path) -> Result<(), Failed> {
         let path = entry?.path();
         let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
         let Some(version) = name.strip_suffix("_openapi.json").and_then(|n| n.split_once("__")) else { continue };
-        let theirs: Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+        let theirs: Value = skiff_json::from_slice(&std::fs::read(&path)?)?;
         let version = version.1.replace("__", "/");
         let ours = skiff_api::openapi::openapi_v3(&version, kinds::builtin());
         let schemas = |document: &Value| document["components"]["schemas"].as_object().cloned().unwrap_or_default();
@@ -47,7 +47,7 @@ fn differ(name: &str, ours: &Value, theirs: &Value, wrong: &mut Vec<String>) {
     }
 }
 
-fn marks(schema: &Value) -> Map<String, Value> {
+fn marks(schema: &Value) -> Map {
     // Bytes are a list in Go, but a string in the schema.
     let is_text = schema["type"] == "string";
     let all = schema.as_object().into_iter().flatten().filter(|(key, _)| !is_text || *key != "x-kubernetes-list-type");

@@ -4,7 +4,7 @@ use crate::corpus::{Expected, Scenario, Step};
 use crate::unify::{Bindings, Rules};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl ActualResponse {
     }
 
     fn json(&self) -> Option<Value> {
-        serde_json::from_slice(&self.body).ok()
+        skiff_json::from_slice(&self.body).ok()
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -209,7 +209,7 @@ fn compare_events(
     step: &Step,
 ) -> Result<(), String> {
     let lines = actual_response.body.split(|b| *b == b'\n').filter(|l| !l.is_empty());
-    let mut actual: Vec<Value> = lines.filter_map(|l| serde_json::from_slice(l).ok()).collect();
+    let mut actual: Vec<Value> = lines.filter_map(|l| skiff_json::from_slice(l).ok()).collect();
     // The number of bookmarks is unspecified.
     let marked = |e: &Value| e.pointer("/object/metadata/annotations").is_some();
     let is_bookmark = |e: &Value| e["type"] == "BOOKMARK" && !marked(e);

@@ -3,7 +3,7 @@
 //! Values that differ between runs are placeholders such as `<uid-3>`. A numbered placeholder binds on first use and
 //! must keep its value for the rest of the scenario. An unnumbered one matches any value of its kind.
 
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashMap;
 
 /// The values of one scenario's numbered placeholders.

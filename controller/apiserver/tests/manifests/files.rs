@@ -1,6 +1,6 @@
 //! Loads the objects in a directory of manifests, numbered by position.
 
-use serde_json::Value;
+use skiff_json::Value;
 use std::path::{Path, PathBuf};
 
 pub struct Document {

@@ -3,8 +3,8 @@
 
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, TestResponse};
-use serde_json::{Value, json};
 use skiff_apiserver::PatchType;
+use skiff_json::{Value, json};
 
 /// Sends a request as an administrator.
 async fn admin(
@@ -151,7 +151,7 @@ async fn continue_token_expires() -> anyhow::Result<()> {
     let first = page("").await?.json();
     let token = first["metadata"]["continue"].as_str().unwrap_or_default();
     assert_eq!(page(token).await?.code, 200);
-    let mut aged: Value = serde_json::from_slice(&B64.decode(token)?)?;
+    let mut aged: Value = skiff_json::from_slice(&B64.decode(token)?)?;
     aged["since"] = json!(aged["since"].as_i64().unwrap_or_default() - 301);
     let refused = page(&B64.encode(aged.to_string())).await?;
     assert_eq!((refused.code, &refused.json()["reason"]), (410, &json!("Expired")), "{}", refused.text);

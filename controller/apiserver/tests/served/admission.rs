@@ -4,8 +4,8 @@
 //! Priority and Preemption"; "Storage Classes".
 
 use crate::support::Cluster;
-use serde_json::{Value, json};
 use skiff_apiserver::PatchType;
+use skiff_json::{Value, json};
 
 /// Creates a pod with these spec fields. Returns its spec or the error message.
 async fn pod(cluster: &Cluster, more: Value) -> Result<Value, String> {

@@ -11,10 +11,10 @@ use futures_util::future::join_all;
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::Method;
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_api::hpa_queries::{HpaQuery as Asked, MetricSeries, MetricValue, QueryResponse as Told, QueryTarget};
 use skiff_apiserver::{ApiLimits, FRONT_PROXY_KEY};
 use skiff_identity::{Ca, CertPair, Subject};
+use skiff_json::{Value, json};
 use skiff_store::{KeyRange, RangeRequest};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -127,7 +127,7 @@ async fn proxies_watches_and_websockets() -> anyhow::Result<()> {
     let (cluster, _extension) = start_with_extension().await?;
     let mut body = RawRequest::get(&format!("{BOATS}?watch=true")).open(&cluster).await?.into_body();
     let first = body.frame().await.ok_or_else(|| anyhow::anyhow!("no data received"))??;
-    let event: Value = serde_json::from_slice(first.data_ref().map(AsRef::as_ref).unwrap_or_default())?;
+    let event: Value = skiff_json::from_slice(first.data_ref().map(AsRef::as_ref).unwrap_or_default())?;
     assert_eq!((&event["type"], &event["object"]["metadata"]["name"]), (&json!("ADDED"), &json!("brig")));
     // No local kind has such a path.
     let mut socket = RawRequest::get(&format!("{BOATS}/brig/deck/below")).websocket(&cluster).await?;
@@ -289,7 +289,7 @@ async fn trusts_headers_only_from_front_proxy() -> anyhow::Result<()> {
     );
     let request = RangeRequest { range: KeyRange::key(FRONT_PROXY_KEY), ..Default::default() };
     let found = cluster.server.objects().range(request).await?;
-    let record: Value = serde_json::from_slice(&found.kvs[0].value)?;
+    let record: Value = skiff_json::from_slice(&found.kvs[0].value)?;
     let text = |key: &str| record[key].as_str().unwrap_or_default().to_owned();
     let proxies = Ca::load(CertPair { certificate: text("certificate"), key: text("key") })?;
     let check = async |ca: &Ca, name: &str, expect: (u16, &str)| -> anyhow::Result<()> {

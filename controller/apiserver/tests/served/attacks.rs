@@ -2,7 +2,7 @@
 
 use crate::support::Cluster;
 use crate::support::request::TestRequest;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 

@@ -5,8 +5,8 @@ use crate::support::hook::{WebhookServer, patched};
 use crate::support::nodes::ScriptedNodes;
 use crate::support::request::TestRequest;
 use crate::support::site::HttpsServer;
-use serde_json::{Value, json};
 use skiff_apiserver::AuditOptions;
+use skiff_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ fn read(folder: &Path) -> anyhow::Result<Vec<Value>> {
     let text = std::fs::read_to_string(folder.join("logs/audit.log"))?;
     // The last line may be incomplete.
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
-    whole.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+    whole.lines().map(|line| Ok(skiff_json::from_str(line)?)).collect()
 }
 
 /// Waits for `count` events with this user or path.
@@ -209,7 +209,7 @@ async fn records_impersonation_and_policy_annotations() -> anyhow::Result<()> {
     assert_eq!(said["small/name"], "it is a");
     let failure = said["validation.policy.admission.k8s.io/validation_failure"].as_str().unwrap_or_default();
     let expect = json!([{"message": "too much", "policy": "small", "binding": "all", "expressionIndex": 0, "validationActions": ["Audit"]}]);
-    assert_eq!(serde_json::from_str::<Value>(failure)?, expect);
+    assert_eq!(skiff_json::from_str::<Value>(failure)?, expect);
     Ok(())
 }
 
@@ -246,7 +246,7 @@ async fn records_webhook_patches() -> anyhow::Result<()> {
         let said = |key: &str| {
             let text =
                 told[told.len() - 1]["annotations"][format!("{key}.webhook.admission.k8s.io/round_0_index_0")].as_str();
-            serde_json::from_str::<Value>(text.unwrap_or("null")).unwrap_or_default()
+            skiff_json::from_str::<Value>(text.unwrap_or("null")).unwrap_or_default()
         };
         let expect = json!({"configuration": "labels", "webhook": "l.example.com", "mutated": is_mutated});
         assert_eq!(said("mutation"), expect, "{resource} {name}");

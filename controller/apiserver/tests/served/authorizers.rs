@@ -4,7 +4,7 @@ use crate::support::Cluster;
 use crate::support::nodes::ScriptedNodes;
 use crate::support::request::{TestRequest, TestResponse};
 use crate::support::site::HttpsServer;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 

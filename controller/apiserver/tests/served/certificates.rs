@@ -4,7 +4,7 @@
 use crate::support::Cluster;
 use crate::support::request::TestRequest;
 use base64::Engine as _;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 

@@ -2,8 +2,8 @@
 
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, TestResponse};
-use serde_json::{Value, json};
 use skiff_apiserver::{Event, Select, WatchStream, next_event};
+use skiff_json::{Value, json};
 use std::time::Duration;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

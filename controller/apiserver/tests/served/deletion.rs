@@ -1,9 +1,9 @@
 //! Tests of delete preconditions (UID and resourceVersion), and of races with an agent that finishes the deletion.
 
-use serde_json::{Value, json};
 use skiff_api::Kind;
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Client, Config, DeleteOptions, TokenSigner, UserInfo};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 
 async fn begin() -> (Client, Arc<Kind>) {

@@ -5,8 +5,8 @@
 
 use crate::support::Cluster;
 use crate::support::request::TestRequest;
-use serde_json::{Value, json};
 use skiff_identity::CertPair;
+use skiff_json::{Value, json};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

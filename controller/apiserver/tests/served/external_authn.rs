@@ -6,8 +6,8 @@ use crate::support::request::TestRequest;
 use crate::support::site::HttpsServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde_json::{Value, json};
 use skiff_apiserver::{AuthenticationOptions, OidcOptions, TokenSigner};
+use skiff_json::{Value, json};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 

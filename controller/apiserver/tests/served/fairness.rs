@@ -10,8 +10,8 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
-use serde_json::{Value, json};
 use skiff_apiserver::{ApiLimits, ApiServer, Client, Config, PatchType, TokenSigner};
+use skiff_json::{Value, json};
 use skiff_store::{KeyRange, Op, Txn};
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -227,7 +227,7 @@ async fn full_level_queues_then_rejects() -> anyhow::Result<()> {
     assert_eq!(waiting.len(), 3);
     let header = |name: &str| refused.headers().get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
     assert_eq!((header("retry-after"), header("x-kubernetes-pf-flowschema-uid")), ("1".into(), class));
-    let body: Value = serde_json::from_slice(&refused.into_body().collect().await?.to_bytes())?;
+    let body: Value = skiff_json::from_slice(&refused.into_body().collect().await?.to_bytes())?;
     assert_eq!(body["message"], "Too many requests, please try again later.");
     let other = TestRequest {
         pair: Some(&cluster.user("bob", None)?),

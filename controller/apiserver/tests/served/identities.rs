@@ -3,8 +3,8 @@
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, execute};
 use http::Method;
-use serde_json::{Value, json};
 use skiff_identity::{Ca, CertPair, Subject};
+use skiff_json::{Value, json};
 
 async fn whoami(cluster: &Cluster, pair: Option<&CertPair>, token: &str) -> anyhow::Result<(u16, Value)> {
     let review = json!({"kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1"});
@@ -168,7 +168,7 @@ async fn tokens_verify_through_oidc_discovery() -> anyhow::Result<()> {
     let key = get(place.path(), token).await?.json()["keys"][0].clone();
 
     let parts = token.split('.').map(|part| URL_SAFE_NO_PAD.decode(part)).collect::<Result<Vec<_>, _>>()?;
-    let (head, claims): (Value, Value) = (serde_json::from_slice(&parts[0])?, serde_json::from_slice(&parts[1])?);
+    let (head, claims): (Value, Value) = (skiff_json::from_slice(&parts[0])?, skiff_json::from_slice(&parts[1])?);
     assert_eq!((&claims["iss"], &head["kid"]), (&document["issuer"], &key["kid"]));
     assert_eq!(document["id_token_signing_alg_values_supported"], json!([head["alg"]]));
     let number = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str().unwrap_or_default());

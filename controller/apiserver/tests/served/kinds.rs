@@ -3,10 +3,10 @@
 use crate::boat;
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, TestResponse};
-use serde_json::{Value, json};
 use skiff_api::kinds::{Kind, Rules, Scale};
 use skiff_api::object::FeedEvent;
 use skiff_apiserver::feed::Feed;
+use skiff_json::{Value, json};
 use std::time::Duration;
 
 const BOATS: &str = "/apis/boats.example.com/v1/namespaces/default/boats";

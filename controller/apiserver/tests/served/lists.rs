@@ -6,8 +6,8 @@ use crate::support::wire::h2;
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_apiserver::ApiLimits;
+use skiff_json::{Value, json};
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue \
                        parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token \
@@ -133,7 +133,7 @@ async fn large_list_is_streamed() -> anyhow::Result<()> {
         answers.push(answer);
     }
     let last = answers.pop().ok_or_else(|| anyhow::anyhow!("no response"))?;
-    let whole: Value = serde_json::from_slice(&last.into_body().collect().await?.to_bytes())?;
+    let whole: Value = skiff_json::from_slice(&last.into_body().collect().await?.to_bytes())?;
     let read = names(&whole);
     assert_eq!((read.len(), read.first(), read.last()), (40, Some(&"m00"), Some(&"m39")));
     assert!(whole["items"][39]["data"] == map(39)["data"]);

@@ -4,8 +4,8 @@
 use crate::support::Cluster;
 use crate::support::nodes::ScriptedNodes;
 use crate::support::request::{TestRequest, TestResponse};
-use serde_json::{Value, json};
 use skiff_api::meta;
+use skiff_json::{Value, json};
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes};
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use std::sync::Arc;
@@ -41,7 +41,7 @@ async fn products_over_a_limit_are_rejected_and_stored_ones_stay_editable() -> a
     assert_eq!(write(&cluster, "default/services", named("s", json!({"ports": ports}))).await?.code, 201);
     let (key, objects) = ("/registry/core/services/default/s", cluster.server.objects());
     let found = objects.range(RangeRequest { range: KeyRange::key(key), ..Default::default() }).await?;
-    let mut stored: Value = serde_json::from_slice(&found.kvs[0].value)?;
+    let mut stored: Value = skiff_json::from_slice(&found.kvs[0].value)?;
     stored["spec"]["externalIPs"] = ips;
     objects.txn(Txn::of(Op::put(key, stored.to_string()))).await?;
     assert_eq!(write(&cluster, "default/services/s", json!({"metadata": {"labels": {"a": "b"}}})).await?.code, 200);

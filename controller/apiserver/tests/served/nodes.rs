@@ -2,10 +2,10 @@
 
 use crate::support::Cluster;
 use crate::support::request::TestRequest;
-use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_apiserver::{PatchType, Select, UserInfo};
 use skiff_identity::Subject;
+use skiff_json::{Value, json};
 
 /// Two nodes, a pod on each; the first one's pod `reader` uses a secret and its account's token.
 async fn two_nodes() -> anyhow::Result<Cluster> {

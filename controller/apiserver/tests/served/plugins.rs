@@ -2,8 +2,8 @@
 
 use crate::support::Cluster;
 use crate::support::nodes::ScriptedNodes;
-use serde_json::{Value, json};
 use skiff_apiserver::{AdmissionOptions, PatchType};
+use skiff_json::{Value, json};
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 
 use crate::support::Cluster;
 use crate::support::request::as_admin;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 

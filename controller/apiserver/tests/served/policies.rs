@@ -2,8 +2,8 @@
 
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, TestResponse};
-use serde_json::{Value, json};
 use skiff_identity::CertPair;
+use skiff_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";

@@ -4,7 +4,7 @@ use crate::boat;
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, TestResponse};
 use prost::Message;
-use serde_json::json;
+use skiff_json::json;
 use std::collections::BTreeMap;
 
 const MEDIA: &str = "application/vnd.kubernetes.protobuf";

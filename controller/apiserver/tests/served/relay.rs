@@ -7,8 +7,8 @@ use crate::support::nodes::LoopbackNodes;
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
 use skiff_apiserver::ApiLimits;
+use skiff_json::{Value, json};
 use std::sync::Arc;
 use tokio_tungstenite::tungstenite::Message;
 

@@ -2,7 +2,7 @@
 
 use crate::support::Cluster;
 use crate::support::request::TestRequest;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 #[tokio::test]
 async fn replicas_have_one_applier() -> anyhow::Result<()> {

@@ -2,9 +2,9 @@
 
 use crate::support::Cluster;
 use crate::support::nodes::ScriptedNodes;
-use serde_json::{Value, json};
 use skiff_api::{Kind, kinds, meta};
 use skiff_apiserver::{Client, DeleteOptions};
+use skiff_json::{Value, json};
 use skiff_store::{Op, Txn};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, as_admin};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 #[tokio::test]
 async fn a_watch_without_initial_events_starts_now() -> anyhow::Result<()> {

@@ -3,8 +3,8 @@
 use crate::support::Cluster;
 use crate::support::request::TestRequest;
 use anyhow::Context as _;
-use serde_json::{Value, json};
 use skiff_api::{kinds, meta, patch};
+use skiff_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 
 const JSON: &str = "application/json";
@@ -106,7 +106,7 @@ async fn each_rule_in_the_table_rejects_the_same_fields_as_kube_apiserver() -> a
         } else {
             let subresource = if operation == "update" { String::new() } else { format!("/{operation}") };
             let path = format!("{collection}/{}{subresource}?dryRun=All", meta::name(base));
-            send(&cluster, "PATCH", &path, "application/json-patch+json", &serde_json::from_str(steps)?).await?
+            send(&cluster, "PATCH", &path, "application/json-patch+json", &skiff_json::from_str(steps)?).await?
         };
         let found = std::iter::once(code.to_string()).chain(fields).collect::<Vec<_>>().join(" ");
         if found != expected {

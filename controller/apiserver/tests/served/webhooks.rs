@@ -4,8 +4,8 @@ use crate::support::Cluster;
 use crate::support::hook::{WebhookServer, patched};
 use crate::support::nodes::LoopbackNodes;
 use crate::support::request::{TestRequest, TestResponse};
-use serde_json::{Value, json};
 use skiff_apiserver::ApiLimits;
+use skiff_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -193,7 +193,7 @@ async fn webhook_is_informed_of_dry_run() -> anyhow::Result<()> {
 async fn webhook_is_reinvoked_after_later_change() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let counts = WebhookServer::start(|request| {
-        let keys = request["object"]["data"].as_object().map_or(0, serde_json::Map::len);
+        let keys = request["object"]["data"].as_object().map_or(0, skiff_json::Map::len);
         patched(json!([{"op": "add", "path": "/metadata/labels", "value": {"keys": keys.to_string()}}]))
     })
     .await?;
@@ -560,7 +560,7 @@ async fn a_watch_selects_by_a_converted_field() -> anyhow::Result<()> {
         let path =
             format!("{OLD_SHIPS}?watch=1&timeoutSeconds=1&fieldSelector=spec.masts%3D2&resourceVersion={version}");
         let text = admin_request(&cluster, "GET", &path, Value::Null).await?.text;
-        let events = text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+        let events = text.lines().map(skiff_json::from_str).collect::<Result<Vec<Value>, _>>()?;
         assert_eq!(events.iter().map(|event| &event["type"]).collect::<Vec<_>>(), expect, "{text}");
         assert!(events.iter().all(|event| event["object"]["spec"] == json!({"masts": 2})), "{text}");
     }

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
-use serde_json::{Map, Value, json};
 use skiff_identity::{Ca, Subject};
+use skiff_json::{Map, Value, json};
 use std::convert::Infallible;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -104,7 +104,7 @@ async fn slow(State(leaving): State<watch::Sender<bool>>) -> Response {
 
 async fn seen(request: Request) -> Response {
     let (head, body) = request.into_parts();
-    let headers: Map<String, Value> =
+    let headers: Map =
         head.headers.iter().map(|(k, v)| (k.to_string(), json!(String::from_utf8_lossy(v.as_bytes())))).collect();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let seen = json!({

@@ -1,15 +1,15 @@
 //! Boat: an example kind that shows how to define one.
 
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
 use skiff_api::kinds::{Generation, Kind, Rules};
 use skiff_api::meta;
 use skiff_api::schema::NotStructural;
 use skiff_api::table::{self, AGE, Column, cells};
 use skiff_api::validate::FieldError;
+use skiff_json::{Map, Value, json};
 
 pub fn kind() -> Result<Kind, NotStructural> {
-    let schema: Value = serde_json::from_str(include_str!("boat.json")).unwrap_or_default();
+    let schema: Value = skiff_json::from_str(include_str!("boat.json")).unwrap_or_default();
     let kind = Kind::new("boats.example.com", "v1", "Boat").short("bt").categories("all").status();
     Ok(kind.with_openapi(&schema)?.with_rules(Boat))
 }
@@ -17,7 +17,7 @@ pub fn kind() -> Result<Kind, NotStructural> {
 struct Boat;
 
 impl Rules for Boat {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
             spec.entry("crew").or_insert_with(|| json!([{"name": "cat"}]));
         }

@@ -14,8 +14,8 @@ use http_body_util::BodyExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
-use serde_json::{Value, json};
 use skiff_identity::{Ca, ReloadableCert, Subject, Trust};
+use skiff_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -135,7 +135,7 @@ async fn boats(request: Request) -> Response {
     let (head, body) = request.into_parts();
     if head.method == Method::POST {
         let sent = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        let sent: Value = serde_json::from_slice(&sent).unwrap_or_default();
+        let sent: Value = skiff_json::from_slice(&sent).unwrap_or_default();
         let name = sent["metadata"]["name"].as_str().unwrap_or_default();
         return (StatusCode::CREATED, Json(boat(name, &head.headers))).into_response();
     }

@@ -3,7 +3,7 @@
 use super::site::HttpsServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::net::SocketAddr;
 
 /// A running server; it stops when this is dropped.

@@ -9,13 +9,13 @@ pub mod site;
 pub mod wire;
 
 use base64::Engine as _;
-use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_apiserver::{
     ApiLimits, ApiServer, Client, Config, EncryptionAtRest, NodeConnector, ObjectStore, TokenSigner, UserInfo,
 };
 use skiff_identity::encryption::{EncryptionKeys, Keyring};
 use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
+use skiff_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use serde_json::json;
 use skiff_api::status::Status;
 use skiff_apiserver::node::{Frame, NodeConnector, NodeRequest, NodeStream, channel};
+use skiff_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;

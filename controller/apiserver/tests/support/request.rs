@@ -6,8 +6,8 @@ use axum::body::Body;
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use serde_json::Value;
 use skiff_identity::CertPair;
+use skiff_json::Value;
 use std::time::Duration;
 
 /// A request and its credentials.
@@ -41,7 +41,7 @@ pub struct TestResponse {
 
 impl TestResponse {
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.text).unwrap_or_default()
+        skiff_json::from_str(&self.text).unwrap_or_default()
     }
 
     pub fn message(&self) -> String {

@@ -9,7 +9,7 @@ use hyper::{Request, Response, body::Incoming};
 use hyper_util::rt::TokioIo;
 use rustls::ServerConfig;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -93,7 +93,7 @@ async fn respond(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let body: Value = skiff_json::from_slice(&body).unwrap_or_default();
     received.requests.lock().unwrap_or_else(PoisonError::into_inner).push((path.clone(), body.clone()));
     let answer = answer(&path, &body);
     if answer.is_null() {

@@ -151,7 +151,7 @@ impl Drains {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use skiff_view::{Resource, View};
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
         {
             let endpoint = json!({"addresses": [], "targetRef": {"uid": "a"}, "conditions": {"ready": ready}});
             let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": [endpoint]});
-            drains.slice(&Key::new("d", "s"), Some(&serde_json::from_value(slice).unwrap()), revision);
+            drains.slice(&Key::new("d", "s"), Some(&skiff_json::from_value(slice).unwrap()), revision);
             assert_eq!(drains.offered_at("a"), expect, "{revision}");
         }
     }
@@ -181,7 +181,7 @@ mod tests {
                         json!({"addresses": [], "targetRef": {"uid": uid}, "conditions": {"ready": ready, "terminating": terminating}})
                     });
                     let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": endpoints.collect::<Vec<_>>(), "ports": []});
-                    serde_json::from_value(slice).unwrap()
+                    skiff_json::from_value(slice).unwrap()
                 });
                 drains.slice(&Key::new("d", "s"), slice.as_ref(), revision as u64 + 1);
             }
@@ -223,7 +223,7 @@ mod tests {
     fn forgets_deleted_pods() {
         let mut drains = Drains::default();
         let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": [{"addresses": [], "targetRef": {"uid": "a"}}], "ports": []});
-        let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
+        let slice: EndpointSlice = skiff_json::from_value(slice).unwrap();
         let key = Key::new("d", "s");
         drains.existing("a");
         drains.slice(&key, Some(&slice), 1);

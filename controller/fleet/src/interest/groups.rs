@@ -169,7 +169,7 @@ impl Group {
         let own = view.pods_on(node).filter(|(key, pod)| selects(view, &self.selection, key, pod));
         let addresses: BTreeSet<String> = own.flat_map(|(_, pod)| addresses(&self.selection, pod)).collect();
         let part = (!addresses.is_empty()).then(|| {
-            let json = serde_json::json!(addresses).to_string().into();
+            let json = skiff_json::json!(addresses).to_string().into();
             let (resource, namespace, name) = (PEERS.to_owned(), at.name.clone(), node.to_owned());
             Arc::new(Object { resource, namespace, name, json, ..Object::default() }.into())
         });

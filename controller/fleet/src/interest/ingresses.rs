@@ -84,7 +84,7 @@ impl Ingresses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     fn put(view: &mut View, group: &str, plural: &str, key: &Key, object: Option<Value>) {
         let bytes = object.map(|object| object.to_string().into_bytes());
@@ -148,7 +148,7 @@ mod tests {
             let metadata = json!({"uid": "u", "annotations": {format!("nginx.ingress.kubernetes.io/{name}"): value}});
             put(&mut view, group, "ingresses", &key, Some(json!({"metadata": metadata, "spec": spec})));
             let sent = Ingresses::default().sync_ingress(&view, &key).0.unwrap();
-            let sent: Value = serde_json::from_slice(&sent.json).unwrap();
+            let sent: Value = skiff_json::from_slice(&sent.json).unwrap();
             assert_eq!(sent["spec"]["defaultBackend"]["service"]["name"], expect);
             assert!(sent["metadata"]["annotations"].to_string().contains("admin"), "{sent}");
         }

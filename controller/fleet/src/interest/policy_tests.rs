@@ -2,8 +2,8 @@
 
 use super::tests::{Agent, World};
 use super::*;
-use serde_json::{Value, json};
 use skiff_api::network_policy::{Namespaces, Selection, matches};
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -57,12 +57,12 @@ fn expect(view: &View, node: &str) -> (BTreeSet<String>, BTreeMap<String, BTreeS
 fn known(agent: &Agent) -> (BTreeSet<String>, BTreeMap<String, BTreeSet<String>>) {
     let (mut policies, mut groups) = (BTreeSet::new(), BTreeMap::<String, BTreeSet<String>>::new());
     for ((resource, namespace, name), json) in &agent.knows {
-        let json: Value = serde_json::from_str(json).unwrap();
+        let json: Value = skiff_json::from_str(json).unwrap();
         if *resource == POLICIES {
             let version = json["metadata"]["resourceVersion"].as_str().unwrap();
             policies.insert(format!("{namespace}/{name} {version}"));
         } else if *resource == "peers" && !name.is_empty() {
-            let members = serde_json::from_value::<BTreeSet<String>>(json).unwrap();
+            let members = skiff_json::from_value::<BTreeSet<String>>(json).unwrap();
             groups.entry(namespace.clone()).or_default().extend(members);
         }
     }

@@ -31,7 +31,7 @@ impl Routing {
         }
         let gone = before.keys().filter(|key| !self.0.contains_key(key)).map(|key| (key.clone(), None));
         let new = self.0.iter().filter(|(key, part)| before.get(key) != Some(part)).map(|(key, part)| {
-            let (Key { namespace, name }, json) = (key.clone(), serde_json::to_vec(part).unwrap_or_default().into());
+            let (Key { namespace, name }, json) = (key.clone(), skiff_json::to_vec(part).unwrap_or_default().into());
             let object = Object { resource: RESOURCE.into(), namespace, name, uid: String::new(), revision, json };
             (key.clone(), Some(Arc::new(object.into())))
         });

@@ -2,7 +2,7 @@
 //! draining.
 
 use super::*;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_view::Resource;
 use std::collections::BTreeMap;
 
@@ -84,7 +84,7 @@ impl World {
         let mut add = |resource: &'static str, key: &Key| {
             let Some(json) = self.objects.get(&(resource.to_owned(), key.clone())) else { return };
             let object: Value =
-                serde_json::from_slice(&skiff_view::without_metadata_fields(json, &[]).unwrap()).unwrap();
+                skiff_json::from_slice(&skiff_view::without_metadata_fields(json, &[]).unwrap()).unwrap();
             all.insert(cache_key(resource, key), object.to_string());
         };
         let view = &self.view;
@@ -99,7 +99,7 @@ impl World {
         for (key, other) in view.nodes.iter().filter(|(key, _)| key.name != node) {
             let identity = view.identity_at(&version_of("nodes"), key).unwrap();
             let Some(shown) = encode::peer_summary(identity, other) else { continue };
-            let shown: Value = serde_json::from_slice(&shown.json).unwrap();
+            let shown: Value = skiff_json::from_slice(&shown.json).unwrap();
             all.insert(cache_key("nodes", key), shown.to_string());
         }
         all
@@ -131,7 +131,7 @@ impl Agent {
                 }
                 true => drop(self.knows.remove(&place)),
                 false => {
-                    drop(self.knows.insert(place, serde_json::from_slice::<Value>(&object.json).unwrap().to_string()))
+                    drop(self.knows.insert(place, skiff_json::from_slice::<Value>(&object.json).unwrap().to_string()))
                 }
             }
         }

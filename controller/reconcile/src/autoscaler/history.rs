@@ -26,12 +26,12 @@ impl ScaleHistory {
     /// An invalid annotation is ignored.
     pub fn of(metadata: &ObjectMeta) -> ScaleHistory {
         let text = metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        text.and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default()
     }
 
     /// The annotation value, or None if the history is empty.
     pub fn text(&self) -> Option<String> {
-        (*self != ScaleHistory::default()).then(|| serde_json::to_string(self).unwrap_or_default())
+        (*self != ScaleHistory::default()).then(|| skiff_json::to_string(self).unwrap_or_default())
     }
 
     pub fn scaled(&mut self, now: Timestamp, by: i32) {

@@ -3,9 +3,9 @@
 use super::*;
 use crate::testing::{World, check, merge, object};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_api::hpa_queries::{HpaQuery, MetricSeries, MetricValue, QueryResponse, QueryResult, QueryTarget, Reference};
 use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
+use skiff_json::{Value, json};
 use skiff_view::Resource;
 
 fn autoscaler(rest: Value) -> Value {

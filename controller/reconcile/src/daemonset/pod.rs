@@ -4,7 +4,7 @@ use super::{DaemonState, HASH};
 use crate::action::Plan;
 use crate::backoff;
 use k8s_openapi::api::core::v1::{PodSpec, Toleration};
-use serde_json::json;
+use skiff_json::json;
 
 /// The template's tolerations plus the default DaemonSet tolerations.
 ///

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::{World, merge, object, owned_by};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 fn set(rest: Value) -> Value {
     let mut set = object(

@@ -3,7 +3,7 @@
 use super::*;
 use crate::action::Action;
 use crate::testing::{World, check, merge, object, owned_by};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// A Deployment `web` with `maxSurge` 1 and `maxUnavailable` 0.
 fn deployment(replicas: i32, image: &str, rest: Value) -> Value {

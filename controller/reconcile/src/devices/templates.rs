@@ -2,9 +2,9 @@
 
 use crate::action::{Action, Context, EventNote, Plan};
 use crate::{Controller, Reads};
-use serde_json::{Value, json};
 use skiff_api::devices::PROTECTION;
 use skiff_api::meta;
+use skiff_json::{Value, json};
 use skiff_view::{Change, DeviceClaim, Key, Pod, Resource, View};
 
 pub(crate) struct Templates;

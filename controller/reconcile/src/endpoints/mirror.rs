@@ -124,7 +124,7 @@ fn of_subset(subset: &EndpointSubset) -> Vec<SliceContent> {
 mod tests {
     use super::*;
     use crate::testing::{World, check, merge, object};
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     fn service(rest: Value) -> Value {
         let mut service = object("v1", "Service", "db", json!({"spec": {"ports": [{"port": 5432}]}}));

@@ -3,7 +3,7 @@
 use super::*;
 use crate::action::Action;
 use crate::testing::{World, merge, object};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 fn service(rest: Value) -> Value {
     let mut service = object(

@@ -5,8 +5,8 @@ use super::tests::{node, own_ingress, service};
 use super::{Gateways, LoadBalancers, acme};
 use crate::Action;
 use crate::testing::{World, merge, object};
-use serde_json::{Value, json};
 use skiff_api::meta::{list_at, name, namespace, str_at};
+use skiff_json::{Value, json};
 use skiff_routing::Part;
 use skiff_view::{Key, Resource};
 

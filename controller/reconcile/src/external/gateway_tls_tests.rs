@@ -3,7 +3,7 @@
 use super::gateway::{GROUP, is_affected_by, parts};
 use super::gateway_tests::{faults, gateway, https, listener, put, statuses};
 use crate::testing::{World, merge, object};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_routing::{self as routing, AltName, Part};
 use skiff_view::{Key, Resource};
 

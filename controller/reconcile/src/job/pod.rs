@@ -3,7 +3,7 @@
 
 use super::{INDEX, JobState, TRACKING};
 use crate::action::Plan;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The environment variable with the completion index.
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";

@@ -3,7 +3,7 @@
 use super::*;
 use crate::parent::BURST;
 use crate::testing::{World, merge, object, owned_by};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// A Job `j` with the status that its first plan writes.
 fn job(spec: Value, status: Value) -> Value {

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
     use crate::Controller as _;
     use crate::action::{Liveness, NodeLiveness, Settings};
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
     use skiff_view::{Key, View};
 
     const GRACE_MS: i64 = 1500;

@@ -74,8 +74,8 @@ mod tests {
     use super::super::{Nodes, TTL, UNREACHABLE};
     use super::*;
     use crate::testing::{World, merge, object, owned_by};
-    use serde_json::{Value, json};
     use skiff_api::fencing::{FAILOVER, LEASE, LEASED};
+    use skiff_json::{Value, json};
 
     #[test]
     fn a_pod_moves_only_after_a_confirmed_lease_has_expired() {

@@ -4,8 +4,8 @@
 use crate::action::{Action, Context, Plan};
 use crate::failover::{Policy, namespace_annotation, policy};
 use crate::{Controller, Reads, pods};
-use serde_json::json;
 use skiff_api::fencing::{FAILOVER, Failover, LEASE};
+use skiff_json::json;
 use skiff_view::{Change, Key, Lease, Pod, View};
 
 pub(crate) struct Leases;
@@ -67,7 +67,7 @@ fn warn_of_unknown_policy(view: &View, pod: &Pod, plan: &mut Plan) {
 mod tests {
     use super::*;
     use crate::testing::{World, object, owned_by};
-    use serde_json::Value;
+    use skiff_json::Value;
 
     #[test]
     fn the_lease_request_follows_the_policy() {

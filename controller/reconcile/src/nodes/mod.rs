@@ -97,7 +97,7 @@ fn ensure_ttl_annotation(node: &Arc<Node>, plan: &mut Plan) -> bool {
     if node.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(TTL)) {
         return false;
     }
-    let patch = serde_json::json!({"metadata": {"annotations": {TTL: "0"}}});
+    let patch = skiff_json::json!({"metadata": {"annotations": {TTL: "0"}}});
     plan.push(Action::Patch { resource: resource(), key: Key::new("", name(node)), subresource: None, patch });
     true
 }
@@ -182,7 +182,7 @@ fn mark_unready(c: &Context<'_>, pod: &Pod, plan: &mut Plan) {
     if !pod.is_ready() {
         return;
     }
-    let unready = serde_json::json!({
+    let unready = skiff_json::json!({
         "type": "Ready",
         "status": "False",
         "reason": NODE_LOST,

@@ -118,10 +118,10 @@ pub(super) fn awaits_cidr(c: &Context<'_>, node: &Node) -> bool {
 
 /// No precondition is needed: only this controller writes the field, and it is immutable once set.
 fn assign(node: &Node, cidrs: &[String]) -> Action {
-    let mut patch = serde_json::json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
+    let mut patch = skiff_json::json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
     if !node.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(TTL)) {
         // Initialize a new node in one write.
-        patch["metadata"] = serde_json::json!({"annotations": {TTL: "0"}});
+        patch["metadata"] = skiff_json::json!({"annotations": {TTL: "0"}});
     }
     Action::Patch { resource: resource(), key: Key::new("", name(node)), subresource: None, patch }
 }
@@ -130,7 +130,7 @@ fn assign(node: &Node, cidrs: &[String]) -> Action {
 mod tests {
     use super::*;
     use crate::testing::{World, check, object};
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     /// A node with or without a pod CIDR.
     fn node(name: &str, cidr: Option<&str>) -> Value {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::{World, merge, object};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// A Ready node with a pod CIDR and the TTL annotation.
 fn node(name: &str, rest: Value) -> Value {

@@ -3,7 +3,7 @@
 use super::finished::excess_pods;
 use super::*;
 use crate::testing::{World, check, merge, object, owned_by};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 const OLD: &str = "1970-01-01T00:00:00Z";
 

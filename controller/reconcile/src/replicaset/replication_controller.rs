@@ -75,6 +75,6 @@ fn as_set(one: &ReplicationController) -> ReplicaSet {
         template: spec.template.clone(),
     });
     // Its status fields are a subset of a ReplicaSet's.
-    let status = serde_json::from_value(value(&one.status)).ok();
+    let status = skiff_json::from_value(value(&one.status)).ok();
     ReplicaSet { metadata: one.metadata.clone(), spec, status }
 }

@@ -122,8 +122,8 @@ mod tests {
     use super::super::ReplicaSets;
     use super::*;
     use crate::testing::{World, object, owned_by};
-    use serde_json::json;
     use skiff_api::fencing::UNREACHABLE;
+    use skiff_json::json;
 
     /// A pod's name, node (empty if unschedulable) and readiness. `spare1` and `spare2` are spares for `first`.
     type Row = (&'static str, &'static str, bool);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::replica_failure::FAILURE;
 use crate::testing::{World, check, merge, object, owned_by};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// A set `s` with this many replicas and the selector `a=b`.
 fn set(replicas: i32, rest: Value) -> Value {

@@ -6,7 +6,7 @@
 use super::{STATEFUL, StatefulSetState};
 use crate::action::{Action, Plan, value};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use serde_json::json;
+use skiff_json::json;
 use skiff_view::{Identity, Key, Owner, Pod, Resource, View};
 use std::sync::Arc;
 

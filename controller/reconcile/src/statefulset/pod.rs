@@ -3,7 +3,7 @@
 use super::{REVISION, StatefulSetState, claims};
 use crate::action::{Action, Plan};
 use crate::{backoff, pods};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 impl StatefulSetState<'_> {
     /// Creates the pod for an ordinal from the revision that applies to it. `failures` is the number of its failed

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::{World, merge, object, owned_by};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// A set `s` with this many replicas and the image `1`.
 fn set(replicas: i32, rest: Value) -> Value {

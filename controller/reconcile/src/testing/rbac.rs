@@ -3,13 +3,13 @@
 
 use crate::account::account;
 use crate::action::Action;
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_view::Resource;
 use std::sync::LazyLock;
 
 /// The bootstrap RBAC roles.
 static ROLES: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(include_str!("../../../apiserver/data/bootstrap-rbac.json")).unwrap());
+    LazyLock::new(|| skiff_json::from_str(include_str!("../../../apiserver/data/bootstrap-rbac.json")).unwrap());
 
 /// The verb and resource (with subresource) that an action requires.
 fn need(action: &Action) -> Option<(&'static str, Resource)> {

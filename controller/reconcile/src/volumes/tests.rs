@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::testing::{World, check, merge, object};
-use serde_json::{Value, json};
 use skiff_api::local_volumes;
+use skiff_json::{Value, json};
 
 fn claim(name: &str, rest: Value) -> Value {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "1Gi"}}});

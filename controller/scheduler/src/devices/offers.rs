@@ -1,10 +1,10 @@
 //! The devices that drivers publish in ResourceSlices, by node. Only a pool's newest generation counts, and only once
 //! all its slices exist.
 
-use serde_json::Value;
 use skiff_api::devices::{DeviceId, matches_node};
 use skiff_api::meta::{i64_at, list_at, str_at};
 use skiff_api::requirement::Labels;
+use skiff_json::Value;
 use skiff_view::Document;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -7,9 +7,9 @@ use super::ledger::Devices;
 use super::offers::Offer;
 use super::result::{Alternative, allocation};
 use crate::node::Node;
-use serde_json::Value;
 use skiff_api::devices::{DeviceSelectors, matches_node};
 use skiff_api::meta::{list_at, str_at};
+use skiff_json::Value;
 use skiff_view::{Document, Key};
 use std::collections::BTreeSet;
 

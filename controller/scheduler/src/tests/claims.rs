@@ -141,8 +141,8 @@ fn pod_is_scheduled_once_its_claim_exists() {
 fn volume_zone_labels_restrict_nodes() {
     let zone = "topology.kubernetes.io/zone";
     let check = |zones: &str, node: Value, expect: bool| {
-        let volume = serde_json::from_value(json!({"metadata": {"labels": {zone: zones}}})).unwrap();
-        let (terms, labels) = (skiff_view::claims::node_terms(&volume).unwrap(), serde_json::from_value(node).unwrap());
+        let volume = skiff_json::from_value(json!({"metadata": {"labels": {zone: zones}}})).unwrap();
+        let (terms, labels) = (skiff_view::claims::node_terms(&volume).unwrap(), skiff_json::from_value(node).unwrap());
         assert_eq!(terms.iter().any(|term| term.matches("n", &labels)), expect, "{zones} from {labels:?}");
     };
     check("a", json!({zone: "a"}), true);

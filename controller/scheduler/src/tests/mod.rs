@@ -1,7 +1,7 @@
 //! Scheduler scenario tests: given nodes and pods, where the pods are placed.
 
 use super::*;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use skiff_view::Resource;
 use std::time::Duration;
 

@@ -62,7 +62,7 @@ pub async fn open(client: &Client, retry_after: &RetryAfter) -> anyhow::Result<A
     if let Some(stored) = secrets::read(client, &key).await?.and_then(|secret| secrets::entry(&secret, &name)) {
         // Drop the parser's error, which could quote the key in events that tenants read.
         let stored =
-            serde_json::from_slice(&stored).ok().with_context(|| format!("the Secret {key} is damaged; delete it"))?;
+            skiff_json::from_slice(&stored).ok().with_context(|| format!("the Secret {key} is damaged; delete it"))?;
         return builder.from_credentials(stored).await.with_context(|| format!("contacting {directory}"));
     }
     let contact = format!("mailto:{email}");
@@ -70,6 +70,6 @@ pub async fn open(client: &Client, retry_after: &RetryAfter) -> anyhow::Result<A
     let new = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
     let made = builder.create(&new, directory.into(), None).await;
     let (account, credentials) = made.with_context(|| format!("creating an account with {directory}"))?;
-    secrets::write(client, &key, "Opaque", &[(&name, &serde_json::to_string(&credentials)?)]).await?;
+    secrets::write(client, &key, "Opaque", &[(&name, &skiff_json::to_string(&credentials)?)]).await?;
     Ok(account)
 }

@@ -2,9 +2,9 @@
 //! an Ingress cannot destroy it.
 
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
 use skiff_api::{Kind, base64, kinds, meta};
 use skiff_apiserver::{Client, DeleteOptions};
+use skiff_json::{Value, json};
 use skiff_reconcile::acme::ANNOTATION;
 use skiff_view::Key;
 use std::sync::Arc;

@@ -144,7 +144,7 @@ async fn images(shared: &Arc<ServerState>) -> anyhow::Result<Vec<String>> {
 pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>> {
     let kind = skiff_api::kinds::by_resource("", "v1", "persistentvolumes").context("volumes are not served")?;
     let describe = |object| {
-        let volume: PersistentVolume = serde_json::from_value(object).ok()?;
+        let volume: PersistentVolume = skiff_json::from_value(object).ok()?;
         let (local, claim) = (LocalVolume::of(&volume)?, volume.spec.as_ref()?.claim_ref.as_ref());
         Some(Volume {
             name: volume.metadata.name.clone()?,
@@ -170,7 +170,7 @@ fn copy_volume(
     let body = Box::pin(body.map(|chunk| chunk.unwrap_or_else(|late| Err(late.into()))));
     let tail = archive.add_stream(&volume.entry(), SyncIoBridge::new(StreamReader::new(body)))?.unwrap_or_default();
     // The agent ends the stream with its result.
-    Ok(match serde_json::from_slice(tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default()) {
+    Ok(match skiff_json::from_slice(tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default()) {
         Ok(Ok(true)) => VolumeCopy::Consistent,
         Ok(Ok(false)) => VolumeCopy::WhileInUse,
         Ok(Err(reason)) => VolumeCopy::Failed(reason),

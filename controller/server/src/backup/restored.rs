@@ -7,8 +7,8 @@ use crate::{Options, ServerState};
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use skiff_apiserver::PatchType;
+use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Recovery, Revision, Txn};
 use skiff_types::cidr::Cidr;
 use std::collections::BTreeMap;
@@ -30,12 +30,12 @@ pub struct Marker {
 impl Marker {
     pub fn write(&self, server_dir: &Path) -> anyhow::Result<()> {
         let path = server_dir.join(FILE);
-        skiff_runtime::private::write(&path, &serde_json::to_vec(self)?)
+        skiff_runtime::private::write(&path, &skiff_json::to_vec(self)?)
             .with_context(|| format!("writing {}", path.display()))
     }
 
     fn read(options: &Options) -> Option<Marker> {
-        serde_json::from_slice(&std::fs::read(options.data_dir.join("server").join(FILE)).ok()?).ok()
+        skiff_json::from_slice(&std::fs::read(options.data_dir.join("server").join(FILE)).ok()?).ok()
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::ServerState;
 use jiff::Timestamp;
-use serde_json::json;
 use skiff_backup::{ClusterStatus, ServerStatus, Stored};
 use skiff_daemon::metrics::single;
+use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 
 /// Followed by the member ID.
@@ -19,7 +19,7 @@ fn own(shared: &ServerState) -> ServerStatus {
 
 /// Shares this server's status with the others. Without a quorum they keep the old one, which becomes overdue.
 pub(super) async fn publish(shared: &ServerState) {
-    let Ok(status) = serde_json::to_vec(&own(shared)) else { return };
+    let Ok(status) = skiff_json::to_vec(&own(shared)) else { return };
     let put = shared.store.txn(Txn::of(Op::put(format!("{KEYS}{:x}", shared.store.id()), status)));
     if let Ok(Err(error)) = tokio::time::timeout(std::time::Duration::from_secs(10), put).await {
         tracing::debug!("publishing the backup status: {error}");
@@ -32,7 +32,7 @@ pub(super) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterSt
     let found = shared.store.range(request).await?;
     let published = |id: u64| {
         let record = found.kvs.iter().find(|record| record.key == format!("{KEYS}{id:x}"))?;
-        serde_json::from_slice(&record.value).ok()
+        skiff_json::from_slice(&record.value).ok()
     };
     let status = |id| if id == shared.store.id() { Some(own(shared)) } else { published(id) };
     let mut servers: Vec<_> = shared.store.members().iter().filter_map(|member| status(member.id)).collect();

@@ -53,7 +53,7 @@ pub async fn follow(shared: Arc<ServerState>, subject: Subject) {
 }
 
 async fn sync_once(shared: &ServerState, subject: &Subject) -> anyhow::Result<()> {
-    let step = read(&shared.objects, STEP).await?.map(|json| serde_json::from_slice::<Rotation>(&json)).transpose()?;
+    let step = read(&shared.objects, STEP).await?.map(|json| skiff_json::from_slice::<Rotation>(&json)).transpose()?;
     ensure_step(shared, subject, step.as_ref())?;
     report(shared).await
 }

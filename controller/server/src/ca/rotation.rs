@@ -71,13 +71,13 @@ impl RotationHandler {
         let found = self.store.range(request).await.map_err(failed)?.kvs.into_iter().next();
         let Some(found) = found else { return Ok((None, 0)) };
         let rotation =
-            serde_json::from_slice(&found.value).map_err(|e| rejected(format!("{STEP} in the store: {e}")))?;
+            skiff_json::from_slice(&found.value).map_err(|e| rejected(format!("{STEP} in the store: {e}")))?;
         Ok((Some(rotation), found.mod_revision))
     }
 
     /// Writes the next step, unless another command has changed it.
     async fn write(&self, next: Rotation, revision: u64) -> Result<Rotation, NodeApiError> {
-        let json = serde_json::to_vec(&next).map_err(rejected)?;
+        let json = skiff_json::to_vec(&next).map_err(rejected)?;
         let txn = Txn { compare: vec![Compare::mod_revision(STEP, revision)], ..Txn::of(Op::put(STEP, json)) };
         let response = self.store.txn(txn).await.map_err(failed)?;
         match response.succeeded {

@@ -51,7 +51,7 @@ pub struct ServerKeyStatus {
 ///
 /// # Errors
 /// Fails if a precondition is not met or the store is unavailable.
-pub(crate) async fn handle(shared: &ServerState, method: &str, path: &str) -> Result<serde_json::Value, Status> {
+pub(crate) async fn handle(shared: &ServerState, method: &str, path: &str) -> Result<skiff_json::Value, Status> {
     match (method, path) {
         ("get", PATH) => {}
         ("post", ROTATE) => rotate(shared).await?,
@@ -72,7 +72,7 @@ pub(crate) async fn handle(shared: &ServerState, method: &str, path: &str) -> Re
         _ => return Err(Status::failure(404, "NotFound", "unknown path or method")),
     }
     let report = report(shared).await?;
-    serde_json::to_value(report).map_err(Status::internal_error)
+    skiff_json::to_value(report).map_err(Status::internal_error)
 }
 
 async fn read(shared: &ServerState) -> Result<KeyRecords, Status> {

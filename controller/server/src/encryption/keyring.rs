@@ -45,7 +45,7 @@ impl KeyManager {
 pub(super) fn plan_txn(plan: &KeyPlan, records: &KeyRecords, fence: Option<Term>) -> anyhow::Result<Txn> {
     Ok(Txn {
         compare: vec![Compare::mod_revision(records::PLAN, records.plan_revision)],
-        success: vec![Op::put(records::PLAN, serde_json::to_vec(plan)?)],
+        success: vec![Op::put(records::PLAN, skiff_json::to_vec(plan)?)],
         failure: Vec::new(),
         fence,
     })

@@ -144,7 +144,7 @@ impl KeySyncTask {
             }
             KeyAction::Report(held) => {
                 let asks = held.asks.is_some();
-                self.write(Txn::of(Op::put(records::server_key(me), serde_json::to_vec(&held)?))).await?;
+                self.write(Txn::of(Op::put(records::server_key(me), skiff_json::to_vec(&held)?))).await?;
                 if !asks {
                     self.request = None;
                 }
@@ -152,7 +152,7 @@ impl KeySyncTask {
             KeyAction::Give { id, member, to } => {
                 let keys = manager.ring.keys();
                 let given = handover::respond(keys.get(id).context("the key is gone")?, &to)?;
-                let put = Op::put(records::given_key(member, id), serde_json::to_vec(&given)?);
+                let put = Op::put(records::given_key(member, id), skiff_json::to_vec(&given)?);
                 self.write(Txn::of(put)).await?;
                 tracing::info!(%id, member = format_args!("{member:x}"), "sent the key to another server");
             }
@@ -213,5 +213,5 @@ pub(super) fn held(shared: &ServerState, records: &KeyRecords) -> anyhow::Result
     let (me, keys) = (shared.store.id(), shared.sealing.ring.keys());
     let asks = records.servers.get(&me).and_then(|held| held.asks.clone());
     let held = ServerKeyRecord::of(&keys, shared.objects.sealing().prefixes(), asks);
-    Ok(Op::put(records::server_key(me), serde_json::to_vec(&held)?))
+    Ok(Op::put(records::server_key(me), skiff_json::to_vec(&held)?))
 }

@@ -101,7 +101,7 @@ pub async fn read(store: &Store) -> Result<KeyRecords, Error> {
 }
 
 fn parse<T: serde::de::DeserializeOwned>(key: &str, value: &[u8]) -> Option<T> {
-    serde_json::from_slice(value)
+    skiff_json::from_slice(value)
         .inspect_err(|e| tracing::error!("cannot parse {key} in the store; another version may have written it: {e}"))
         .ok()
 }

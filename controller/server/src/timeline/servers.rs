@@ -1,8 +1,8 @@
 //! The servers' Raft roles, lag and versions, for the dashboard's cluster map.
 
 use crate::ServerState;
-use serde_json::{Value, json};
 use skiff_client::grpc;
+use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
 use skiff_store::{Member, MemberId};
 use std::collections::HashMap;

@@ -18,14 +18,14 @@ pub async fn read(shared: &ServerState, after: u64) -> Result<(u64, Vec<(u64, In
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
     let found = shared.store.range(request).await?;
     let changed = found.kvs.iter().filter(|record| record.mod_revision > after);
-    let decoded = changed.filter_map(|record| Some((record.mod_revision, serde_json::from_slice(&record.value).ok()?)));
+    let decoded = changed.filter_map(|record| Some((record.mod_revision, skiff_json::from_slice(&record.value).ok()?)));
     Ok((found.revision, decoded.collect()))
 }
 
 /// Applies writes in one transaction, unless the Raft term has ended.
 pub async fn write(shared: &ServerState, term: u64, writes: &[Write]) -> Result<(), Error> {
     let operation = |(id, incident): &Write| match incident {
-        Some(incident) => Op::put(format!("{KEYS}{id}"), serde_json::to_vec(incident).unwrap_or_default()),
+        Some(incident) => Op::put(format!("{KEYS}{id}"), skiff_json::to_vec(incident).unwrap_or_default()),
         None => Op::delete(format!("{KEYS}{id}")),
     };
     let txn = Txn { success: writes.iter().map(operation).collect(), fence: Some(term), ..Txn::default() };

@@ -62,12 +62,12 @@ fn local(range: KeyRange) -> RangeRequest {
 /// Returns the stored plan, if any, with its revision.
 async fn read_plan(shared: &ServerState) -> anyhow::Result<Option<(KeyPlan, Revision)>> {
     let found = shared.objects.range(local(KeyRange::key(PLAN))).await?.kvs.into_iter().next();
-    found.map(|kv| Ok((serde_json::from_slice(&kv.value)?, kv.mod_revision))).transpose()
+    found.map(|kv| Ok((skiff_json::from_slice(&kv.value)?, kv.mod_revision))).transpose()
 }
 
 /// Returns false if the plan has changed since `revision`.
 async fn write_plan(shared: &ServerState, plan: &KeyPlan, revision: Revision) -> anyhow::Result<bool> {
-    let put = Txn::of(Op::put(PLAN, serde_json::to_vec(plan)?));
+    let put = Txn::of(Op::put(PLAN, skiff_json::to_vec(plan)?));
     let response = shared.objects.txn(Txn { compare: vec![Compare::mod_revision(PLAN, revision)], ..put }).await?;
     Ok(response.succeeded)
 }

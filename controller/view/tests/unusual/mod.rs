@@ -1,9 +1,9 @@
 //! Test generator of API objects with unusual but schema-valid values, which the API server accepts and every component
 //! must handle.
 
-use serde_json::{Map, Value, json};
 use skiff_api::meta::parse_time;
 use skiff_api::schema::{Schema, Shape, TypeDef};
+use skiff_json::{Map, Value, json};
 
 /// A seeded pseudo-random generator.
 pub struct Odd(u64);

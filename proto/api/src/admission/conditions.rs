@@ -6,7 +6,7 @@ use crate::cel::{
     Declarations, EvalResult, Program, Scope, UNITS, Untyped, authorizer_value, compile_typed, from_json,
     resource_check, webhook_declarations,
 };
-use serde_json::Value;
+use skiff_json::Value;
 use std::sync::Arc;
 
 pub use crate::cel::{AccessCheck, AuthorizationDecision, Authorizer, Subject};
@@ -143,7 +143,7 @@ pub(super) fn failed(text: &str, reason: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     /// Alice may read pods, the builder may create them, and anyone may call the health endpoint.
     #[derive(Debug)]

@@ -4,7 +4,7 @@
 
 use crate::meta;
 use crate::quantity::Quantity;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// Records on a pod which values a LimitRange set.
@@ -47,7 +47,7 @@ pub fn fill(pod: &mut Value, range: &Value) {
 }
 
 /// Returns the sorted names of the resources that were defaulted.
-fn fill_amounts(container: &mut Value, key: &str, defaults: &Map<String, Value>) -> Vec<String> {
+fn fill_amounts(container: &mut Value, key: &str, defaults: &Map) -> Vec<String> {
     let mut set: Vec<String> = defaults
         .keys()
         .filter(|name| meta::at(container, &["resources", key, name.as_str()]).is_none())

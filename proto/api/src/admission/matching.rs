@@ -6,7 +6,7 @@
 use crate::kinds::{Kind, Registry};
 use crate::meta;
 use crate::selector::LabelSelector;
-use serde_json::Value;
+use skiff_json::Value;
 use std::sync::Arc;
 
 /// The request attributes that rules match on.
@@ -99,7 +99,7 @@ pub fn is_everything(selector: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn matches_rules_to_requests() {

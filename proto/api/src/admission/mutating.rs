@@ -7,7 +7,7 @@ use super::policies::PolicyCommon;
 use crate::cel::{Program, Untyped, from_json, to_json};
 use crate::kinds::Kind;
 use crate::{apply, meta, patch};
-use serde_json::Value;
+use skiff_json::Value;
 
 /// A compiled mutating policy.
 #[derive(Debug)]
@@ -117,7 +117,7 @@ fn patched(object: &Value, steps: Value) -> Result<Value, String> {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".into());
     };
     let apply = |steps: &[Value]| {
-        let bytes = serde_json::to_vec(steps).map_err(|error| error.to_string())?;
+        let bytes = skiff_json::to_vec(steps).map_err(|error| error.to_string())?;
         patch::json_patch(object, &bytes).map_err(|status| format!("JSON Patch: {}", status.message))
     };
     apply(&steps).or_else(|reason| {
@@ -134,7 +134,7 @@ fn patched(object: &Value, steps: Value) -> Result<Value, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn json_patch_is_atomic() {

@@ -4,7 +4,7 @@
 //! name, then those that `restricted` adds or tightens.
 
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
@@ -539,7 +539,7 @@ fn run_as_user(pod: &Pod) -> Option<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn check(level: &str, spec: Value, expect: &[&str]) {
         let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});

@@ -8,7 +8,7 @@ pub use crate::kinds::Usage;
 use crate::meta;
 use crate::quantity::{Format, Quantity};
 use crate::strategy::qos_class;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@
 
 use super::matching::AdmissionAttributes;
 use crate::kinds::Kind;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The request details beyond the attributes that rules match on.
 #[derive(Clone, Debug)]

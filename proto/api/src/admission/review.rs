@@ -7,7 +7,7 @@ use crate::kinds::{Kind, api_version};
 use crate::status::Status;
 use crate::webhook::check_review;
 use crate::{base64, meta};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 skiff_types::message_error! {
     /// A webhook's response that is not a valid AdmissionReview.
@@ -108,7 +108,7 @@ impl ReviewCall<'_> {
     /// # Errors
     /// The response is invalid. Messages use upstream's wording.
     pub fn read(&self, body: &[u8]) -> Result<ReviewResponse, InvalidReview> {
-        let review: Value = serde_json::from_slice(body).map_err(|cause| format!("failed to call webhook: {cause}"))?;
+        let review: Value = skiff_json::from_slice(body).map_err(|cause| format!("failed to call webhook: {cause}"))?;
         Ok(self.parse_review(&review).map_err(|cause| format!("received invalid webhook response: {cause}"))?)
     }
 
@@ -169,7 +169,7 @@ fn denied(webhook: &str, webhook_status: &Value) -> Status {
     // A denial must have an error code.
     let code = code.filter(|code| (400..600).contains(code)).unwrap_or(400);
     let mut status = Status::failure(code, text("reason"), message);
-    status.details = webhook_status.get("details").and_then(|details| serde_json::from_value(details.clone()).ok());
+    status.details = webhook_status.get("details").and_then(|details| skiff_json::from_value(details.clone()).ok());
     status.metadata = webhook_status.get("metadata").and_then(Value::as_object).cloned().unwrap_or_else(Map::new);
     status
 }

@@ -8,7 +8,7 @@
 use crate::cel::{Declarations, Schema, Type, add_variable, compile_typed, policy_declarations};
 use crate::kinds::{Kind, Registry, split_api_version};
 use crate::meta;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 
 /// Maximum kinds checked, as upstream.

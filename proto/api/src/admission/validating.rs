@@ -6,7 +6,7 @@ use super::conditions::{AdmissionScope, evaluated};
 use super::policies::PolicyCommon;
 use crate::cel::{EvalResult, Program};
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// Maximum length in bytes of a `messageExpression` result, as upstream.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
@@ -168,7 +168,7 @@ impl Annotation {
 mod tests {
     use super::super::conditions::{AccessCheck, AdmissionInput, AuthorizationDecision, Authorizer, Subject};
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
     use std::sync::Arc;
 
     #[derive(Debug)]

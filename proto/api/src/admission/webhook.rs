@@ -8,7 +8,7 @@ use super::matching::{self, AdmissionAttributes};
 use crate::kinds::{Kind, Registry};
 use crate::meta;
 use crate::webhook::WebhookEndpoint;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -119,7 +119,7 @@ impl Reinvocation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn a_webhook_is_read() {

@@ -3,7 +3,7 @@
 use super::service::ServiceBackend;
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The availability of an APIService.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Automatically managed APIServices for locally served groups. Their priorities order discovery.
 
 use crate::kinds::{Registry, api_version};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The label of managed APIServices: `onstart` for built-in groups, which are created once, and `true` for CRD groups.
 pub const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";

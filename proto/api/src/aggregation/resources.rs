@@ -1,6 +1,6 @@
 //! Converts a remote server's APIResourceList to aggregated discovery entries.
 
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 /// The resources of a group version, each with its subresources.
 pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
@@ -9,7 +9,7 @@ pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
     let or = |value: &Value, usual: &str| json!(value.as_str().filter(|text| !text.is_empty()).unwrap_or(usual));
     let kind = |resource: &Value| json!({"group": or(&resource["group"], group), "version": or(&resource["version"], version), "kind": resource["kind"]});
     let verbs = |resource: &Value| if resource["verbs"].is_array() { resource["verbs"].clone() } else { json!([]) };
-    let mut found: Vec<(String, Map<String, Value>)> = Vec::new();
+    let mut found: Vec<(String, Map)> = Vec::new();
     for resource in all.iter().filter(|resource| !name(resource).contains('/')) {
         let scope = if resource["namespaced"] == true { "Namespaced" } else { "Cluster" };
         let mut entry = Map::from_iter([

@@ -1,7 +1,7 @@
 //! A parsed APIService: the backend Service and TLS settings of an aggregated API.
 
 use crate::{base64, meta};
-use serde_json::Value;
+use skiff_json::Value;
 
 /// The Service port of an aggregated API server.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,9 +3,8 @@
 use super::path::{PathElement, SchemaRef};
 use super::set::{Branch, FieldSet};
 use super::typed::{NodeKind, element, items, members, node_kind};
-use crate::meta;
 use crate::schema::ListShape;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::HashMap;
 
 /// The paths that differ between two values.
@@ -62,7 +61,7 @@ impl ChildDiffs {
 
 fn at(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
     // Fast path: most of an object is unchanged.
-    if old.zip(new).is_some_and(|(old, new)| meta::equal(old, new)) {
+    if old == new {
         return NodeDiff::default();
     }
     let has_members = |value| members(value).is_some_and(|members| !members.is_empty());
@@ -82,14 +81,14 @@ fn is_same_number(old: Option<&Value>, new: Option<&Value>) -> bool {
     matches!((old, new), (Some(Value::Number(a)), Some(Value::Number(b))) if a.as_f64() == b.as_f64())
 }
 
-fn of_members(schema: SchemaRef, old: Option<&Map<String, Value>>, new: Option<&Map<String, Value>>) -> Comparison {
+fn of_members(schema: SchemaRef, old: Option<&Map>, new: Option<&Map>) -> Comparison {
     let mut diffs = ChildDiffs::default();
     for (key, was) in old.into_iter().flatten() {
-        let is = new.and_then(|new| meta::member(new, key));
+        let is = new.and_then(|new| new.get(key));
         diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), Some(was), is));
     }
     for (key, is) in new.into_iter().flatten() {
-        if old.and_then(|old| meta::member(old, key)).is_none() {
+        if old.is_none_or(|old| !old.contains_key(key)) {
             diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), None, Some(is)));
         }
     }

@@ -3,7 +3,7 @@
 use super::set::FieldSet;
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::BTreeMap;
 
 /// The `operation` of a managed fields entry.

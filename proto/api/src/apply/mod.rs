@@ -19,8 +19,8 @@ use compare::{Comparison, compare};
 use jiff::Timestamp;
 use managers::{Manager, Managers, OwnedFields};
 use path::SchemaRef;
-use serde_json::{Map, Value, json};
 use set::FieldSet;
+use skiff_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
@@ -121,7 +121,7 @@ impl Request<'_> {
         transfer_ownership(&mut managers, self.applier, &compare(schema_ref, &live, &merged, self.ignored), force)?;
         managers.0.iter_mut().for_each(|entry| entry.owned.remove_paths(&UNOWNED_FIELDS));
         let set = set.difference(&UNOWNED_FIELDS);
-        managers.0.push(match last.filter(|last| *last.owned.set() == set && meta::equal(&merged, &live)) {
+        managers.0.push(match last.filter(|last| *last.owned.set() == set && merged == live) {
             Some(unchanged) => Manager { api_version: self.applier.api_version.clone(), ..unchanged },
             None => Manager { owned: set.into(), ..self.applier.clone() },
         });
@@ -134,7 +134,7 @@ impl Request<'_> {
     /// Whether all conflicts are unchanged fields that client-side apply set.
     fn allowed_by_last_applied(&self, conflicts: &[Conflict]) -> bool {
         let Some(text) = meta::annotation(self.live, LAST_APPLIED) else { return false };
-        let Ok(last) = serde_json::from_str::<Value>(text) else { return false };
+        let Ok(last) = skiff_json::from_str::<Value>(text) else { return false };
         let schema_ref = SchemaRef::Type(self.schema);
         if !typed::check(schema_ref, &last).is_empty() {
             return false;
@@ -246,7 +246,7 @@ fn managers_before(old: Option<&Value>, new: &mut Value, subresource: &str) -> M
     let is_reset = subresource.is_empty() && managers::is_reset(new);
     let path = ["metadata", "managedFields"];
     let both = old.and_then(|old| meta::at(old, &path)).zip(meta::at(new, &path));
-    if !subresource.is_empty() && !both.is_some_and(|(old, new)| meta::equal(old, new)) {
+    if !subresource.is_empty() && both.is_none_or(|(old, new)| old != new) {
         meta::unset(new, "managedFields");
     }
     match (Managers::take(new), old) {

@@ -4,7 +4,7 @@
 
 use crate::schema::{Shape, TypeDef};
 use crate::validate::error::go_quote;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::cmp::Ordering;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -31,10 +31,10 @@ impl PathElement {
         let (tag, rest) = text.split_once(':')?;
         Some(match tag {
             "f" => Self::Field(rest.to_string()),
-            "v" => Self::Value(serde_json::from_str(rest).ok()?),
+            "v" => Self::Value(skiff_json::from_str(rest).ok()?),
             "i" => Self::Index(rest.parse().ok()?),
             "k" => {
-                let keys: Map<String, Value> = serde_json::from_str(rest).ok()?;
+                let keys: Map = skiff_json::from_str(rest).ok()?;
                 let mut keys: Vec<(String, Value)> = keys.into_iter().collect();
                 keys.sort_by(|a, b| a.0.cmp(&b.0));
                 Self::Key(keys)
@@ -50,7 +50,7 @@ impl PathElement {
             Self::Value(value) => format!("v:{value}"),
             Self::Index(i) => format!("i:{i}"),
             Self::Key(keys) => {
-                let map: Map<String, Value> = keys.iter().cloned().collect();
+                let map: Map = keys.iter().cloned().collect();
                 format!("k:{}", Value::Object(map))
             }
         }

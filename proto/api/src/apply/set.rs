@@ -6,7 +6,7 @@
 //! Every write uses them, so they are built bottom-up and modified in place.
 
 use super::path::{PathElement, SchemaRef};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// A set of paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -172,7 +172,7 @@ impl FieldSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn fields_v1_round_trip() {

@@ -5,7 +5,7 @@
 use super::path::{PathElement, SchemaRef};
 use super::set::{Branch, FieldSet};
 use crate::schema::{Absent, ListOwnership, ListShape, Shape};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
 /// How a node is traversed.
@@ -59,7 +59,7 @@ fn key_default(item: &Shape, key: &str) -> Option<Value> {
     }
 }
 
-pub(super) fn members(value: Option<&Value>) -> Option<&Map<String, Value>> {
+pub(super) fn members(value: Option<&Value>) -> Option<&Map> {
     value.and_then(Value::as_object)
 }
 

@@ -5,7 +5,7 @@
 use super::path::SchemaRef;
 use super::typed;
 use crate::schema::{ListOwnership, Shape, TypeDef};
-use serde_json::Value;
+use skiff_json::Value;
 
 /// Merges the applied configuration into the object.
 ///
@@ -56,7 +56,7 @@ fn find_atomic(known: SchemaRef<'_>, value: &Value, path: &str, found: &mut Vec<
 mod tests {
     use super::*;
     use crate::kinds::by_kind;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn merges_configuration_into_live_object() {

@@ -5,7 +5,7 @@
 use super::library::{amount, version};
 use super::{BoxedVal, EvalResult, Program, Scope, Untyped, from_json};
 use cel::common::types::{CelMap, CelMapKey};
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashMap;
 
 skiff_types::message_error! {

@@ -1,7 +1,7 @@
 //! Tests that evaluate typical CEL expressions over `self`.
 
 use super::*;
-use serde_json::json;
+use skiff_json::json;
 
 fn evaluate(text: &str) -> Result<EvalResult, String> {
     let object = json!({"name": "abc", "n": 5, "f": 1.5, "list": [1, 2, 3], "at": "2026-01-02T03:04:05Z", "wait": "90s",

@@ -6,7 +6,7 @@ use cel::common::types::{
     CelStruct, CelTimestamp, CelUInt,
 };
 use cel::common::value::Val;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::HashMap;
 
 /// The schema information that affects conversion to CEL.
@@ -101,7 +101,7 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
     }
     if let Some(object) = value.downcast_ref::<CelStruct<'_>>() {
         let fields = object.field_values().into_iter().map(|(name, field)| Ok((name, to_json(&*field)?)));
-        return Ok(Value::Object(fields.collect::<Result<Map<_, _>, String>>()?));
+        return Ok(Value::Object(fields.collect::<Result<Map, String>>()?));
     }
     if let Some(inner) = value.downcast_ref::<CelOptional<'_>>() {
         return inner.option().map_or(Ok(Value::Null), to_json);

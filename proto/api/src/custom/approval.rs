@@ -4,7 +4,7 @@
 //! Messages match upstream.
 
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 
 pub const ANNOTATION: &str = "api-approved.kubernetes.io";
 const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
@@ -61,7 +61,7 @@ impl Approval {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn requires_approval_in_protected_groups() {

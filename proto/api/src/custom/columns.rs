@@ -5,7 +5,7 @@ use super::definition::PrinterColumn;
 use crate::meta;
 use crate::table::{Column, human_duration};
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// A column definition and the JSONPath of its value.
 pub(super) struct CustomColumn {
@@ -61,7 +61,7 @@ impl CustomColumn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn cells_match_column_type() {

@@ -9,7 +9,7 @@ use crate::meta;
 use crate::validate::check::{Errors, Path};
 use crate::validate::{FieldError, metadata};
 use crate::webhook::{WebhookEndpoint, check_review};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 skiff_types::message_error! {
     /// A conversion webhook's response that failed or is not valid.
@@ -61,7 +61,7 @@ impl Conversion {
         sent: &[Value],
         body: &[u8],
     ) -> Result<Vec<Value>, InvalidConversion> {
-        let review: Value = serde_json::from_slice(body).map_err(|reason| format!("failed: {reason}"))?;
+        let review: Value = skiff_json::from_slice(body).map_err(|reason| format!("failed: {reason}"))?;
         let converted = self.converted(uid, review).map_err(|reason| format!("failed: {reason}"))?;
         if converted.len() != sent.len() {
             return Err(format!("returned {} objects, expected {}", converted.len(), sent.len()).into());
@@ -133,7 +133,7 @@ fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Valu
     Ok(converted)
 }
 
-fn check_map(key: &str, map: &Map<String, Value>) -> Result<(), String> {
+fn check_map(key: &str, map: &Map) -> Result<(), String> {
     if let Some((name, _)) = map.iter().find(|(_, value)| !value.is_string()) {
         return Err(format!("metadata.{key}[{name}] must be a string"));
     }

@@ -1,8 +1,8 @@
 //! Typed representation of a stored CRD. Schemas remain unparsed JSON.
 
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
-use serde_json::value::RawValue;
+use skiff_json::RawValue;
+use skiff_json::Value;
 
 pub const CONDITION_NAMES_ACCEPTED: &str = "NamesAccepted";
 pub const CONDITION_ESTABLISHED: &str = "Established";
@@ -203,8 +203,8 @@ impl Definition {
     ///
     /// # Errors
     /// Fails if the JSON is not a CRD.
-    pub fn read(json: &[u8]) -> Result<Definition, serde_json::Error> {
-        serde_json::from_slice(json)
+    pub fn read(json: &[u8]) -> Result<Definition, skiff_json::Error> {
+        skiff_json::from_slice(json)
     }
 
     /// Whether a condition is `True`.

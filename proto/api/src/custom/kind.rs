@@ -11,7 +11,7 @@ use crate::table::Column;
 use crate::validate::FieldError;
 use crate::{meta, strategy};
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -227,7 +227,7 @@ impl Rules for CustomRules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn made(spec: Value) -> Vec<Kind> {
         let names = json!({"plural": "boats", "singular": "boat", "kind": "Boat", "listKind": "BoatList", "shortNames": ["bt"]});

@@ -9,7 +9,7 @@ use super::approval::Approval;
 use super::definition::{CONDITION_ESTABLISHED, CONDITION_NAMES_ACCEPTED, CONDITION_TERMINATING, Definition, Names};
 use crate::{kinds, meta, webhook};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::HashSet;
 
 const CONDITION_CONFORMANT: &str = "KubernetesAPIApprovalPolicyConformant";

@@ -3,10 +3,10 @@
 //! Source: Kubernetes API reference, `ExactDeviceRequest`, `DeviceSubRequest`, `DeviceToleration`.
 
 use super::{each, or, with};
-use serde_json::{Map, Value};
+use skiff_json::Map;
 
 /// The spec of a ResourceClaim.
-pub(crate) fn claim(spec: &mut Map<String, Value>) {
+pub(crate) fn claim(spec: &mut Map) {
     with(spec, "devices", |devices| {
         each(devices, "requests", |request| {
             with(request, "exactly", device_request);
@@ -15,7 +15,7 @@ pub(crate) fn claim(spec: &mut Map<String, Value>) {
     });
 }
 
-fn device_request(request: &mut Map<String, Value>) {
+fn device_request(request: &mut Map) {
     or(request, "allocationMode", "ExactCount");
     if request.get("allocationMode").is_some_and(|mode| mode == "ExactCount") {
         or(request, "count", 1);

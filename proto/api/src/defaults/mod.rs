@@ -18,8 +18,7 @@ pub(crate) mod workloads;
 pub use workloads::TEMPLATE_GENERATION;
 
 use crate::kinds::Kind;
-use crate::meta;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// Sets defaults for unset fields. Idempotent.
 pub fn apply_defaults(kind: &Kind, obj: &mut Value) {
@@ -35,21 +34,21 @@ pub fn apply_defaults(kind: &Kind, obj: &mut Value) {
 }
 
 /// Sets `key` if it is missing or null.
-pub(crate) fn or(map: &mut Map<String, Value>, key: &str, value: impl Into<Value>) {
-    if meta::member(map, key).is_none_or(Value::is_null) {
+pub(crate) fn or(map: &mut Map, key: &str, value: impl Into<Value>) {
+    if map.get(key).is_none_or(Value::is_null) {
         map.insert(key.to_string(), value.into());
     }
 }
 
 /// Runs `act` on the object at `key`, if there is one.
-pub(crate) fn with(map: &mut Map<String, Value>, key: &str, act: impl FnOnce(&mut Map<String, Value>)) {
+pub(crate) fn with(map: &mut Map, key: &str, act: impl FnOnce(&mut Map)) {
     if let Some(inner) = map.get_mut(key).and_then(Value::as_object_mut) {
         act(inner);
     }
 }
 
 /// Runs `act` on each object in the list at `key`.
-pub(crate) fn each(map: &mut Map<String, Value>, key: &str, mut act: impl FnMut(&mut Map<String, Value>)) {
+pub(crate) fn each(map: &mut Map, key: &str, mut act: impl FnMut(&mut Map)) {
     for item in map.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(inner) = item.as_object_mut() {
             act(inner);
@@ -57,8 +56,8 @@ pub(crate) fn each(map: &mut Map<String, Value>, key: &str, mut act: impl FnMut(
     }
 }
 
-pub(crate) fn text<'a>(map: &'a Map<String, Value>, key: &str) -> &'a str {
-    meta::member(map, key).and_then(Value::as_str).unwrap_or("")
+pub(crate) fn text<'a>(map: &'a Map, key: &str) -> &'a str {
+    map.get(key).and_then(Value::as_str).unwrap_or("")
 }
 
 pub(crate) fn empty() -> Value {
@@ -69,7 +68,7 @@ pub(crate) fn empty() -> Value {
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn check(group: &str, plural: &str, mut obj: Value, expect: &[(&str, Value)]) {
         let kind = kinds::by_resource(group, "v1", plural).expect(plural);

@@ -1,12 +1,12 @@
 //! Default values of Service fields.
 
 use super::{each, empty, or, text, with};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 /// Default session affinity timeout: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
 
-pub(crate) fn service(map: &mut Map<String, Value>) {
+pub(crate) fn service(map: &mut Map) {
     with(map, "spec", |spec| {
         or(spec, "sessionAffinity", "None");
         if text(spec, "sessionAffinity") == "None" {

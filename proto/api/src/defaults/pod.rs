@@ -3,7 +3,7 @@
 use super::{each, empty, or, storage, text, with};
 use crate::meta;
 use crate::quantity::Quantity;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -12,7 +12,7 @@ const HUGE_PAGES: &str = "hugepages-";
 const FILE_MODE: i64 = 0o644;
 
 /// Applies the template defaults and those specific to Pod objects.
-pub(crate) fn pod(map: &mut Map<String, Value>) {
+pub(crate) fn pod(map: &mut Map) {
     pair_addresses(map);
     with(map, "spec", |spec| {
         // Requests default to limits first, because later defaults depend on them.
@@ -35,24 +35,24 @@ pub(crate) fn pod(map: &mut Map<String, Value>) {
 }
 
 /// An object with a `template`.
-pub(crate) fn template(map: &mut Map<String, Value>) {
+pub(crate) fn template(map: &mut Map) {
     with(map, "template", |template| with(template, "spec", pod_spec));
 }
 
-fn host_port(port: &mut Map<String, Value>) {
+fn host_port(port: &mut Map) {
     if let Some(number) = port.get("containerPort").cloned() {
         or(port, "hostPort", number);
     }
 }
 
-fn requests_from_limits(resources: &mut Map<String, Value>) {
+fn requests_from_limits(resources: &mut Map) {
     let Some(limits) = resources.get("limits").and_then(Value::as_object).cloned() else { return };
     or(resources, "requests", empty());
     with(resources, "requests", |requests| limits.into_iter().for_each(|(name, limit)| or(requests, &name, limit)));
 }
 
 /// `podIP` is the first of `podIPs`. A client may set either.
-fn pair_addresses(pod: &mut Map<String, Value>) {
+fn pair_addresses(pod: &mut Map) {
     let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) else { return };
     let single = text(status, "podIP").to_string();
     let first = status.get("podIPs").and_then(|l| l.pointer("/0/ip")).and_then(Value::as_str).unwrap_or("").to_string();
@@ -69,7 +69,7 @@ pub(crate) fn is_pod_level(name: &str) -> bool {
 }
 
 /// The peak total of each resource over a pod's containers. `kind` is `requests` or `limits`.
-pub(crate) fn container_totals(spec: Option<&Map<String, Value>>, kind: &str) -> BTreeMap<String, Quantity> {
+pub(crate) fn container_totals(spec: Option<&Map>, kind: &str) -> BTreeMap<String, Quantity> {
     let containers = |list: &str| spec.and_then(|spec| spec.get(list)).and_then(Value::as_array).into_iter().flatten();
     // For each resource: the total of long-running containers, and the peak including an init container.
     let mut totals: BTreeMap<String, (Quantity, Quantity)> = BTreeMap::new();
@@ -92,7 +92,7 @@ pub(crate) fn container_totals(spec: Option<&Map<String, Value>>, kind: &str) ->
 
 /// Completes partial pod-level resources: huge page limits from the containers', then requests from the containers' or
 /// else from the pod's limits.
-fn pod_level_resources(spec: &mut Map<String, Value>) {
+fn pod_level_resources(spec: &mut Map) {
     if spec
         .get("resources")
         .and_then(Value::as_object)
@@ -121,7 +121,7 @@ fn pod_level_resources(spec: &mut Map<String, Value>) {
     });
 }
 
-pub(crate) fn pod_spec(spec: &mut Map<String, Value>) {
+pub(crate) fn pod_spec(spec: &mut Map) {
     for list in CONTAINER_LISTS {
         each(spec, list, container);
     }
@@ -144,7 +144,7 @@ pub(crate) fn pod_spec(spec: &mut Map<String, Value>) {
     }
 }
 
-fn container(container: &mut Map<String, Value>) {
+fn container(container: &mut Map) {
     let policy = pull_policy(text(container, "image"));
     or(container, "imagePullPolicy", policy);
     or(container, "terminationMessagePath", "/dev/termination-log");
@@ -167,7 +167,7 @@ fn container(container: &mut Map<String, Value>) {
     });
 }
 
-fn probe(probe: &mut Map<String, Value>) {
+fn probe(probe: &mut Map) {
     or(probe, "timeoutSeconds", 1);
     or(probe, "periodSeconds", 10);
     or(probe, "successThreshold", 1);
@@ -176,7 +176,7 @@ fn probe(probe: &mut Map<String, Value>) {
     with(probe, "grpc", |grpc| or(grpc, "service", ""));
 }
 
-fn http_get(get: &mut Map<String, Value>) {
+fn http_get(get: &mut Map) {
     or(get, "path", "/");
     or(get, "scheme", "HTTP");
 }
@@ -207,14 +207,14 @@ pub(crate) fn pull_policy(image: &str) -> &'static str {
     }
 }
 
-fn round_resources(resources: &mut Map<String, Value>) {
+fn round_resources(resources: &mut Map) {
     for list in ["limits", "requests"] {
         with(resources, list, round);
     }
 }
 
 /// Rounds quantities up to milli-units.
-pub(crate) fn round(list: &mut Map<String, Value>) {
+pub(crate) fn round(list: &mut Map) {
     for amount in list.values_mut() {
         if let Some(quantity) = Quantity::from_value(amount) {
             *amount = quantity.rounded_to_millis().to_string().into();
@@ -222,7 +222,7 @@ pub(crate) fn round(list: &mut Map<String, Value>) {
     }
 }
 
-fn volume(volume: &mut Map<String, Value>) {
+fn volume(volume: &mut Map) {
     if !volume.keys().any(|key| key != "name") {
         or(volume, "emptyDir", empty());
     }
@@ -252,7 +252,7 @@ fn volume(volume: &mut Map<String, Value>) {
     storage::volume_source(volume);
 }
 
-fn downward_items(source: &mut Map<String, Value>) {
+fn downward_items(source: &mut Map) {
     each(source, "items", |item| with(item, "fieldRef", |field| or(field, "apiVersion", "v1")));
 }
 

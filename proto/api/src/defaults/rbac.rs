@@ -1,11 +1,11 @@
 //! RoleBinding and ClusterRoleBinding defaults.
 
 use super::{each, or, text, with};
-use serde_json::{Map, Value};
+use skiff_json::Map;
 
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
-pub(crate) fn role_binding(map: &mut Map<String, Value>) {
+pub(crate) fn role_binding(map: &mut Map) {
     with(map, "roleRef", |role| {
         if text(role, "apiGroup").is_empty() {
             role.insert("apiGroup".into(), RBAC_GROUP.into());

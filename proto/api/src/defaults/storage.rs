@@ -1,10 +1,10 @@
 //! Defaults for volumes, PVCs and storage classes.
 
 use super::{or, with};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// Defaults of volume sources that pods and persistent volumes share.
-pub(crate) fn volume_source(volume: &mut Map<String, Value>) {
+pub(crate) fn volume_source(volume: &mut Map) {
     with(volume, "hostPath", |path| or(path, "type", ""));
     with(volume, "iscsi", |iscsi| or(iscsi, "iscsiInterface", "default"));
     with(volume, "rbd", |rbd| {
@@ -25,12 +25,12 @@ pub(crate) fn volume_source(volume: &mut Map<String, Value>) {
 }
 
 /// A PVC, standalone or in a StatefulSet.
-pub(crate) fn claim(map: &mut Map<String, Value>) {
+pub(crate) fn claim(map: &mut Map) {
     with(map, "spec", claim_spec);
     with(map, "status", |status| or(status, "phase", "Pending"));
 }
 
-pub(crate) fn claim_spec(spec: &mut Map<String, Value>) {
+pub(crate) fn claim_spec(spec: &mut Map) {
     or(spec, "volumeMode", "Filesystem");
 }
 

@@ -1,12 +1,12 @@
 //! Defaults for workload kinds.
 
 use super::{each, empty, or, pod, storage, text, with};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 /// DaemonSet annotation that counts template changes.
 pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-pub(crate) fn deployment(map: &mut Map<String, Value>) {
+pub(crate) fn deployment(map: &mut Map) {
     with(map, "spec", |spec| {
         pod::template(spec);
         or(spec, "replicas", 1);
@@ -26,14 +26,14 @@ pub(crate) fn deployment(map: &mut Map<String, Value>) {
     });
 }
 
-pub(crate) fn replica_set(map: &mut Map<String, Value>) {
+pub(crate) fn replica_set(map: &mut Map) {
     with(map, "spec", |spec| {
         pod::template(spec);
         or(spec, "replicas", 1);
     });
 }
 
-pub(crate) fn stateful_set(map: &mut Map<String, Value>) {
+pub(crate) fn stateful_set(map: &mut Map) {
     with(map, "spec", |spec| {
         pod::template(spec);
         or(spec, "podManagementPolicy", "OrderedReady");
@@ -62,7 +62,7 @@ pub(crate) fn stateful_set(map: &mut Map<String, Value>) {
     });
 }
 
-pub(crate) fn daemon_set(map: &mut Map<String, Value>) {
+pub(crate) fn daemon_set(map: &mut Map) {
     with(map, "spec", |spec| {
         pod::template(spec);
         or(spec, "updateStrategy", empty());
@@ -86,7 +86,7 @@ pub(crate) fn daemon_set(map: &mut Map<String, Value>) {
 }
 
 /// A ReplicationController's selector and labels default to its template's labels.
-pub(crate) fn replication_controller(map: &mut Map<String, Value>) {
+pub(crate) fn replication_controller(map: &mut Map) {
     let labels = map.get("spec").and_then(|s| s.pointer("/template/metadata/labels")).cloned();
     with(map, "spec", |spec| {
         pod::template(spec);
@@ -98,13 +98,13 @@ pub(crate) fn replication_controller(map: &mut Map<String, Value>) {
     labels_from_template(map, labels);
 }
 
-fn labels_from_template(map: &mut Map<String, Value>, labels: Option<Value>) {
+fn labels_from_template(map: &mut Map, labels: Option<Value>) {
     if let Some(labels) = labels {
         with(map, "metadata", |meta| or(meta, "labels", labels));
     }
 }
 
-pub(crate) fn job(map: &mut Map<String, Value>) {
+pub(crate) fn job(map: &mut Map) {
     let labels = map.get("spec").and_then(|s| s.pointer("/template/metadata/labels")).cloned();
     with(map, "spec", |spec| {
         pod::template(spec);
@@ -128,13 +128,13 @@ pub(crate) fn job(map: &mut Map<String, Value>) {
 }
 
 /// Like [`or`], but also replaces the empty string that normalization adds.
-fn or_unless_empty(map: &mut Map<String, Value>, key: &str, value: &str) {
+fn or_unless_empty(map: &mut Map, key: &str, value: &str) {
     if text(map, key).is_empty() {
         map.insert(key.to_string(), json!(value));
     }
 }
 
-pub(crate) fn cron_job(map: &mut Map<String, Value>) {
+pub(crate) fn cron_job(map: &mut Map) {
     with(map, "spec", |spec| {
         with(spec, "jobTemplate", |template| {
             with(template, "spec", |job| {

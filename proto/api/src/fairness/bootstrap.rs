@@ -2,7 +2,7 @@
 //!
 //! Two of each are mandatory, so that every request can be classified.
 
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 /// Annotation that allows the server to update an object's spec.

@@ -5,7 +5,7 @@ use super::flow_schema::{FlowRequest, FlowSchema};
 use super::level::{Limits, PriorityLevel};
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The classification of a request.

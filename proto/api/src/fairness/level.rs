@@ -1,7 +1,7 @@
 //! PriorityLevelConfiguration parsing and concurrency limits.
 
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// A priority level's seats (concurrent requests) and queuing settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

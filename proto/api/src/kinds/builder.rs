@@ -5,7 +5,7 @@
 
 use super::{Kind, NoRules, Rules, Schema, Subresource, storage_version_hash};
 use crate::schema::{self, Document, NotStructural};
-use serde_json::Value;
+use skiff_json::Value;
 use std::sync::Arc;
 
 /// All standard verbs.

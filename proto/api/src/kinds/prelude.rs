@@ -14,4 +14,4 @@ pub(super) use crate::table::{AGE, CONTAINERS, Column, IMAGES, SELECTOR, columns
 pub(super) use crate::validate::FieldError;
 pub(super) use crate::{defaults, strategy, validate, warnings};
 pub(super) use jiff::Timestamp;
-pub(super) use serde_json::{Map, Value, json};
+pub(super) use skiff_json::{Map, Value, json};

@@ -4,7 +4,7 @@
 //! each request sees a consistent set of kinds. Kinds are shared, never copied.
 
 use super::{Kind, split_api_version};
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

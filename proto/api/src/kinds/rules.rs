@@ -15,7 +15,7 @@ pub use crate::validate::metadata::NameRule;
 use crate::validate::{FieldError, metadata};
 use crate::warnings::{no_effect, template};
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ pub trait Rules: Send + Sync + 'static {
     // Defaulting and preparation for writes.
 
     /// Sets defaults for unset fields. Must be idempotent.
-    fn defaults(&self, _object: &mut Map<String, Value>) {}
+    fn defaults(&self, _object: &mut Map) {}
 
     /// Sets server-managed fields of a new object before validation.
     fn prepare_create(&self, _object: &mut Value) {}

@@ -111,9 +111,9 @@ fn same_name_in_other_group_gets_no_rules() {
         );
         assert!(crate::schema::Schema::builtin(group, "v1", name).is_none(), "{kind:?}");
         assert!(!kind.openapi_name().starts_with("io.k8s."), "{kind:?}");
-        let mut object = serde_json::json!({"metadata": {"name": "x"}, "spec": {"template": {}}});
+        let mut object = skiff_json::json!({"metadata": {"name": "x"}, "spec": {"template": {}}});
         crate::defaults::apply_defaults(&kind, &mut object);
-        assert_eq!(object, serde_json::json!({"metadata": {"name": "x"}, "spec": {"template": {}}}));
+        assert_eq!(object, skiff_json::json!({"metadata": {"name": "x"}, "spec": {"template": {}}}));
     }
 }
 

@@ -105,7 +105,7 @@ fn is_key(line: &str, key: &str) -> bool {
 }
 
 /// Splits an error Status into (field, message) pairs. The field is empty if unknown.
-pub fn field_errors(status: &serde_json::Value) -> Vec<(String, String)> {
+pub fn field_errors(status: &skiff_json::Value) -> Vec<(String, String)> {
     let message = status["message"].as_str().unwrap_or_default();
     let undeclared = |line: &str| {
         let field = line.trim().strip_suffix(": field not declared in schema")?;
@@ -118,7 +118,7 @@ pub fn field_errors(status: &serde_json::Value) -> Vec<(String, String)> {
         return fields;
     }
     let causes = status["details"]["causes"].as_array().into_iter().flatten();
-    let cause = |c: &serde_json::Value| {
+    let cause = |c: &skiff_json::Value| {
         let (field, detail) = (c["field"].as_str().filter(|f| !f.is_empty())?, c["message"].as_str()?);
         Some((field.to_owned(), format!("{field}: {detail}")))
     };
@@ -134,7 +134,7 @@ pub fn field_errors(status: &serde_json::Value) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn fields_have_lines() {
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn extracts_fields_from_errors() {
-        let check = |status: serde_json::Value, expect: &[(&str, &str)]| {
+        let check = |status: skiff_json::Value, expect: &[(&str, &str)]| {
             let expect: Vec<_> = expect.iter().map(|(f, w)| (f.to_string(), w.to_string())).collect();
             assert_eq!(field_errors(&status), expect);
         };

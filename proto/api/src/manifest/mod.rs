@@ -4,8 +4,8 @@ mod locate;
 
 pub use locate::field_errors;
 use locate::line_of;
-use serde_json::Value;
 use serde_yaml::DuplicateKeyPolicy;
+use skiff_json::Value;
 use std::sync::Arc;
 
 /// One object of a manifest file.
@@ -115,7 +115,7 @@ fn expand(mut list: Document) -> Vec<Document> {
 fn split_json((mut line, text): (usize, String)) -> Vec<(usize, String)> {
     let (mut parts, mut rest) = (Vec::new(), text.as_str());
     while rest.trim_start().starts_with('{') {
-        let mut objects = serde_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
+        let mut objects = skiff_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
         let Some(Ok(_)) = objects.next() else { break };
         let (object, after) = rest.split_at(objects.byte_offset());
         parts.push((line, object.to_owned()));

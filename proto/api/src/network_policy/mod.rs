@@ -17,7 +17,7 @@ use crate::selector::LabelSelector;
 use rule::selector;
 pub use rule::{Labels, Namespaces, Number, Peer, Port, Rule, Selection, matches};
 use serde::Deserialize;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// A parsed policy. It deserializes from the API object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -121,7 +121,7 @@ impl crate::read::Decode for NetworkPolicy {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn policy(spec: Value) -> NetworkPolicy {
         json!({"metadata": {"name": "p", "namespace": "d"}, "spec": spec}).into()

@@ -1,8 +1,8 @@
 //! NetworkPolicy rules in normalized form: peers, ports and selectors.
 
 use crate::selector::LabelSelector;
-use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use skiff_json::Value;
 use std::collections::BTreeMap;
 
 pub type Labels = BTreeMap<String, String>;

@@ -102,7 +102,7 @@ fn is_within(ip: IpAddr, block: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     #[test]
     fn reports_deciding_policy() {

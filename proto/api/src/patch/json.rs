@@ -5,7 +5,7 @@
 use super::{does_not_apply, kind_of, undecodable_body};
 use crate::size::{DEPTH_MAX, Size, TooLarge};
 use crate::status::Status;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// Maximum operations per patch.
 const OPERATIONS_MAX: usize = 10_000;
@@ -24,7 +24,7 @@ pub fn json_patch(doc: &Value, patch: &[u8]) -> Result<Value, Status> {
 /// Like [`json_patch`], but returns the upstream message for an operation that does not apply. Webhook authors search
 /// for those messages.
 pub fn json_patch_detailed(doc: &Value, patch: &[u8]) -> Result<Result<Value, String>, Status> {
-    let parsed: Value = serde_json::from_slice(patch).map_err(|e| undecodable_body(&e))?;
+    let parsed: Value = skiff_json::from_slice(patch).map_err(|e| undecodable_body(&e))?;
     let operations = match parsed {
         Value::Array(operations) => operations,
         Value::Null => Vec::new(),
@@ -234,7 +234,7 @@ fn add(doc: &mut Value, path: &str, value: Value) -> Option<()> {
     Some(())
 }
 
-fn insert(map: &mut Map<String, Value>, key: String, value: Value) {
+fn insert(map: &mut Map, key: String, value: Value) {
     map.insert(key, value);
 }
 
@@ -270,7 +270,7 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn limits_repeated_copies() {

@@ -8,7 +8,7 @@ mod strategic;
 
 use crate::schema::TypeDef;
 use crate::status::{Details, Status};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 pub use json::{json_patch, json_patch_detailed};
 use strategic::remove_nulled;
@@ -57,7 +57,7 @@ pub fn strategic(schema: &TypeDef, doc: &Value, patch: &Value) -> Result<Value, 
 
 /// Parses the body of a merge or strategic merge patch.
 pub fn decode(body: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(body).map_err(|e| undecodable_body(&e))
+    skiff_json::from_slice(body).map_err(|e| undecodable_body(&e))
 }
 
 /// The error for a patch that does not apply, such as a missing path or a failed test.
@@ -66,7 +66,7 @@ fn does_not_apply() -> Status {
     Status::failure(422, "Invalid", message).with_details(Details::default())
 }
 
-fn undecodable_body(error: &serde_json::Error) -> Status {
+fn undecodable_body(error: &skiff_json::Error) -> Status {
     let text = if error.is_eof() { "unexpected end of JSON input".to_string() } else { format!("{error}") };
     Status::bad_request(format!("error decoding patch: {text}"))
 }
@@ -90,7 +90,7 @@ fn kind_of(value: &Value) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn merge_patches() {

@@ -6,11 +6,11 @@
 use crate::schema::{ListMerge, Shape, TypeDef};
 use crate::status::Status;
 use crate::validate::error::go_quote;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
 /// Removes all members that the patch sets to null in one pass, because each single removal shifts the later members.
-pub(super) fn remove_nulled(map: &mut Map<String, Value>, patch: &Map<String, Value>) {
+pub(super) fn remove_nulled(map: &mut Map, patch: &Map) {
     if patch.values().any(Value::is_null) {
         map.retain(|key, _| !patch.get(key).is_some_and(Value::is_null));
     }
@@ -56,19 +56,11 @@ impl<'a> MemberSchema<'a> {
 }
 
 /// Merges `patch` into `map`.
-pub(super) fn merge_map(
-    map: &mut Map<String, Value>,
-    patch: &Map<String, Value>,
-    def: Option<&TypeDef>,
-) -> Result<(), Status> {
+pub(super) fn merge_map(map: &mut Map, patch: &Map, def: Option<&TypeDef>) -> Result<(), Status> {
     merge_with_schema(map, patch, def.map_or(MemberSchema::Unknown, MemberSchema::Type))
 }
 
-fn merge_with_schema(
-    map: &mut Map<String, Value>,
-    patch: &Map<String, Value>,
-    schema: MemberSchema,
-) -> Result<(), Status> {
+fn merge_with_schema(map: &mut Map, patch: &Map, schema: MemberSchema) -> Result<(), Status> {
     match patch.get(DIRECTIVE) {
         Some(Value::String(s)) if s == "replace" => {
             *map = patch.clone();
@@ -107,7 +99,7 @@ fn merge_with_schema(
     Ok(())
 }
 
-fn merge_member(map: &mut Map<String, Value>, key: &str, value: &Value, schema: MemberSchema) -> Result<(), Status> {
+fn merge_member(map: &mut Map, key: &str, value: &Value, schema: MemberSchema) -> Result<(), Status> {
     if value.is_null() {
         return Ok(());
     }
@@ -162,7 +154,7 @@ fn without_directives(value: &Value) -> Option<Value> {
     }
 }
 
-fn retain_keys(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<(), Status> {
+fn retain_keys(map: &mut Map, patch: &Map) -> Result<(), Status> {
     let Some(list) = patch.get(RETAIN_KEYS) else { return Ok(()) };
     let bad = || Status::bad_request("invalid patch format of retainKeys");
     let keep: HashSet<&str> = list.as_array().ok_or_else(bad)?.iter().filter_map(Value::as_str).collect();
@@ -175,7 +167,7 @@ fn retain_keys(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Resu
     Ok(())
 }
 
-fn delete_from(map: &mut Map<String, Value>, list: &str, deleted: &Value) -> Result<(), Status> {
+fn delete_from(map: &mut Map, list: &str, deleted: &Value) -> Result<(), Status> {
     let Some(deleted) = deleted.as_array() else {
         return Err(Status::bad_request("invalid patch format of primitive list"));
     };
@@ -231,7 +223,7 @@ fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<V
 
 /// Merges a list that has a `$setElementOrder` directive.
 fn merge_ordered(
-    map: &mut Map<String, Value>,
+    map: &mut Map,
     list: &str,
     want: Option<&Value>,
     order: &Value,
@@ -346,7 +338,7 @@ fn in_order(
 mod tests {
     use crate::patch::strategic;
     use crate::schema::Schema;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     fn check(kind: &str, doc: Value, patch: Value, expect: Value) {
         let group = if kind == "PodDisruptionBudget" { "policy" } else { "" };

@@ -3,7 +3,7 @@
 use super::{Shape, TypeDef};
 use crate::meta;
 use crate::quantity::Quantity;
-use serde_json::Value;
+use skiff_json::Value;
 use std::fmt;
 
 /// A field that is not in the schema.
@@ -281,7 +281,7 @@ fn time_error(text: &str, micro: bool) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use crate::schema::Schema;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn unknown_fields_by_path() {

@@ -8,7 +8,7 @@ use super::missing_defaults::Defaulted;
 use super::{Constraints, NotStructural, TypeDef};
 use flate2::Compression;
 use flate2::read::{DeflateDecoder, DeflateEncoder};
-use serde_json::Value;
+use skiff_json::Value;
 use std::io::Read;
 use std::sync::OnceLock;
 
@@ -53,7 +53,7 @@ impl Document {
     pub fn schema(&self) -> Value {
         let mut text = Vec::new();
         let _ = DeflateDecoder::new(&*self.packed).read_to_end(&mut text);
-        serde_json::from_slice(&text).unwrap_or_default()
+        skiff_json::from_slice(&text).unwrap_or_default()
     }
 
     pub fn fields(&self) -> &TypeDef {

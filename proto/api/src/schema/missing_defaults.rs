@@ -51,7 +51,7 @@ impl Defaulted {
 
     /// Whether the JSON is missing a default. False for invalid JSON.
     pub fn lacks(&self, json: &[u8]) -> bool {
-        let mut decoder = serde_json::Deserializer::from_slice(json);
+        let mut decoder = skiff_json::Deserializer::from_slice(json);
         ValueSeed(Some(self)).deserialize(&mut decoder).ok().flatten().unwrap_or_default()
     }
 }
@@ -135,7 +135,7 @@ impl<'de> Visitor<'de> for Walk<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     /// The check is true exactly when defaulting would change the object.
     #[test]

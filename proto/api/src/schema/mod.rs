@@ -69,10 +69,10 @@ pub enum Absent {
     /// `null` is sent.
     Null,
     /// Absent, but this default applies when the field is a list key.
-    Default(serde_json::Value),
+    Default(skiff_json::Value),
     /// For CRD schemas: the value is preserved as written, and the default applies if it is missing.
     Preserved {
-        default: Option<serde_json::Value>,
+        default: Option<skiff_json::Value>,
         /// Whether `null` is a value. Otherwise it counts as missing.
         nullable: bool,
     },

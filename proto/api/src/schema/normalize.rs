@@ -7,7 +7,7 @@
 use super::{Absent, Field, Shape, TypeDef};
 use crate::quantity::Quantity;
 use crate::{base64, meta};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 impl TypeDef {
     /// Normalizes `obj`. Idempotent. Values of the wrong type are left for [`TypeDef::type_error`] to report.
@@ -19,7 +19,7 @@ impl TypeDef {
 }
 
 /// Iterates over the object's members, because a type has many more fields than an object uses.
-fn normalize_object(def: &TypeDef, map: &mut Map<String, Value>) {
+fn normalize_object(def: &TypeDef, map: &mut Map) {
     if def.fields.iter().all(Field::is_preserved) {
         return;
     }
@@ -34,7 +34,7 @@ fn normalize_object(def: &TypeDef, map: &mut Map<String, Value>) {
         absent(field).map(|instead| *value = instead).is_some()
     });
     for field in def.fields.iter().filter(|field| matches!(field.absent, Absent::Zero | Absent::Null)) {
-        if meta::member(map, &field.name).is_none() {
+        if !map.contains_key(&field.name) {
             map.extend(absent(field).map(|instead| (field.name.to_string(), instead)));
         }
     }
@@ -138,7 +138,7 @@ fn normalize_item(shape: &Shape, item: &mut Value) {
 #[cfg(test)]
 mod tests {
     use crate::schema::Schema;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     fn check(group: &str, kind: &str, mut obj: Value, expect: Value) {
         let def = Schema::builtin(group, "v1", kind).expect("a type");

@@ -53,7 +53,7 @@ fn field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
             "zero" => out.absent = Absent::Zero,
             "opt" => out.absent = Absent::Optional,
             "null" => out.absent = Absent::Null,
-            "default" => out.absent = Absent::Default(serde_json::from_str(value).expect("a default is JSON")),
+            "default" => out.absent = Absent::Default(skiff_json::from_str(value).expect("a default is JSON")),
             "retain" => out.retain_keys = true,
             "replace" => out.replaces = true,
             _ => set_merge(&mut out.shape, key, value),

@@ -8,7 +8,7 @@
 
 use super::{Absent, Field, ListMerge, ListOwnership, ListShape, MapShape, Schema, Shape, TypeDef, TypeRef};
 use crate::size::Size;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::sync::Arc;
 
 /// Maximum schema nesting depth.
@@ -69,7 +69,7 @@ fn add_standard_fields(def: &mut TypeDef) {
     def.fields.splice(0..0, own.map(|(name, shape)| field(name.to_string(), shape, absent())));
 }
 
-fn fill_object(def: &TypeDef, map: &mut Map<String, Value>, added: &mut Size) {
+fn fill_object(def: &TypeDef, map: &mut Map, added: &mut Size) {
     for field in &def.fields {
         let Absent::Preserved { default, nullable } = &field.absent else { continue };
         let name = field.name.as_ref();
@@ -213,7 +213,7 @@ pub(super) fn list<'a>(schema: &'a Value, key: &str) -> impl Iterator<Item = &'a
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn boats() -> TypeDef {
         let schema = json!({"type": "object", "properties": {

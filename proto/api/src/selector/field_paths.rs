@@ -1,7 +1,7 @@
 //! Dotted field paths for field selectors, such as `spec.nodeName`.
 
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// The string at a field's path, or empty if it is missing.
 pub(crate) fn text(obj: &Value, field: &str) -> String {

@@ -6,7 +6,7 @@
 use crate::kinds::Kind;
 use crate::meta;
 use crate::status::Status;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// All terms must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -161,7 +161,7 @@ pub fn field_of(kind: &Kind, obj: &Value, field: &str) -> String {
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn matching() {

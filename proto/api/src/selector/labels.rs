@@ -4,7 +4,7 @@
 
 use crate::meta::names;
 use crate::validate::error::go_quote;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// All requirements must match. An empty selector matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl LabelSelector {
     }
 
     /// Reads a plain label map, as used by Services and ReplicationControllers.
-    pub fn from_map(map: &Map<String, Value>) -> Self {
+    pub fn from_map(map: &Map) -> Self {
         let requirement = |(key, value): (&String, &Value)| Requirement {
             key: key.clone(),
             operator: Operator::Equals,
@@ -100,7 +100,7 @@ impl LabelSelector {
         !self.nothing && self.requirements.is_empty()
     }
 
-    pub fn matches(&self, labels: Option<&Map<String, Value>>) -> bool {
+    pub fn matches(&self, labels: Option<&Map>) -> bool {
         self.matches_with(|key| labels.and_then(|l| l.get(key)).and_then(Value::as_str))
     }
 
@@ -352,7 +352,7 @@ fn scan(text: &str) -> Vec<Token> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn matching() {

@@ -5,7 +5,7 @@
 //! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests".
 
 use crate::meta;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// Conditions that only `approval` writes.
 pub const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];

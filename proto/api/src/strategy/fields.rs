@@ -1,6 +1,6 @@
 //! Setting and removing fields of a JSON object, for update strategies.
 
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 pub(crate) fn set_or_remove(obj: &mut Value, key: &str, value: Option<Value>) {
     let Some(map) = obj.as_object_mut() else { return };

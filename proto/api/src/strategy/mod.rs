@@ -11,7 +11,7 @@ pub(crate) mod service;
 
 use crate::kinds::{Generation, Kind};
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 
 pub(crate) use fields::{set_member, set_or_remove};
 pub use pod::qos_class;
@@ -55,7 +55,7 @@ pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     if let (Some(new), Some(old)) = (new.as_object_mut(), old.as_object()) {
         new.retain(|key, _| NON_SPEC_FIELDS.contains(&key.as_str()) || old.contains_key(key));
         for (key, value) in old.iter().filter(|(key, _)| !NON_SPEC_FIELDS.contains(&key.as_str())) {
-            if !new.get(key).is_some_and(|sent| meta::equal(sent, value)) {
+            if new.get(key) != Some(value) {
                 new.insert(key.clone(), value.clone());
             }
         }
@@ -127,10 +127,7 @@ pub fn grace_period(kind: &Kind, obj: &Value, requested: Option<i64>) -> i64 {
 fn bumps_generation(counted: Generation, new: &Value, old: &Value) -> bool {
     match counted {
         Generation::Uncounted => false,
-        Generation::Of(places) => places.iter().any(|path| match (part(new, path), part(old, path)) {
-            (Some(new), Some(old)) => !meta::equal(new, old),
-            (new, old) => new != old,
-        }),
+        Generation::Of(places) => places.iter().any(|path| part(new, path) != part(old, path)),
         Generation::Intent => !meta::equal_except(new, old, NON_SPEC_FIELDS),
         Generation::Content => !meta::equal_except(new, old, &["apiVersion", "kind", "metadata"]),
     }
@@ -187,7 +184,7 @@ fn normalize(kind: &Kind, obj: &mut Value) {
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn generation_counts_spec_changes() {

@@ -4,7 +4,7 @@
 use super::set_or_remove;
 use crate::meta;
 use crate::quantity::Quantity;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 pub(crate) fn create(obj: &mut Value) {
     let mut status = Map::new();
@@ -91,7 +91,7 @@ fn merge_label_keys(obj: &mut Value) {
     }
 }
 
-fn merge_term(term: &mut Value, labels: &Map<String, Value>) {
+fn merge_term(term: &mut Value, labels: &Map) {
     let keys = |name: &str| {
         meta::list_at(term, &[name]).iter().filter_map(Value::as_str).map(str::to_string).collect::<Vec<_>>()
     };

@@ -6,7 +6,7 @@
 
 use super::{set_member, set_or_remove};
 use crate::meta;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::{HashMap, HashSet};
 
 pub(crate) fn create(obj: &mut Value) {

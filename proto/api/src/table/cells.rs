@@ -3,7 +3,7 @@
 use crate::meta;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// Placeholder for an empty list.
 pub const NONE: &str = "<none>";

@@ -13,7 +13,7 @@ pub(crate) mod workloads;
 
 use crate::kinds::Kind;
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 
 pub use cells::human_duration;
 pub use column::{AGE, Column, Spec, columns_from_specs};
@@ -51,7 +51,7 @@ mod tests {
     fn cells_fit_columns() {
         let now = Timestamp::UNIX_EPOCH;
         for kind in kinds::builtin().served() {
-            let odd = [serde_json::json!({}), serde_json::json!({"metadata": 1, "spec": [], "status": "x"})];
+            let odd = [skiff_json::json!({}), skiff_json::json!({"metadata": 1, "spec": [], "status": "x"})];
             for obj in odd {
                 assert_eq!(columns(kind).len(), row(kind, &obj, now).len(), "{}", kind.kind);
             }

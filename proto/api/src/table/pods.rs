@@ -4,7 +4,7 @@ use super::cells::{NONE, age, human_duration, number, text_or};
 use super::{AGE, Spec};
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 
 pub(crate) const COLUMNS: [Spec; 8] = [
     ("Ready", "string", 0, "Ready containers out of all containers"),
@@ -35,10 +35,10 @@ pub(crate) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-fn first_ip(pod: &Value) -> serde_json::Map<String, Value> {
+fn first_ip(pod: &Value) -> skiff_json::Map {
     let first = meta::list_at(pod, &["status", "podIPs"]).first().and_then(Value::as_object).cloned();
     first.unwrap_or_else(|| {
-        serde_json::Map::from_iter([("ip".to_string(), meta::str_at(pod, &["status", "podIP"]).into())])
+        skiff_json::Map::from_iter([("ip".to_string(), meta::str_at(pod, &["status", "podIP"]).into())])
     })
 }
 
@@ -182,7 +182,7 @@ fn termination_reason(terminated: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn summarizes_pod_status() {

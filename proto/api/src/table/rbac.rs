@@ -4,7 +4,7 @@ use super::cells::age;
 use super::{AGE, Spec};
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 
 pub(crate) const BINDING: &[Spec] = &[
     ("Role", "string", 0, "Role that is granted"),

@@ -3,7 +3,7 @@
 use super::cells::text;
 use crate::meta;
 use crate::quantity::Quantity;
-use serde_json::Value;
+use skiff_json::Value;
 
 pub(crate) fn access_modes(obj: &Value, path: &[&str]) -> Value {
     let modes = meta::list_at(obj, path).iter().filter_map(Value::as_str);

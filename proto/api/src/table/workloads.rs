@@ -3,7 +3,7 @@
 use super::cells::{age, number, template_containers};
 use super::{AGE, CONTAINERS, IMAGES, SELECTOR, Spec};
 use jiff::Timestamp;
-use serde_json::Value;
+use skiff_json::Value;
 
 pub(crate) const REPLICAS: &[Spec] = &[
     ("Desired", "integer", 0, "Desired number of pods"),

@@ -11,7 +11,7 @@ use super::error::FieldError;
 use super::selectors::label_selector;
 use crate::cel::{Declarations, ExpectedType, Type, add_variable, compile_error, policy_declarations};
 use crate::meta::names;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];

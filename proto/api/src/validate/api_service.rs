@@ -5,7 +5,7 @@
 use super::check::{Errors, Path, field, flag, indexed, int, invalid_all, one_of, shown, some, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
-use serde_json::Value;
+use skiff_json::Value;
 
 const GROUP_PRIORITY_MAX: i64 = 20_000;
 const VERSION_PRIORITY_MAX: i64 = 1000;
@@ -82,7 +82,7 @@ pub(crate) fn status(errs: &mut Errors, object: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn rejects_invalid_api_services() {

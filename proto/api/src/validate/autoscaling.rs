@@ -9,7 +9,7 @@ use super::check::{
 use super::error::FieldError;
 use crate::meta::names;
 use crate::quantity::Quantity;
-use serde_json::Value;
+use skiff_json::Value;
 
 const WINDOW_MAX_S: i64 = 3600;
 const PERIOD_MAX_S: i64 = 1800;
@@ -216,7 +216,7 @@ pub(crate) fn status(errs: &mut Errors, obj: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn check(change: Value, expect: &[&str]) {
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});

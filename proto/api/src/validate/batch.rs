@@ -10,7 +10,7 @@ use crate::cron::Schedule;
 use crate::meta::{self, names};
 use crate::selector::LabelSelector;
 use jiff::tz::TimeZone;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::HashSet;
 
 const RULES_MAX: usize = 20;

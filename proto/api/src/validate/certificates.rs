@@ -5,7 +5,7 @@
 
 use super::check::{Errors, Path, list, text};
 use super::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
@@ -90,7 +90,7 @@ fn certificates(errs: &mut Errors, encoded: &str, at: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn status_certificate_must_contain_only_certificates() {

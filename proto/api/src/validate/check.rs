@@ -3,7 +3,7 @@
 use super::error::FieldError;
 use crate::meta;
 use crate::quantity::Quantity;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 

@@ -5,7 +5,7 @@ use super::check::{
 };
 use super::error::FieldError;
 use crate::meta::{self, names};
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::HashSet;
 
 /// Maximum data size of a ConfigMap or Secret, in bytes.
@@ -196,7 +196,7 @@ fn json_config(errs: &mut Errors, key: &str, is_present: bool, bytes: Option<Vec
     let at = Path::new("data").key(key);
     if !is_present {
         errs.push(FieldError::required(at, ""));
-    } else if let Err(e) = serde_json::from_slice::<Map<String, Value>>(&bytes.unwrap_or_default()) {
+    } else if let Err(e) = skiff_json::from_slice::<Map>(&bytes.unwrap_or_default()) {
         let problem = if e.is_eof() { "unexpected end of JSON input".to_string() } else { e.to_string() };
         errs.push(FieldError::invalid(at, "<secret contents redacted>", problem));
     }

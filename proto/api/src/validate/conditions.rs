@@ -3,7 +3,7 @@
 use super::check::{Errors, Path, formatted, indexed, max_bytes, non_negative, one_of, required_formatted, some, text};
 use super::error::FieldError;
 use crate::meta::names;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 const REASON_BYTES_MAX: usize = 1024;

@@ -8,7 +8,7 @@ use super::devices::{ITEMS_MAX, TAINT_EFFECTS, attribute_name, bounded, driver, 
 use super::error::FieldError;
 use super::selectors::node_selector;
 use crate::meta::names;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 const DEVICES_MAX: usize = 128;
@@ -163,7 +163,7 @@ pub(crate) fn slice_change(errs: &mut Errors, new: &Value, old: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
         let mut errs = Errors::new();

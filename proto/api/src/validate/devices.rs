@@ -12,7 +12,7 @@ use super::selectors::node_selector;
 use crate::cel::{ExpectedType, Type, compile_error};
 use crate::devices::USERS_MAX;
 use crate::meta::{self, names};
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::{HashMap, HashSet};
 
 /// Maximum length of most lists.
@@ -335,7 +335,7 @@ pub(crate) fn class(errs: &mut Errors, object: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
         let mut errs = Errors::new();

@@ -12,7 +12,7 @@ use super::selectors::label_selector;
 use super::sources::driver_name;
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
-use serde_json::Value;
+use skiff_json::Value;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
@@ -187,7 +187,7 @@ pub(crate) fn attributes_class(errs: &mut Errors, object: &Value) {
         let name = text(object, "driverName");
         invalid_all(errs, &root.child("driverName"), name, names::qualified_name(&name.to_lowercase()));
     }
-    if meta::map_at(object, &["parameters"]).is_none_or(serde_json::Map::is_empty) {
+    if meta::map_at(object, &["parameters"]).is_none_or(skiff_json::Map::is_empty) {
         errs.push(FieldError::required(root.child("parameters"), "must contain at least one key/value pair"));
     }
     super::storage::parameters(errs, object);
@@ -202,7 +202,7 @@ pub(crate) fn attributes_class_change(errs: &mut Errors, new: &Value, old: &Valu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     /// `expect` has one substring per error, in order.
     fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {

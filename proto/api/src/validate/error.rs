@@ -1,6 +1,6 @@
 //! Field validation errors, equivalent to upstream's `field.Error`.
 
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldErrorKind {

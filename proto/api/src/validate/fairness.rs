@@ -6,7 +6,7 @@ use super::check::{Errors, Path, flag, int, invalid_all, list, shown, some, text
 use super::error::FieldError;
 use crate::fairness;
 use crate::meta::{self, names};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::HashSet;
 
 const PRECEDENCE_MAX: i64 = 10_000;

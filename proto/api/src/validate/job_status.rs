@@ -6,7 +6,7 @@ use super::batch::index_ranges;
 use super::check::{Errors, IMMUTABLE, Path, field, flag, indexed, int, list, non_negative, shown, some, text};
 use super::error::FieldError;
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 const COMPLETE: &str = "Complete";

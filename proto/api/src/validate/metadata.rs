@@ -3,7 +3,7 @@
 use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, entries, flag, invalid_all, invalid_among, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 
 /// Validates an object name and returns error messages. The flag is set for a `generateName` prefix.
 pub type NameRule = fn(&str, bool) -> Vec<String>;
@@ -120,7 +120,7 @@ pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
     owners(errs, new, &path.child("ownerReferences"));
 }
 
-pub(crate) fn labels(errs: &mut Errors, labels: Option<&Map<String, Value>>, path: &Path) {
+pub(crate) fn labels(errs: &mut Errors, labels: Option<&Map>, path: &Path) {
     let mut all: Vec<(&String, &Value)> = labels.into_iter().flatten().collect();
     all.sort_by_key(|(key, _)| *key);
     for (key, value) in all {
@@ -130,7 +130,7 @@ pub(crate) fn labels(errs: &mut Errors, labels: Option<&Map<String, Value>>, pat
     }
 }
 
-pub(crate) fn annotations(errs: &mut Errors, annotations: Option<&Map<String, Value>>, path: &Path) {
+pub(crate) fn annotations(errs: &mut Errors, annotations: Option<&Map>, path: &Path) {
     let mut size = 0;
     let mut all: Vec<(&String, &Value)> = annotations.into_iter().flatten().collect();
     all.sort_by_key(|(key, _)| *key);
@@ -186,7 +186,7 @@ fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
     }
     if all.contains(&"orphan") && all.contains(&"foregroundDeletion") {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";
-        errs.push(FieldError::invalid(path, serde_json::json!(all), detail));
+        errs.push(FieldError::invalid(path, skiff_json::json!(all), detail));
     }
 }
 

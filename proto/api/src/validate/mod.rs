@@ -39,7 +39,7 @@ mod tests;
 use crate::kinds::Kind;
 use check::Errors;
 pub use error::{FieldError, FieldErrorKind};
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 /// Validates a new object.

@@ -7,7 +7,7 @@ use super::check::{
 use super::error::FieldError;
 use super::selectors::label_selector;
 use crate::meta::{self, names};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::net::IpAddr;
 
 const CONTROLLER_LEN_MAX: usize = 250;

@@ -9,7 +9,7 @@ use super::pod::resources;
 use super::selectors::label_selector;
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::BTreeSet;
 use std::collections::HashSet;
 

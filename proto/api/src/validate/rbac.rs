@@ -3,7 +3,7 @@
 use super::check::{Errors, Path, list, required, some, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 

@@ -3,7 +3,7 @@
 use super::check::{Errors, Path, entries, field, indexed, list, required, some, text};
 use super::error::FieldError;
 use super::selectors::label_requirement;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// Validates an access review. `namespace` is the URL namespace of a LocalSubjectAccessReview.
 pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<FieldError> {

@@ -4,7 +4,7 @@ use super::check::{Errors, Path, indexed, invalid_all, list, strings, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
 use crate::selector::LabelSelector;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// A `LabelSelector` object.
 pub(crate) fn label_selector(errs: &mut Errors, selector: &Value, path: &Path) {

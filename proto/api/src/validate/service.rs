@@ -7,7 +7,7 @@ use super::check::{
 use super::error::FieldError;
 use super::metadata;
 use crate::meta::{self, names};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::HashSet;
 use std::net::IpAddr;
 

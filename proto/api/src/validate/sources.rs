@@ -7,7 +7,7 @@ use super::check::{
 use super::error::FieldError;
 use crate::meta::names;
 use regex::Regex;
-use serde_json::Value;
+use skiff_json::Value;
 use std::sync::LazyLock;
 
 const HOST_PATH_TYPES: [&str; 8] =

@@ -8,7 +8,7 @@ use super::error::FieldError;
 use super::sources;
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
-use serde_json::Value;
+use skiff_json::Value;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{defaults, kinds, meta, strategy};
-use serde_json::json;
+use skiff_json::json;
 
 fn prepared(group: &str, plural: &str, mut obj: Value) -> (std::sync::Arc<Kind>, Value) {
     let kind = kinds::by_resource(group, "v1", plural).expect(plural);

@@ -9,7 +9,7 @@ use super::error::FieldError;
 use super::selectors::label_selector;
 use crate::cel::webhook_declarations;
 use crate::meta::names;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 /// Supported review versions.
@@ -156,7 +156,7 @@ fn service(errs: &mut Errors, service: &Value, at: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     /// Validates a valid webhook with one change. `expect` has one substring per error, in order.
     fn check(change: &str, value: Value, expect: &[&str]) {

@@ -9,7 +9,7 @@ use super::selectors::parsed_selector;
 use super::{pod, storage};
 use crate::meta::{self, names};
 use crate::selector::LabelSelector;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 const MISMATCH: &str = "`selector` does not match template `labels`";

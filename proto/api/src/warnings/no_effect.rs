@@ -4,7 +4,7 @@
 //! is implemented. Every warning starts with [`PREFIX`], so that tools can distinguish it from upstream's.
 
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// The prefix of these warnings.
 pub const PREFIX: &str = "skiff: ";
@@ -34,7 +34,7 @@ pub(crate) fn pod(found: &mut Vec<String>, spec: Option<&Value>, at: &str) {
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn warns_about_unimplemented_fields() {

@@ -2,7 +2,7 @@
 
 use super::no_effect::PREFIX;
 use crate::kinds::Kind;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 /// Warnings for `new`. On update, omits those that `old` already had.

@@ -5,7 +5,7 @@
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_runtime::text;
 use std::path::{Path, PathBuf};
 

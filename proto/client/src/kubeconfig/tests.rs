@@ -3,7 +3,7 @@
 use super::files::{ConfigFile, Selected, read_list, select};
 use super::server::Server;
 use super::user::credentials;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::path::Path;
 
 fn only(cluster: Value, user: Value, path: &Path) -> Selected {

@@ -5,8 +5,8 @@
 use super::files::{Entry, scalar};
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
-use serde_json::{Value, json};
 use skiff_identity::CertPair;
+use skiff_json::{Value, json};
 use std::io::{ErrorKind, IsTerminal as _};
 use std::process::{Command, Stdio};
 

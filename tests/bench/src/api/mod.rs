@@ -83,9 +83,9 @@ async fn drive(api: &Api, pids: &[i32], load: &ApiLoad, table: &mut ResultTable)
     let pods = PodRequests::in_new_namespace(api).await?;
     let result = drive_pods(api, &pods, pids, load, table).await;
     // Deleting the namespace removes a failed run's leftovers, if a namespace controller runs.
-    let gone = api.delete(&pods.namespace_path(), &serde_json::json!({})).await;
+    let gone = api.delete(&pods.namespace_path(), &skiff_json::json!({})).await;
     if load.nodes > 0 {
-        api.delete(&pods.nodes_path(), &serde_json::json!({})).await.context("deleting the benchmark's nodes")?;
+        api.delete(&pods.nodes_path(), &skiff_json::json!({})).await.context("deleting the benchmark's nodes")?;
     }
     result.and(gone.map(drop).context("deleting the benchmark's namespace"))
 }

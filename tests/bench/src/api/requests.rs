@@ -1,8 +1,8 @@
 //! Pod objects and requests of the API benchmark.
 
 use bytes::Bytes;
-use serde_json::{Value, json};
 use skiff_client::Api;
+use skiff_json::{Value, json};
 
 /// The number of distinct `group` label values.
 const GROUPS: usize = 50;

@@ -7,9 +7,9 @@ use crate::samples::ResultTable;
 use base64::Engine as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
-use serde_json::{Value, json};
 use skiff_client::{Api, kubeconfig};
 use skiff_identity::{Ca, Subject};
+use skiff_json::{Value, json};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -89,7 +89,7 @@ async fn allow(
     first_review: FirstReview,
 ) -> anyhow::Result<http::Response<Full<Bytes>>> {
     let body = request.into_body().collect().await?.to_bytes();
-    let review: Value = serde_json::from_slice(&body)?;
+    let review: Value = skiff_json::from_slice(&body)?;
     first_review.get_or_init(|| body);
     let response = json!({"uid": review["request"]["uid"], "allowed": true});
     let reply = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});

@@ -1,8 +1,8 @@
 //! Workload of the scale benchmark: Deployments of identical pods, created through the API.
 
 use anyhow::Context as _;
-use serde_json::{Value, json};
 use skiff_client::{Api, ApiConnection};
+use skiff_json::{Value, json};
 
 pub const NAMESPACE: &str = "/apis/apps/v1/namespaces/default";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";

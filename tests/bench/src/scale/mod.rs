@@ -14,9 +14,9 @@ use anyhow::{Context as _, bail};
 use load::{DeploymentTotals, NAMESPACE};
 use node::{FakeNodeContext, FakeNodeCounters, FakeNodeIdentity};
 use pods::PROBE;
-use serde_json::json;
 use skiff_client::{Api, ApiConnection};
 use skiff_identity::{Ca, Trust};
+use skiff_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -189,7 +189,7 @@ impl ScaleRun {
         let shares = load::shares(self.size.pods);
         let bodies: Vec<_> = shares.iter().enumerate().map(|(n, share)| load::deployment(n, *share)).collect();
         let begun = Instant::now();
-        let create = |body: &serde_json::Value| ("POST", format!("{NAMESPACE}/deployments"), body.clone());
+        let create = |body: &skiff_json::Value| ("POST", format!("{NAMESPACE}/deployments"), body.clone());
         load::each(&self.server.api, CONNECTIONS, &bodies, create).await?;
         let (pods, counts) = (self.size.pods, &self.common.counts);
         self.until("all pods have reached their nodes", || async { Ok(counts.pods.load(Ordering::Relaxed) >= pods) })

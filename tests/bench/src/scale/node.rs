@@ -7,9 +7,9 @@
 use super::pods::FakePods;
 use anyhow::Context as _;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use skiff_client::grpc;
 use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
+use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::fleet::to_agent::Message as Down;

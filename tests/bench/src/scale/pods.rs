@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::json;
+use skiff_json::json;
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_reconcile::NODE_LOST;
@@ -91,7 +91,7 @@ impl FakePods {
     ///
     /// # Errors
     /// Fails if a pod cannot be decoded.
-    pub fn apply(&mut self, object: &pb::Object, now: Timestamp) -> Result<Outcome, serde_json::Error> {
+    pub fn apply(&mut self, object: &pb::Object, now: Timestamp) -> Result<Outcome, skiff_json::Error> {
         let mut outcome = Outcome::default();
         if object.resource != "pods" {
             return Ok(outcome);
@@ -100,7 +100,7 @@ impl FakePods {
             outcome.removed = self.known.remove(&object.uid).is_some();
             return Ok(outcome);
         }
-        let pod: Pod = serde_json::from_slice(&object.json)?;
+        let pod: Pod = skiff_json::from_slice(&object.json)?;
         let is_deleting = pod.metadata.deletion_timestamp.is_some();
         let before = self.known.insert(object.uid.clone(), is_deleting);
         outcome.added = before.is_none();
@@ -120,7 +120,7 @@ impl FakePods {
     }
 
     /// Builds the status of a running, ready pod.
-    fn running(spec: &Spec, address: Option<String>, now: Timestamp) -> serde_json::Value {
+    fn running(spec: &Spec, address: Option<String>, now: Timestamp) -> skiff_json::Value {
         let now = skiff_api::meta::format_time(now);
         let conditions: Vec<_> = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"]
             .map(|kind| json!({"type": kind, "status": "True", "lastProbeTime": null, "lastTransitionTime": now}))
@@ -151,7 +151,7 @@ impl FakePods {
 mod tests {
     use super::*;
 
-    fn object(resource: &str, uid: &str, json: serde_json::Value) -> pb::Object {
+    fn object(resource: &str, uid: &str, json: skiff_json::Value) -> pb::Object {
         let json = if json.is_null() { Default::default() } else { json.to_string().into() };
         pb::Object { resource: resource.into(), uid: uid.into(), json, ..Default::default() }
     }
@@ -165,7 +165,7 @@ mod tests {
                 let reported = match &outcome.report {
                     None => String::new(),
                     Some(Up::PodStatus(status)) => {
-                        let status: serde_json::Value = serde_json::from_slice(&status.status_json).unwrap();
+                        let status: skiff_json::Value = skiff_json::from_slice(&status.status_json).unwrap();
                         let ready = status["conditions"].as_array().unwrap().iter().any(|c| c["type"] == "Ready");
                         assert!(ready && status["containerStatuses"][0]["name"] == "c", "{what}: {status}");
                         format!("runs at {}", status["podIP"].as_str().unwrap())

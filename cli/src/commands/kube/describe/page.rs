@@ -1,6 +1,6 @@
 //! Text layout for `skiff describe`: name-value columns, nested sections and small tables.
 
-use serde_json::Value;
+use skiff_json::Value;
 use std::fmt::Write as _;
 
 /// Width of the name column.
@@ -175,7 +175,7 @@ impl Page {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn any_object() {

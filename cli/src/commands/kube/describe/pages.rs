@@ -1,7 +1,7 @@
 //! `skiff describe` layouts for common kinds.
 
 use super::page::{Page, format_value};
-use serde_json::Value;
+use skiff_json::Value;
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
@@ -216,7 +216,7 @@ pub fn secret(page: &mut Page, secret: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn states() {

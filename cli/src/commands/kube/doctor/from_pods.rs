@@ -3,8 +3,8 @@
 use super::report::{CONCURRENCY, DoctorReport, call_node};
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
-use serde_json::Value;
 use skiff_client::{Api, ApiError};
+use skiff_json::Value;
 use skiff_node::diagnostics::probe_pods::{CheckResults, CreateResponse, Plan, TARGETS_MAX};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +38,7 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
     }
     let others: Vec<_> = (0..pods.len()).map(|index| others(&pods, index)).collect();
     let plan = |others: &Vec<(&str, IpAddr)>| {
-        serde_json::json!(Plan { name: name.clone(), service, pods: others.iter().map(|(_, ip)| *ip).collect() })
+        skiff_json::json!(Plan { name: name.clone(), service, pods: others.iter().map(|(_, ip)| *ip).collect() })
     };
     let plans: Vec<_> = others.iter().map(plan).collect();
     let runs =

@@ -2,8 +2,8 @@
 
 use anyhow::Context as _;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use skiff_client::Api;
+use skiff_json::Value;
 use std::time::Duration;
 
 /// The number of nodes queried concurrently.
@@ -46,7 +46,7 @@ pub async fn call_node<T: DeserializeOwned>(
     let (media, body) = if body.is_null() { ("", String::new()) } else { ("application/json", body.to_string()) };
     let path = format!("/api/v1/nodes/{node}/proxy/{route}");
     let response = tokio::time::timeout(NODE_TIMEOUT, api.call(method, &path, media, body.into())).await;
-    Ok(serde_json::from_value(response.context("no response within a minute")??)?)
+    Ok(skiff_json::from_value(response.context("no response within a minute")??)?)
 }
 
 #[cfg(test)]

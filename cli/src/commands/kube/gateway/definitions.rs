@@ -1,7 +1,7 @@
 //! Compact Gateway API CRDs, with the fields, limits and defaults of the API reference. Unsupported fields are
 //! preserved so that a status condition can reject them.
 
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use skiff_reconcile::gateway::GROUP;
 
 const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
@@ -10,7 +10,7 @@ const METHODS: &str = "GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH";
 /// Builds an object schema. A `!` suffix marks a required field.
 fn object(fields: &[(&str, Value)]) -> Value {
     let required: Vec<_> = fields.iter().filter_map(|(name, _)| name.strip_suffix('!')).collect();
-    let fields: Map<_, _> = fields.iter().map(|(name, is)| (name.trim_end_matches('!').into(), is.clone())).collect();
+    let fields: Map = fields.iter().map(|(name, is)| (name.trim_end_matches('!').into(), is.clone())).collect();
     json!({"type": "object", "properties": fields, "required": required})
 }
 

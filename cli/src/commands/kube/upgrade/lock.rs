@@ -5,8 +5,8 @@
 
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail};
-use serde_json::{Value, json};
 use skiff_client::{Api, ApiError};
+use skiff_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 

@@ -51,7 +51,7 @@ impl std::error::Error for Rejected {}
 
 pub const UNSUPPORTED: &str = "it runs a release without `skiff upgrade`; upgrade it by hand this once";
 
-fn parse(response: anyhow::Result<serde_json::Value>) -> anyhow::Result<MachineStatus> {
+fn parse(response: anyhow::Result<skiff_json::Value>) -> anyhow::Result<MachineStatus> {
     let response = response.map_err(|error| match error.downcast_ref::<ApiError>() {
         Some(ApiError { code: 404 | 405, .. }) => Rejected(UNSUPPORTED.into()).into(),
         Some(ApiError { code: 409, status }) => Rejected(status["message"].as_str().unwrap_or_default().into()).into(),
@@ -60,7 +60,7 @@ fn parse(response: anyhow::Result<serde_json::Value>) -> anyhow::Result<MachineS
         }
         _ => error,
     });
-    Ok(serde_json::from_value(response?)?)
+    Ok(skiff_json::from_value(response?)?)
 }
 
 impl Machine {

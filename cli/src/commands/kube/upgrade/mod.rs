@@ -113,7 +113,7 @@ async fn list_servers(api: &Api) -> anyhow::Result<(String, Vec<Machine>)> {
         Some(ApiError { code: 404, .. }) => anyhow!("the server at {}: {}", api.host(), machine::UNSUPPORTED),
         _ => error,
     })?;
-    let ServerList { server, servers } = serde_json::from_value(list)?;
+    let ServerList { server, servers } = skiff_json::from_value(list)?;
     Ok((server, servers.into_iter().map(|name| Machine { api: api.clone(), name, is_server: true }).collect()))
 }
 

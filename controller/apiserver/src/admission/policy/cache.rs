@@ -4,11 +4,11 @@ use crate::call::Call;
 use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
-use serde_json::Value;
 use skiff_api::admission::mutating::MutatingPolicy;
 use skiff_api::admission::policies::Binding;
 use skiff_api::admission::validating::ValidatingPolicy;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ struct Tables {
 impl Index for Tables {
     fn apply(&mut self, key: &str, object: Option<&[u8]>) {
         let Some((resource, name)) = key.split_once('/') else { return };
-        let object: Option<Value> = object.and_then(|bytes| serde_json::from_slice(bytes).ok());
+        let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         let object = object.as_ref();
         match resource {
             "validatingadmissionpolicies" => self.validating.put(name, object.map(ValidatingPolicy::read)),

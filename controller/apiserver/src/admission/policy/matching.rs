@@ -10,7 +10,6 @@ use crate::admission::AdmissionChain;
 use crate::admission::{Admission, Operation};
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use serde_json::{Value, json};
 use skiff_api::admission::conditions::{AdmissionInput, Authorizer};
 use skiff_api::admission::matching::AdmissionAttributes;
 use skiff_api::admission::policies::{Binding, PolicyCommon, namespace_object};
@@ -18,6 +17,7 @@ use skiff_api::admission::request::{AdmissionRequest, request};
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta};
+use skiff_json::{Value, json};
 use std::sync::Arc;
 
 /// The name of the written object. It may be empty for a new one.

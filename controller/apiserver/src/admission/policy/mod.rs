@@ -26,12 +26,12 @@ use crate::admission::AdmissionChain;
 use cache::BoundPolicy;
 use matching::name_of;
 use matching::{PolicyMatch, PolicyMatches, PolicyRequest};
-use serde_json::{Value, json};
 use skiff_api::admission::conditions::AdmissionScope;
 use skiff_api::admission::mutating::MutatingPolicy;
 use skiff_api::admission::validating::ValidatingPolicy;
 use skiff_api::defaults;
 use skiff_api::status::Status;
+use skiff_json::{Value, json};
 use versioned::VersionedObject;
 
 /// The audit annotation key for validation failures under a binding with the `Audit` action.

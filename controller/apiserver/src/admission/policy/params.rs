@@ -7,11 +7,11 @@ use crate::custom::convert;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::admission::policies::{Binding, ParamKind, ParamRef};
 use skiff_api::kinds::{Registry, split_api_version};
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 /// Why the parameters could not be resolved.
 pub enum ParamError {

@@ -5,11 +5,11 @@
 
 use super::Policies;
 use crate::client::{Client, Select};
-use serde_json::Value;
 use skiff_api::admission::typing;
 use skiff_api::kinds::{self, Kind};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn reconcile_once(client: &Client, kind: &Arc<Kind>) -> Result<(), Status>
             continue;
         }
         let warnings = typing::warnings(&policy, &client.state.kinds());
-        let mut status = serde_json::json!({"observedGeneration": meta::generation(&policy), "typeChecking": {}});
+        let mut status = skiff_json::json!({"observedGeneration": meta::generation(&policy), "typeChecking": {}});
         if !warnings.is_empty() {
             status["typeChecking"]["expressionWarnings"] = Value::Array(warnings);
         }

@@ -3,8 +3,8 @@
 
 use crate::admission::AdmissionChain;
 use crate::custom::convert;
-use serde_json::Value;
 use skiff_api::Kind;
+use skiff_json::Value;
 use std::sync::Arc;
 
 pub struct VersionedObject<'w> {

@@ -3,9 +3,9 @@
 use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
-use serde_json::Value;
 use skiff_api::admission::webhook::Webhook;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl Index for Table {
             Some(("validatingwebhookconfigurations", name)) => (&mut self.validating, name),
             _ => return,
         };
-        match object.map(serde_json::from_slice::<Value>) {
+        match object.map(skiff_json::from_slice::<Value>) {
             None => drop(configurations.by_name.remove(name)),
             Some(Ok(configuration)) => {
                 let webhooks = Webhook::all(&configuration).into_iter().map(Arc::new).collect();
@@ -86,7 +86,7 @@ impl Webhooks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn webhooks_are_ordered_by_configuration_name() {

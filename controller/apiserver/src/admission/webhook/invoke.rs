@@ -5,11 +5,11 @@ use super::subject::WebhookSubject;
 use crate::dialer::WebhookRequest;
 use crate::metadata::new_uid;
 use crate::metrics;
-use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::admission::review::{self, ReviewCall, ReviewResponse};
 use skiff_api::admission::webhook::Webhook;
 use skiff_api::status::Status;
+use skiff_json::Value;
 use std::time::{Duration, Instant};
 
 /// An object has at most 3 MiB, and base64 makes a patch a third longer.

@@ -4,11 +4,11 @@ use super::super::{Admission, Operation};
 use super::invoke::{Phase, invoke};
 use super::subject::WebhookSubject;
 use crate::{decode, metadata};
-use serde_json::{Value, json};
 use skiff_api::admission::review;
 use skiff_api::admission::webhook::{Reinvocation, Webhook};
 use skiff_api::status::Status;
 use skiff_api::{Kind, defaults, patch, size};
+use skiff_json::{Value, json};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ fn audit_annotations(webhook: &Webhook, place: &str, is_mutated: bool, patch: Op
     let Webhook { configuration, name, .. } = webhook;
     let audit_annotations = json!({"configuration": configuration, "webhook": name, "mutated": is_mutated});
     let mut all = vec![(format!("mutation.webhook.admission.k8s.io/{place}"), audit_annotations.to_string())];
-    let patch = patch.and_then(|patch| serde_json::from_slice::<Value>(patch).ok());
+    let patch = patch.and_then(|patch| skiff_json::from_slice::<Value>(patch).ok());
     if let Some(patch) = patch.filter(|patch| *patch != json!([])) {
         let audit_annotations =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
@@ -84,7 +84,7 @@ fn patched(
     versioned: &Value,
     patch: &[u8],
 ) -> Result<Option<Value>, Status> {
-    if serde_json::from_slice::<Value>(patch).is_ok_and(|patch| patch == json!([])) {
+    if skiff_json::from_slice::<Value>(patch).is_ok_and(|patch| patch == json!([])) {
         return Ok(None);
     }
     if versioned.is_null() {

@@ -4,7 +4,7 @@
 //! Source: Kubernetes API reference, the query parameters of `connect` operations.
 
 use crate::http::request::Query;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 
 /// A parameter and how it is read.
 #[derive(Clone, Copy)]

@@ -5,8 +5,8 @@ use super::super::Admission;
 use super::invoke::{Phase, invoke};
 use super::subject::WebhookSubject;
 use futures_util::future::join_all;
-use serde_json::Value;
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 /// Calls all matching webhooks. `object` is null for a deletion.
 pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(), Status> {

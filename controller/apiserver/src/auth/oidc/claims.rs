@@ -2,9 +2,9 @@
 
 use super::config::{ClaimMappings, IssuerConfig, JwtAuthenticator, Mapping};
 use crate::auth::user::{AUTHENTICATED, UserInfo};
-use serde_json::{Value, json};
 use skiff_api::expression::{Expression, ExpressionInput, ResultType};
 use skiff_api::validate::FieldError;
+use skiff_json::{Value, json};
 
 /// Allowed clock skew for the `nbf` claim.
 const CLOCK_SKEW_SECONDS: i64 = 300;
@@ -305,7 +305,7 @@ mod tests {
         for (key, value) in more.as_object().into_iter().flatten() {
             config[key] = value.clone();
         }
-        let read: JwtAuthenticator = serde_json::from_value(config).map_err(|error| error.to_string())?;
+        let read: JwtAuthenticator = skiff_json::from_value(config).map_err(|error| error.to_string())?;
         let mut problems = Vec::new();
         let rules = ClaimRules::read(&read, "jwt[0]", &mut problems);
         crate::config_file::fail_on_problems(&problems).map(|()| rules)

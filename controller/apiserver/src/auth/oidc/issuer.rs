@@ -6,8 +6,8 @@ use super::config::IssuerConfig;
 use super::keys::{KeySet, Token, Verdict};
 use crate::auth::user::UserInfo;
 use crate::dialer::download;
-use serde_json::Value;
 use skiff_api::meta;
+use skiff_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -122,7 +122,7 @@ async fn read(config: &IssuerConfig) -> Result<KeySet, String> {
         other => other.to_owned(),
     };
     let ca = config.certificate_authority.as_bytes();
-    let found: Value = serde_json::from_slice(&download(&discovery, ca).await?)
+    let found: Value = skiff_json::from_slice(&download(&discovery, ca).await?)
         .map_err(|error| format!("{discovery} is not valid JSON: {error}"))?;
     let issuer = meta::str_at(&found, &["issuer"]);
     if issuer != config.url {

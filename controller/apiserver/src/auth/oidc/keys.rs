@@ -6,8 +6,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
-use serde_json::Value;
 use skiff_api::meta;
+use skiff_json::Value;
 
 /// A parsed but unverified token.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl<'t> Token<'t> {
     pub fn read(text: &'t str) -> Option<Token<'t>> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
-        let json = |part: &str| serde_json::from_slice::<Value>(&B64.decode(part).ok()?).ok();
+        let json = |part: &str| skiff_json::from_slice::<Value>(&B64.decode(part).ok()?).ok();
         let (header, claims) = (json(header)?, json(payload)?);
         // No critical header extensions are supported (RFC 7515, 4.1.11).
         if header.get("crit").is_some() {
@@ -133,7 +133,7 @@ impl KeySet {
     /// The JSON is invalid, or it has no usable key.
     pub fn read(json: &[u8]) -> Result<KeySet, String> {
         let set: Value =
-            serde_json::from_slice(json).map_err(|error| format!("the key set is not valid JSON: {error}"))?;
+            skiff_json::from_slice(json).map_err(|error| format!("the key set is not valid JSON: {error}"))?;
         let keys: Vec<Key> = meta::list_at(&set, &["keys"]).iter().filter_map(Key::read).collect();
         match keys.is_empty() {
             true => Err("the key set has no RSA, P-256 or P-384 key".into()),
@@ -162,7 +162,7 @@ impl KeySet {
 mod tests {
     use super::*;
     use crate::auth::jwt::TokenSigner;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn verifies_signature_against_key_set() {

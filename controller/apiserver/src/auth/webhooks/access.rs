@@ -8,10 +8,10 @@ use crate::auth::rbac::{Attributes, Decision};
 use crate::auth::user::UserInfo;
 use crate::dialer::{Dialer, ReloadingEndpoint, WebhookRequest};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use skiff_api::expression::{Expression, ExpressionInput, ResultType};
 use skiff_api::validate::FieldError;
 use skiff_api::webhook;
+use skiff_json::{Map, Value, json};
 use std::path::Path;
 use std::time::Duration;
 
@@ -216,7 +216,7 @@ impl AccessWebhook {
         let request = WebhookRequest { body, timeout_seconds: seconds_max, response_bytes_max: BYTES_MAX };
         let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|unanswered| unanswered.why)?;
         let review: Value =
-            serde_json::from_slice(&response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
+            skiff_json::from_slice(&response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
         webhook::check_review(&review, version, "SubjectAccessReview")?;
         let status = &review["status"];
         let reason = status["reason"].as_str().unwrap_or_default().to_owned();
@@ -248,7 +248,7 @@ fn with_empty_fields(mut spec: Value) -> Value {
 
 /// Builds the spec of a SubjectAccessReview, omitting empty fields.
 fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
-    let texts = |fields: &[(&str, &str)]| -> Map<String, Value> {
+    let texts = |fields: &[(&str, &str)]| -> Map {
         let some = fields.iter().filter(|(_, text)| !text.is_empty());
         some.map(|(name, text)| (name.to_string(), json!(text))).collect()
     };

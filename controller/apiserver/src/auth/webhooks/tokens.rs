@@ -6,9 +6,9 @@ use super::cache::TtlCache;
 use crate::auth::oidc::AuthenticationOptions;
 use crate::auth::user::{AUTHENTICATED, UserInfo};
 use crate::dialer::{Dialer, ReloadingEndpoint, WebhookRequest};
-use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::webhook;
+use skiff_json::{Value, json};
 use std::time::Duration;
 
 const VERSION: &str = "authentication.k8s.io/v1";
@@ -64,7 +64,7 @@ impl TokenWebhook {
 
 fn read(response: &[u8], audiences: &[String]) -> Result<Option<TokenUser>, String> {
     let review: Value =
-        serde_json::from_slice(response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
+        skiff_json::from_slice(response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
     webhook::check_review(&review, VERSION, "TokenReview")?;
     let (status, user_info) = (&review["status"], &review["status"]["user"]);
     let texts = |value: &Value| -> Vec<String> {

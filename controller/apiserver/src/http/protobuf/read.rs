@@ -8,7 +8,7 @@ use super::table::{self, Field, Message, Shape, Type, Zero};
 use crate::memory_budget;
 use base64::Engine as _;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::cell::Cell;
 
 /// Maximum message nesting depth.
@@ -88,12 +88,7 @@ pub fn decode(body: &[u8]) -> Result<Value, DecodeError> {
     Ok(Value::Object(object))
 }
 
-fn message(
-    of: &Message,
-    bytes: &[u8],
-    out: &mut Map<String, Value>,
-    limits: DecodeBudget<'_>,
-) -> Result<(), DecodeError> {
+fn message(of: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudget<'_>) -> Result<(), DecodeError> {
     for item in Wire(bytes) {
         let (number, scalar) = item?;
         // Fields that are newer than the table are dropped, like unknown fields.
@@ -190,7 +185,7 @@ fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result
             let text = first_bytes(bytes)?;
             match text.is_empty() {
                 true => Value::Null,
-                false => serde_json::from_slice(text).map_err(|_| DecodeError::Raw(field.name.into()))?,
+                false => skiff_json::from_slice(text).map_err(|_| DecodeError::Raw(field.name.into()))?,
             }
         }
         (Type::Strings, Scalar::Bytes(bytes)) => {

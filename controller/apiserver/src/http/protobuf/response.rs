@@ -8,9 +8,9 @@ use crate::reply::List;
 use crate::storage::encode::Stored;
 use crate::storage::peek::peek_text;
 use bytes::Bytes;
-use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::status::Status;
+use skiff_json::Value;
 
 /// The envelope's empty `contentEncoding` and `contentType` fields, which Go always writes.
 const ENVELOPE_TRAILER: &[u8] = &[3 << 3 | 2, 0, 4 << 3 | 2, 0];
@@ -93,7 +93,7 @@ fn enveloped(
     api_version: &str,
     kind: &str,
     size: usize,
-    write: impl FnOnce(&mut Writer) -> Result<(), serde_json::Error>,
+    write: impl FnOnce(&mut Writer) -> Result<(), skiff_json::Error>,
 ) -> Result<Bytes, Status> {
     let mut types = Writer::default();
     types.bytes(1, api_version.as_bytes());

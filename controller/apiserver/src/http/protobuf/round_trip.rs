@@ -3,9 +3,9 @@
 
 use super::read::decode;
 use super::response::{document, has_kind};
-use serde_json::{Map, Value, json};
 use skiff_api::kinds;
 use skiff_api::schema;
+use skiff_json::{Map, Value, json};
 
 /// Maximum recursion of a type within itself.
 const ROUNDS_MAX: usize = 2;

@@ -7,7 +7,7 @@
 use super::table::{self, Field, Message, Shape, Type, Zero};
 use jiff::{SignedDuration, Timestamp};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
+use skiff_json::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
@@ -32,14 +32,14 @@ pub struct Writer {
 
 impl Writer {
     /// Appends an object without its length: the fields of a message, in order.
-    pub fn object(&mut self, of: &'static Message, json: &[u8]) -> Result<(), serde_json::Error> {
-        ObjectSeed { writer: self, of, number: None }.deserialize(&mut serde_json::Deserializer::from_slice(json))
+    pub fn object(&mut self, of: &'static Message, json: &[u8]) -> Result<(), skiff_json::Error> {
+        ObjectSeed { writer: self, of, number: None }.deserialize(&mut skiff_json::Deserializer::from_slice(json))
     }
 
     /// Appends an object as the field `number` of the message that is being written.
-    pub fn field(&mut self, number: u64, of: &'static Message, json: &[u8]) -> Result<(), serde_json::Error> {
+    pub fn field(&mut self, number: u64, of: &'static Message, json: &[u8]) -> Result<(), skiff_json::Error> {
         ObjectSeed { writer: self, of, number: Some(number) }
-            .deserialize(&mut serde_json::Deserializer::from_slice(json))
+            .deserialize(&mut skiff_json::Deserializer::from_slice(json))
     }
 
     /// Appends the field `number` with these bytes.

@@ -1,9 +1,9 @@
 //! Extracts the labels and fields of a stored object that label and field selectors can match.
 
 use crate::storage::peek::{Paths, project};
-use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
+use skiff_json::Value;
 
 /// Pairs sorted by name. Empty fields are omitted, and a missing field reads as the empty string.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,8 +55,8 @@ pub fn find<'a, T: AsRef<str>>(pairs: &'a [(T, T)], name: &str) -> Option<&'a st
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
     use skiff_api::kinds;
+    use skiff_json::json;
 
     fn attrs(group: &str, kind: &str, object: &Value) -> SelectorAttrs {
         let kind = kinds::by_kind(group, "v1", kind).expect("a kind");

@@ -234,7 +234,7 @@ impl SelectorIndex {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use skiff_json::{Value, json};
 
     /// An index with a reference copy of the objects.
     #[derive(Default)]

@@ -3,7 +3,7 @@
 use super::policies;
 use super::references::Referrer;
 use super::verdict::{Verdict, fault};
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_routing::{BackendTls, Port, Target};
 use skiff_view::Key;
 use std::collections::BTreeSet;

@@ -4,8 +4,8 @@
 use super::backends::Backends;
 use super::verdict::{Verdict, fault, has_only, is_path, read, unsupported};
 use serde::Deserialize;
-use serde_json::Value;
 use skiff_api::meta::str_at;
+use skiff_json::Value;
 use skiff_routing::{Cors, Filters, HeaderEdits, Mirror, NewPath};
 
 /// Tenants must not control message framing, because connections are shared with other tenants' requests.

@@ -10,8 +10,8 @@ use super::references::Referrer;
 use super::settings::{ClientValidation, GatewaySettings};
 use super::verdict::{Fault, GROUP, Verdict, claim_times, fault, read, since, unsupported};
 use serde::Deserialize;
-use serde_json::{Map, Value};
 use skiff_api::meta::{list_at, str_at};
+use skiff_json::{Map, Value};
 use skiff_routing::ownership::{listener_claim, wildcards_over};
 use skiff_routing::{self as routing, Protocol, Socket, Transport};
 use skiff_view::{Document, View};
@@ -48,7 +48,7 @@ pub struct Listener<'v> {
 struct Tls {
     mode: Option<String>,
     certificate_refs: Vec<Value>,
-    options: Map<String, Value>,
+    options: Map,
 }
 
 impl<'v> Gateway<'v> {

@@ -2,8 +2,8 @@
 
 use super::verdict::{Verdict, is_path, unsupported};
 use serde::Deserialize;
-use serde_json::Value;
 use skiff_api::meta::str_at;
+use skiff_json::Value;
 use skiff_routing::{Match, Pair, Pattern, Subject};
 use std::collections::BTreeSet;
 

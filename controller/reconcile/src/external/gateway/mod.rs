@@ -22,7 +22,7 @@ pub(super) use routes::Route;
 pub use verdict::{CONTROLLER, GROUP};
 pub(super) use verdict::{Fault, Verdict, fault};
 
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_routing::{Part, Socket};
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,8 +6,8 @@
 use super::references::Referrer;
 use super::verdict::{Verdict, fault, read, since};
 use serde::Deserialize;
-use serde_json::{Map, Value};
 use skiff_api::meta::{list_at, str_at};
+use skiff_json::{Map, Value};
 use skiff_routing::{AltName, Authorities, BackendTls};
 use skiff_view::{Document, Key, View};
 
@@ -18,7 +18,7 @@ struct PolicySpec {
     _target_refs: Value,
     validation: ValidationSpec,
     #[serde(default)]
-    options: Map<String, Value>,
+    options: Map,
 }
 
 #[derive(Default, Deserialize)]

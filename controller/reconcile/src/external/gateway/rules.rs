@@ -8,8 +8,8 @@ use super::references::Referrer;
 use super::verdict::{Verdict, fault, read, unsupported};
 use jiff::SignedDuration;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use skiff_api::meta::list_at;
+use skiff_json::{Value, json};
 use skiff_routing::{Action, Match, NewPath, ProxyOptions, Rule, Subject, WeightedBackend};
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 use super::references::Referrer;
 use super::verdict::{Fault, Verdict, fault, read};
 use serde::Deserialize;
-use serde_json::Value;
 use skiff_api::meta::{list_at, str_at};
+use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

@@ -1,7 +1,7 @@
 //! Condition reasons and messages for rejected Gateway API objects (`Verdict`, `Fault`), and shared parsing functions.
 
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use skiff_json::Value;
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes};
 use skiff_view::Document;
 

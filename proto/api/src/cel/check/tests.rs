@@ -1,7 +1,7 @@
 //! Tests for the CEL type checker.
 
 use super::*;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 fn names() -> Declarations<'static> {
     let spec =

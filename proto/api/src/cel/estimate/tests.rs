@@ -1,7 +1,7 @@
 //! Tests that compare cost estimates with the reference server's, for schemas with and without size limits.
 
 use crate::cel::{BatchCompiler, Declared};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// The schema for a type or string format.
 fn plain(kind: &str) -> Value {

@@ -8,7 +8,7 @@ use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overlo
 thing!(Amount(Quantity) = "kubernetes.Quantity");
 
 /// Converts a JSON quantity to the value that `quantity()` returns.
-pub(in crate::cel) fn amount(value: &serde_json::Value) -> Option<crate::cel::BoxedVal> {
+pub(in crate::cel) fn amount(value: &skiff_json::Value) -> Option<crate::cel::BoxedVal> {
     Some(Box::new(Amount(Quantity::from_value(value)?)))
 }
 

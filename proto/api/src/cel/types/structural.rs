@@ -8,7 +8,7 @@
 use super::{Fields, Schema, Type};
 use crate::cel::escape::escaped;
 use crate::meta;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::BTreeMap;
 
 /// Maximum request size in bytes.
@@ -201,7 +201,7 @@ fn limit(schema: &Value, key: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     #[test]
     fn fields_have_the_types_of_their_schemas() {

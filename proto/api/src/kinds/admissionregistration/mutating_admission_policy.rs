@@ -24,7 +24,7 @@ impl Rules for MutatingAdmissionPolicy {
         vec![meta::list_at(object, &["spec", "mutations"]).len().into(), policies::param_kind(object), age(object, now)]
     }
 
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         policies::defaults(map);
     }
 

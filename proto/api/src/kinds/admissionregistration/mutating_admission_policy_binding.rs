@@ -37,7 +37,7 @@ impl Rules for MutatingAdmissionPolicyBinding {
         validate::admission::binding(errs, object, false);
     }
 
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         policies::binding_defaults(map);
     }
 }

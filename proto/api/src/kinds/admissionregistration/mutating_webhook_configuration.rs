@@ -12,7 +12,7 @@ pub(super) fn kind() -> Kind {
 struct MutatingWebhookConfiguration;
 
 impl Rules for MutatingWebhookConfiguration {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         webhooks::defaults(map, true);
     }
 

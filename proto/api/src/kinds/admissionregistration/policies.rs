@@ -5,18 +5,18 @@
 use crate::defaults::{each, empty, or, with};
 use crate::kinds::prelude::*;
 
-pub(super) fn defaults(map: &mut Map<String, Value>) {
+pub(super) fn defaults(map: &mut Map) {
     with(map, "spec", |spec| {
         or(spec, "failurePolicy", "Fail");
         with(spec, "matchConstraints", match_resources);
     });
 }
 
-pub(super) fn binding_defaults(map: &mut Map<String, Value>) {
+pub(super) fn binding_defaults(map: &mut Map) {
     with(map, "spec", |spec| with(spec, "matchResources", match_resources));
 }
 
-fn match_resources(resources: &mut Map<String, Value>) {
+fn match_resources(resources: &mut Map) {
     or(resources, "matchPolicy", "Equivalent");
     or(resources, "namespaceSelector", empty());
     or(resources, "objectSelector", empty());

@@ -29,7 +29,7 @@ impl Rules for ValidatingAdmissionPolicy {
         ]
     }
 
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         policies::defaults(map);
     }
 

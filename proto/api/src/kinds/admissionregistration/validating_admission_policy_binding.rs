@@ -37,7 +37,7 @@ impl Rules for ValidatingAdmissionPolicyBinding {
         validate::admission::binding(errs, object, true);
     }
 
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         policies::binding_defaults(map);
     }
 }

@@ -17,7 +17,7 @@ pub(super) fn kind() -> Kind {
 struct ValidatingWebhookConfiguration;
 
 impl Rules for ValidatingWebhookConfiguration {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         webhooks::defaults(map, false);
     }
 

@@ -5,7 +5,7 @@
 use crate::defaults::{each, empty, or, with};
 use crate::kinds::prelude::*;
 
-pub(super) fn defaults(map: &mut Map<String, Value>, reinvocation: bool) {
+pub(super) fn defaults(map: &mut Map, reinvocation: bool) {
     each(map, "webhooks", |webhook| {
         or(webhook, "failurePolicy", "Fail");
         or(webhook, "matchPolicy", "Equivalent");

@@ -18,7 +18,7 @@ pub(super) fn kind() -> Kind {
 struct CustomResourceDefinition;
 
 impl Rules for CustomResourceDefinition {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| {
             with(spec, "names", |names| {
                 let kind = defaults::text(names, "kind").to_string();

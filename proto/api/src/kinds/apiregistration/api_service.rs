@@ -15,7 +15,7 @@ pub(super) fn kind() -> Kind {
 struct APIService;
 
 impl Rules for APIService {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::with(object, "spec", |spec| {
             defaults::with(spec, "service", |service| defaults::or(service, "port", 443));
         });

@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct DaemonSet;
 
 impl Rules for DaemonSet {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::workloads::daemon_set(object);
     }
 

@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct Deployment;
 
 impl Rules for Deployment {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::workloads::deployment(object);
     }
 

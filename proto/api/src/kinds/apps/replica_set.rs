@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct ReplicaSet;
 
 impl Rules for ReplicaSet {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::workloads::replica_set(object);
     }
 

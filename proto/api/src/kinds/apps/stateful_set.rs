@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct StatefulSet;
 
 impl Rules for StatefulSet {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::workloads::stateful_set(object);
     }
 

@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct TokenRequest;
 
 impl Rules for TokenRequest {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::with(object, "spec", |spec| defaults::or(spec, "expirationSeconds", 3600));
     }
 }

@@ -27,7 +27,7 @@ impl Rules for V2 {
         false
     }
 
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         fill(object, "v2");
     }
 
@@ -63,7 +63,7 @@ impl Rules for V1 {
         false
     }
 
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         fill(object, "v1");
     }
 
@@ -166,7 +166,7 @@ fn metrics(obj: &Value) -> String {
     if more > 0 { format!("{text} + {more} more...") } else { text }
 }
 
-fn fill(map: &mut Map<String, Value>, version: &str) {
+fn fill(map: &mut Map, version: &str) {
     with(map, "spec", |spec| {
         or(spec, "minReplicas", 1);
         if version != "v2" {
@@ -194,7 +194,7 @@ fn fill(map: &mut Map<String, Value>, version: &str) {
     });
 }
 
-fn scaling_rules(rules: &mut Map<String, Value>, policies: Value) {
+fn scaling_rules(rules: &mut Map, policies: Value) {
     or(rules, "selectPolicy", "Max");
     or(rules, "policies", policies);
 }

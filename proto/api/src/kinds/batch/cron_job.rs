@@ -13,7 +13,7 @@ impl Rules for CronJob {
         false
     }
 
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::workloads::cron_job(object);
     }
 

@@ -9,7 +9,7 @@ pub(super) fn kind() -> Kind {
 struct Job;
 
 impl Rules for Job {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::workloads::job(object);
     }
 

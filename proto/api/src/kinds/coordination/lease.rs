@@ -31,7 +31,7 @@ impl Rules for Lease {
     }
 
     /// Drops the coordinated leader election fields, because that feature is off, as upstream.
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         defaults::with(map, "spec", |spec| spec.retain(|key, _| key != "strategy" && key != "preferredHolder"));
     }
 

@@ -11,7 +11,7 @@ pub(super) fn kind() -> Kind {
 struct Endpoints;
 
 impl Rules for Endpoints {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         each(map, "subsets", |subset| each(subset, "ports", |port| or(port, "protocol", "TCP")));
     }
 

@@ -13,7 +13,7 @@ struct LimitRange;
 impl Rules for LimitRange {
     /// For containers, the default limit falls back to `max`, and the default request to the default limit, then to
     /// `min`.
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| {
             each(spec, "limits", |limit| {
                 for key in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
@@ -37,7 +37,7 @@ impl Rules for LimitRange {
     }
 }
 
-fn fill(limit: &mut Map<String, Value>, target: &str, source: &str) {
+fn fill(limit: &mut Map, target: &str, source: &str) {
     let Some(amounts) = limit.get(source).and_then(Value::as_object).cloned() else { return };
     or(limit, target, empty());
     with(limit, target, |target| amounts.into_iter().for_each(|(name, amount)| or(target, &name, amount)));

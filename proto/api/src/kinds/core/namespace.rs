@@ -18,7 +18,7 @@ struct Namespace;
 
 impl Rules for Namespace {
     /// Adds the namespace's name as a label, so that selectors can match it.
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "metadata", |meta| {
             let name = defaults::text(meta, "name").to_string();
             if !name.is_empty() {

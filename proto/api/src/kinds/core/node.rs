@@ -18,7 +18,7 @@ struct Node;
 
 impl Rules for Node {
     /// `allocatable` defaults to `capacity`.
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         // `podCIDR` is the first of `podCIDRs`. A client may set either.
         with(map, "spec", |spec| {
             let single = defaults::text(spec, "podCIDR").to_string();

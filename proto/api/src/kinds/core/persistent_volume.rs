@@ -11,7 +11,7 @@ pub(super) fn kind() -> Kind {
 struct PersistentVolume;
 
 impl Rules for PersistentVolume {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| {
             defaults::storage::volume_source(spec);
             or(spec, "persistentVolumeReclaimPolicy", "Retain");

@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct PersistentVolumeClaim;
 
 impl Rules for PersistentVolumeClaim {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::storage::claim(object);
     }
 

@@ -23,7 +23,7 @@ pub(super) fn kind() -> Kind {
 struct Pod;
 
 impl Rules for Pod {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::pod::pod(object);
     }
 

@@ -9,7 +9,7 @@ pub(super) fn kind() -> Kind {
 struct PodTemplate;
 
 impl Rules for PodTemplate {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::pod::template(object);
     }
 

@@ -15,7 +15,7 @@ pub(super) fn kind() -> Kind {
 struct ReplicationController;
 
 impl Rules for ReplicationController {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::workloads::replication_controller(object);
     }
 

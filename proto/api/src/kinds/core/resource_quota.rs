@@ -54,7 +54,7 @@ impl Rules for ResourceQuota {
         quota::count(used, "resourcequotas");
     }
 
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         for (part, key) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
             defaults::with(map, part, |part| defaults::with(part, key, defaults::pod::round));
         }

@@ -12,7 +12,7 @@ struct Secret;
 
 impl Rules for Secret {
     /// Merges `stringData` into `data`, overwriting equal keys (Kubernetes API, `Secret.stringData`).
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         or(map, "type", "Opaque");
         let Some(Value::Object(text)) = map.remove("stringData") else { return };
         let data = map.entry("data").or_insert_with(|| Value::Object(Map::new()));

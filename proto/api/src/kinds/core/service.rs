@@ -21,7 +21,7 @@ impl Rules for Service {
         false
     }
 
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::network::service(object);
     }
 

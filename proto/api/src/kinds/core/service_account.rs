@@ -37,7 +37,7 @@ impl Rules for ServiceAccount {
     }
 
     /// Secret references retain only their name.
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         defaults::each(map, "secrets", |secret| secret.retain(|key, _| key == "name"));
     }
 }

@@ -11,7 +11,7 @@ pub(super) fn kind() -> Kind {
 struct EndpointSlice;
 
 impl Rules for EndpointSlice {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         each(map, "endpoints", |endpoint| drop(endpoint.shift_remove("deprecatedTopology")));
         each(map, "ports", |port| {
             or(port, "name", "");

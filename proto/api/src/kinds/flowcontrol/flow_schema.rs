@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct FlowSchema;
 
 impl Rules for FlowSchema {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| {
             if spec.get("matchingPrecedence").and_then(Value::as_i64) == Some(0) {
                 spec.shift_remove("matchingPrecedence");

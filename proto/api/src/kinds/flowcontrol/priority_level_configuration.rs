@@ -13,7 +13,7 @@ pub(super) fn kind() -> Kind {
 struct PriorityLevelConfiguration;
 
 impl Rules for PriorityLevelConfiguration {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| {
             with(spec, "exempt", |exempt| {
                 or(exempt, "nominalConcurrencyShares", 0);
@@ -70,7 +70,7 @@ impl Rules for PriorityLevelConfiguration {
 }
 
 /// Zero is treated as unset.
-fn queuing(queuing: &mut Map<String, Value>) {
+fn queuing(queuing: &mut Map) {
     for (key, number) in [("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)] {
         if queuing.get(key).and_then(Value::as_i64).unwrap_or(0) == 0 {
             queuing.insert(key.into(), number.into());

@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct IngressClass;
 
 impl Rules for IngressClass {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| with(spec, "parameters", |parameters| or(parameters, "scope", "Cluster")));
     }
 

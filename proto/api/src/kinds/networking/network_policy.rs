@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct NetworkPolicy;
 
 impl Rules for NetworkPolicy {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| {
             for direction in ["ingress", "egress"] {
                 each(spec, direction, |rule| each(rule, "ports", |port| or(port, "protocol", "TCP")));

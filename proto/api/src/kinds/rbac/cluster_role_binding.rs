@@ -11,7 +11,7 @@ pub(super) fn kind() -> Kind {
 struct ClusterRoleBinding;
 
 impl Rules for ClusterRoleBinding {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::rbac::role_binding(object);
     }
 

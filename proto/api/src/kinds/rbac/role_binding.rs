@@ -11,7 +11,7 @@ pub(super) fn kind() -> Kind {
 struct RoleBinding;
 
 impl Rules for RoleBinding {
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::rbac::role_binding(object);
     }
 

@@ -11,7 +11,7 @@ pub(super) fn kind() -> Kind {
 struct ResourceClaim;
 
 impl Rules for ResourceClaim {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", defaults::devices::claim);
     }
 

@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct ResourceClaimTemplate;
 
 impl Rules for ResourceClaimTemplate {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| with(spec, "spec", defaults::devices::claim));
     }
 

@@ -17,7 +17,7 @@ impl Rules for PriorityClass {
         false
     }
 
-    fn defaults(&self, object: &mut Map<String, Value>) {
+    fn defaults(&self, object: &mut Map) {
         defaults::or(object, "preemptionPolicy", "PreemptLowerPriority");
     }
 

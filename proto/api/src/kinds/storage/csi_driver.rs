@@ -52,7 +52,7 @@ impl Rules for CSIDriver {
         ]
     }
 
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         with(map, "spec", |spec| {
             or(spec, "attachRequired", true);
             or(spec, "podInfoOnMount", false);

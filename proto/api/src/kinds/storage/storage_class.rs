@@ -10,7 +10,7 @@ pub(super) fn kind() -> Kind {
 struct StorageClass;
 
 impl Rules for StorageClass {
-    fn defaults(&self, map: &mut Map<String, Value>) {
+    fn defaults(&self, map: &mut Map) {
         or(map, "reclaimPolicy", "Delete");
         or(map, "volumeBindingMode", "Immediate");
     }

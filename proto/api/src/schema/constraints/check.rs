@@ -3,7 +3,7 @@
 use super::{Composed, Constraints, Type, Uniqueness, numbers};
 use crate::schema::{Step, Trail};
 use crate::validate::FieldError;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::HashSet;
 
 /// Maximum nodes visited per object. Nested compositions multiply the work, so a small schema could otherwise run
@@ -146,7 +146,7 @@ impl Walk {
         }
     }
 
-    fn members(&mut self, want: &Constraints, members: &Map<String, Value>, old: Option<&Value>, at: Location<'_>) {
+    fn members(&mut self, want: &Constraints, members: &Map, old: Option<&Value>, at: Location<'_>) {
         let before = |key: &str| old.and_then(|old| old.get(key));
         self.size(want, members.len(), "properties", at);
         if let Some(inner) = &want.additional {

@@ -20,7 +20,7 @@ use super::structural::{flag, list, text};
 use format::Format;
 use numbers::Numbers;
 use rules::Rule;
-use serde_json::Value;
+use skiff_json::Value;
 
 /// The constraints on one value and its children.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use super::Type;
 use crate::validate::FieldError;
-use serde_json::{Number, Value};
+use skiff_json::{Number, Value};
 
 /// The constraints on a number.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use crate::cel::{
 };
 use crate::schema::{Step, Trail};
 use crate::validate::{FieldError, FieldErrorKind};
-use serde_json::Value;
+use skiff_json::Value;
 use std::sync::OnceLock;
 
 const SELF: &str = "self";

@@ -1,7 +1,7 @@
 //! Tests that schema validation errors match those of kube-apiserver 1.36.
 
 use super::Constraints;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 fn errors(schema: &Value, value: &Value) -> String {
     let mut errs = Vec::new();

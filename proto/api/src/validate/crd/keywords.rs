@@ -8,7 +8,7 @@ use crate::validate::check::{
     Errors, Path, entries, field, flag, indexed, one_of, one_of_if_set, shown, some, strings, text,
 };
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 /// How deeply schemas may be nested.

@@ -14,7 +14,7 @@ use super::error::FieldError;
 use crate::custom::approval::{self, Approval};
 use crate::custom::{CONDITION_ESTABLISHED, JsonPath};
 use crate::meta::{self, names};
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 use std::collections::HashSet;
 
 const SELECTABLE_MAX: usize = 8;

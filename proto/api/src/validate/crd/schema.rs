@@ -6,7 +6,7 @@ use super::keywords::{self, PRESERVE, is_set};
 use crate::schema::Constraints;
 use crate::validate::check::{Errors, Path, entries, field, flag, indexed, list, some, text};
 use crate::validate::error::FieldError;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 /// Maximum errors reported per schema, which may have thousands of nodes.
 const PROBLEMS_MAX: usize = 100;

@@ -6,7 +6,7 @@ use crate::meta;
 use crate::strategy::pod::{APP_ARMOR_PREFIX, profile_of_annotation};
 use crate::validate::check::{Errors, Path, entries, field, local_descending_path, some, text};
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -38,7 +38,7 @@ pub(super) fn values(errs: &mut Errors, pod: &Value, path: &Path) {
         } else if key == DELETION_COST && !is_deletion_cost(value) {
             invalid("must be a 32bit integer");
         } else if key == TOLERATIONS && !value.is_empty() {
-            match serde_json::from_str::<Vec<Value>>(value) {
+            match skiff_json::from_str::<Vec<Value>>(value) {
                 Ok(all) => scheduling::tolerations(errs, &all, &path.child(key)),
                 Err(error) => errs.push(FieldError::invalid(path, key, error.to_string())),
             }

@@ -7,7 +7,7 @@ use crate::validate::check::{
     text, texts,
 };
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashSet;
 
 pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {

@@ -1,7 +1,7 @@
 //! Context that the validators of a pod spec share.
 
 use super::super::check::{Path, indexed};
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::{HashMap, HashSet};
 
 pub(super) const CONTAINER_LISTS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];

@@ -4,7 +4,7 @@ use crate::meta::names;
 use crate::quantity::Quantity;
 use crate::validate::check::{Errors, Path, field, invalid_all, list, required, required_formatted, some, text};
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashMap;
 
 /// Pod fields allowed in an environment variable.

@@ -19,7 +19,7 @@ use super::check::{Errors, Path, flag, formatted, indexed, int, invalid_all, lis
 use super::error::FieldError;
 use super::metadata;
 use crate::meta::{self, names};
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::HashMap;
 
 pub(crate) use context::Context;

@@ -6,7 +6,7 @@ use crate::validate::check::{
     Errors, Path, int, invalid_all, list, non_negative, one_of, port_number_or_name, required, some, text,
 };
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 
 const MORE_THAN_ONE: &str = "may not specify more than 1 handler type";
 

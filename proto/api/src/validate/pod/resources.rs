@@ -8,7 +8,7 @@ use crate::validate::check::{
     required_formatted, some, text,
 };
 use crate::validate::error::FieldError;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::cmp::Ordering;
 use std::collections::HashSet;
 
@@ -54,7 +54,7 @@ fn sorted(map: Option<&Value>) -> Vec<(&String, &Value)> {
 
 /// The overhead of a pod, which upstream validates as the limits of a container.
 pub(crate) fn overhead(errs: &mut Errors, amounts: &Value, path: &Path) {
-    requirements(errs, &serde_json::json!({"limits": amounts}), path);
+    requirements(errs, &skiff_json::json!({"limits": amounts}), path);
 }
 
 pub(crate) fn resource_name(errs: &mut Errors, name: &str, path: &Path) {

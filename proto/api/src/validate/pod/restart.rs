@@ -5,7 +5,7 @@
 use crate::meta;
 use crate::validate::check::{Errors, Path, list, one_of, one_of_if_set, some, text};
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 
 const RULES_MAX: usize = 20;
 const CODES_MAX: usize = 255;
@@ -56,7 +56,7 @@ pub(crate) fn may_restart_by_rule(pod: &Value, name: &str, code: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skiff_json::json;
 
     fn rule(action: &str, operator: &str) -> Value {
         json!({"action": action, "exitCodes": {"operator": operator, "values": [7]}})

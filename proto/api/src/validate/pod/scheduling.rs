@@ -4,7 +4,7 @@ use crate::meta::names;
 use crate::validate::check::{Errors, Path, entries, int, invalid_all, list, one_of_if_set, some, strings, text};
 use crate::validate::error::FieldError;
 use crate::validate::selectors::{label_selector, node_selector, node_selector_term};
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::{HashMap, HashSet};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";

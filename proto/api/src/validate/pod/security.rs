@@ -3,7 +3,7 @@
 use super::{Context, all_containers, windows};
 use crate::validate::check::{Errors, Path, flag, int, list, local_descending_path, one_of_if_set, shown, some, text};
 use crate::validate::error::FieldError;
-use serde_json::{Map, Value, json};
+use skiff_json::{Map, Value, json};
 use std::collections::HashSet;
 
 const SYSCTL: &str = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";

@@ -8,7 +8,7 @@ use crate::validate::check::{
 };
 use crate::validate::error::FieldError;
 use crate::validate::metadata;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::{HashMap, HashSet};
 
 pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {

@@ -5,7 +5,7 @@ use crate::meta;
 use crate::strategy::qos_class;
 use crate::validate::check::{Errors, Path, entries, field, indexed, list, some, text};
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 use std::collections::{BTreeMap, HashMap};
 
 /// The path of an error that concerns no field.

@@ -6,7 +6,7 @@ use crate::meta;
 use crate::validate::check::{Errors, Path, int, list, required, some, text, texts};
 use crate::validate::error::FieldError;
 use crate::validate::metadata;
-use serde_json::{Map, Value};
+use skiff_json::{Map, Value};
 use std::collections::HashSet;
 
 const ONLY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
@@ -18,7 +18,7 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     common_rules(errs, new);
     let null = Value::Null;
     let (new_spec, old_spec) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));
-    if meta::equal(new_spec, old_spec) {
+    if new_spec == old_spec {
         return;
     }
     let path = Path::new("spec");
@@ -67,7 +67,7 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-fn keep_images(spec: &mut Map<String, Value>, name: &str, old: &Value) {
+fn keep_images(spec: &mut Map, name: &str, old: &Value) {
     let Some(containers) = spec.get_mut(name).and_then(Value::as_array_mut) else { return };
     for (container, old) in containers.iter_mut().zip(list(old, name)) {
         if let (Some(map), Some(image)) = (container.as_object_mut(), old.get("image")) {

@@ -9,7 +9,7 @@ use crate::validate::check::{
 };
 use crate::validate::error::FieldError;
 use crate::validate::{sources, storage};
-use serde_json::Value;
+use skiff_json::Value;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 

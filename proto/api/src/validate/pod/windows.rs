@@ -4,7 +4,7 @@ use super::all_containers;
 use crate::meta::{self, names};
 use crate::validate::check::{Errors, Path, flag, formatted_if_set, max_bytes, required, some};
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use skiff_json::Value;
 
 const CREDENTIAL_SPEC_BYTES_MAX: usize = 64 * 1024;
 const DOMAIN_BYTES_MAX: usize = 255;

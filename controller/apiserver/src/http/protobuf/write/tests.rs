@@ -39,7 +39,7 @@ fn scalars_have_their_messages() {
         let mut writer = Writer::default();
         let field: &'static Field = Box::leak(Box::new(field));
         let content = Content { writer: &mut writer, number: 1, field, is_entry: false };
-        content.deserialize(&mut serde_json::Deserializer::from_str(json)).unwrap();
+        content.deserialize(&mut skiff_json::Deserializer::from_str(json)).unwrap();
         assert_eq!(writer.out, expect, "{of:?} {json}");
     };
     let (time, micro) = (Type::Time { micro: false }, Type::Time { micro: true });

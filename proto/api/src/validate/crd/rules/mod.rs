@@ -11,7 +11,7 @@ use crate::cel::{BatchCompiler, Declarations, Declared, REQUEST_BYTES, Type};
 use crate::validate::check::{Errors, Path, flag, int, list, some, text};
 use crate::validate::error::FieldError;
 use costs::{CostTotal, RULE_UNITS_MAX, exceeds};
-use serde_json::Value;
+use skiff_json::Value;
 
 const RULES: &str = "x-kubernetes-validations";
 const SELF: &str = "self";

@@ -2,7 +2,7 @@
 
 use crate::validate::check::{Errors, Path, some, text};
 use crate::validate::error::FieldError;
-use serde_json::{Value, json};
+use skiff_json::{Value, json};
 
 const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 

@@ -1,7 +1,7 @@
 //! Tests for the validation of CEL rules in CRDs.
 
 use super::*;
-use serde_json::json;
+use skiff_json::json;
 
 /// The errors for a schema, as path and message.
 fn errors(schema: &Value) -> Vec<(String, String)> {
