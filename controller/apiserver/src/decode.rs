@@ -34,9 +34,10 @@ use crate::call::{Body, Call};
 use crate::http::protobuf;
 use skiff_api::defaults::TEMPLATE_GENERATION;
 use skiff_api::kinds::Registry;
+use skiff_api::size::Size;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, meta, size};
+use skiff_api::{Kind, meta, schema, size};
 use skiff_json::Value;
 
 pub use text::{Document, json, yaml, yaml_problem};
@@ -103,6 +104,11 @@ pub fn object(call: &mut Call) -> Result<Value, Status> {
 
 /// Decodes the body as an object of `kind`, checks field types, and reports and prunes unknown fields.
 pub fn object_of(call: &mut Call, kind: &Kind) -> Result<Value, Status> {
+    successor(call, kind, &Value::Null)
+}
+
+/// Like [`object_of`], but does not check the objects that the body shares with the stored `old`.
+pub fn successor(call: &mut Call, kind: &Kind, old: &Value) -> Result<Value, Status> {
     // Other kinds have no protobuf field numbers.
     if !kind.is_builtin() && matches!(&call.body, Body::Raw { media, .. } if media == protobuf::MEDIA) {
         return Err(Status::unsupported_media_type(&["application/json", "application/yaml"]));
@@ -113,14 +119,14 @@ pub fn object_of(call: &mut Call, kind: &Kind) -> Result<Value, Status> {
     let in_process = matches!(call.body, Body::Value(_));
     let mut value = document.value;
     // Before defaulting multiplies it. The other limits are checked in admission, which knows the old object.
-    if size::Size::of(&value).list_objects > size::LIST_OBJECTS_MAX {
+    if [Size::at_most, Size::of].iter().all(|measure| measure(&value).list_objects > size::LIST_OBJECTS_MAX) {
         return Err(size::TooLarge::ListObjects.into());
     }
     check_type(&mut value, kind, &call.kinds, &call.body, in_process)?;
     let is_yaml = matches!(&call.body, Body::Raw { media, .. } if media == "application/yaml");
     let mut problems = document.duplicates;
     let duplicates = if is_yaml { problems.len() } else { 0 };
-    clean(&mut value, kind, &mut problems)
+    clean(&mut value, kind, old, &mut problems)
         .map_err(|why| Status::bad_request(format!("{} {why}", cannot_be_handled(kind))))?;
     match &call.body {
         _ if !kind.is_builtin() => problems[duplicates..].sort(),
@@ -145,10 +151,13 @@ fn cannot_be_handled(kind: &Kind) -> String {
     format!("{} in version {:?} cannot be handled as a {}:", kind.kind, kind.version, kind.kind)
 }
 
-/// Prunes unknown fields, adding them to `problems`, and checks the types of the rest.
-pub fn clean(value: &mut Value, kind: &Kind, problems: &mut Vec<String>) -> Result<(), String> {
+/// Prunes unknown fields, adding them to `problems`, and checks the types of the rest. What the value shares with
+/// the stored `old` is skipped.
+pub fn clean(value: &mut Value, kind: &Kind, old: &Value, problems: &mut Vec<String>) -> Result<(), String> {
     let Some(schema) = kind.schema() else { return Ok(()) };
-    if let Some(error) = schema.type_error(value) {
+    // A CRD's schema may have changed since `old` was stored.
+    let changes = if kind.is_builtin() { schema::changes(value, old) } else { value.clone() };
+    if let Some(error) = schema.type_error(&changes) {
         return Err(error);
     }
     // Upstream decodes this annotation into an integer field.
@@ -158,7 +167,9 @@ pub fn clean(value: &mut Value, kind: &Kind, problems: &mut Vec<String>) -> Resu
     {
         return Err(format!("the annotation {TEMPLATE_GENERATION} must be an integer, not {generation:?}"));
     }
-    problems.extend(schema.prune(value).iter().map(ToString::to_string));
+    if !schema.unknown_fields(&changes).is_empty() {
+        problems.extend(schema.prune(value).iter().map(ToString::to_string));
+    }
     Ok(())
 }
 

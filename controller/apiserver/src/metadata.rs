@@ -89,12 +89,8 @@ fn order_metadata(object: &mut Value) {
         "ownerReferences",
         "finalizers",
     ];
-    let Some(metadata) = meta::metadata_mut(object) else { return };
-    let place = |key: &String| ORDER.iter().position(|known| known == key).unwrap_or(ORDER.len());
-    if !metadata.keys().map(place).is_sorted() {
-        let mut members: Vec<_> = std::mem::take(metadata).into_iter().collect();
-        members.sort_by_cached_key(|(key, _)| place(key));
-        *metadata = members.into_iter().collect();
+    if let Some(metadata) = meta::metadata_mut(object) {
+        metadata.sort_by_key(|key| ORDER.iter().position(|known| *known == key).unwrap_or(ORDER.len()));
     }
 }
 

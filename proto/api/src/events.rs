@@ -75,12 +75,6 @@ pub(crate) fn stored_fields() -> Vec<&'static str> {
     both
 }
 
-/// The JSON paths of those fields, in either form.
-pub(crate) fn field_paths() -> Vec<Vec<&'static str>> {
-    let parents = ["involvedObject", "regarding", "source", "deprecatedSource"].map(|name| vec![name]);
-    stored_fields().into_iter().map(field_paths::path).chain(parents).collect()
-}
-
 /// The value of a selectable field, by its name in either form.
 pub(crate) fn field(object: &Value, field: &str) -> String {
     let member = ["involvedObject.", "regarding."].iter().find_map(|prefix| field.strip_prefix(prefix));

@@ -44,6 +44,15 @@ impl From<TooLarge> for Status {
 impl Size {
     /// Measures without recursion, so any value is safe.
     pub fn of(value: &Value) -> Size {
+        Size::measure(value, true)
+    }
+
+    /// An upper bound for [`Size::of`] that leaves stored objects unparsed.
+    pub fn at_most(value: &Value) -> Size {
+        Size::measure(value, false)
+    }
+
+    fn measure(value: &Value, is_exact: bool) -> Size {
         let mut size = Size::default();
         let mut pending = vec![(value, 0)];
         while let Some((value, depth)) = pending.pop() {
@@ -54,6 +63,12 @@ impl Size {
                     size.list_objects += items.iter().filter(|item| item.is_object()).count();
                     pending.extend(items.iter().map(|item| (item, depth + 1)));
                 }
+                // The densest texts are `1,` for bytes and `{},` for objects.
+                Value::Object(members) if !is_exact && let Some(text) = members.source() => size.add(Size {
+                    depth: depth + members.source_depth_max(),
+                    bytes: 2 * text.len(),
+                    list_objects: text.len() / 3,
+                }),
                 Value::Object(members) => {
                     size.depth = size.depth.max(depth + 1);
                     size.bytes += 2 + members.keys().map(|key| key.len() + 3).sum::<usize>();
@@ -92,14 +107,13 @@ impl Size {
 /// Rejects an object past a limit. An earlier release may have stored one: it can still be changed, but it cannot grow
 /// past that limit.
 pub fn check(object: &Value, old: Option<&Value>) -> Result<(), TooLarge> {
-    let size = Size::of(object);
-    if !size.is_too_large() {
+    if !Size::at_most(object).is_too_large() {
         return Ok(());
     }
     let mut allowed = old.map(Size::of).unwrap_or_default();
     // Deeper levels were not parsed, so a write would lose them.
     allowed.depth = allowed.depth.min(READ_DEPTH_MAX);
-    size.excess(allowed).map_or(Ok(()), Err)
+    Size::of(object).excess(allowed).map_or(Ok(()), Err)
 }
 
 /// The depth to which [`parse_stored`] reads.
@@ -110,7 +124,8 @@ const READ_DEPTH_MAX: usize = 256;
 /// Objects and lists below 256 levels are returned empty, so that the object can still be listed, repaired by a patch
 /// and deleted.
 pub fn parse_stored(json: &[u8]) -> skiff_json::Result<Value> {
-    skiff_json::from_slice(json).or_else(|_| parse_by_level(skiff_json::from_slice(json)?, 1))
+    let parse = || skiff_json::from_slice(json);
+    skiff_json::parse_lazily(json).map_or_else(parse, Ok).or_else(|_| parse_by_level(skiff_json::from_slice(json)?, 1))
 }
 
 /// A `RawValue` is skipped without recursion, so each level is split off by itself.
@@ -164,6 +179,16 @@ mod tests {
         assert_eq!(check(&json!(vec![json!({}); LIST_OBJECTS_MAX + 1]), None), Err(TooLarge::ListObjects));
         assert_eq!(check(&json!("x".repeat(BYTES_MAX - 3)), None), Ok(()));
         assert_eq!(check(&json!("x".repeat(BYTES_MAX)), None), Err(TooLarge::Bytes));
+    }
+
+    #[test]
+    fn the_bound_holds_for_the_densest_stored_objects() {
+        for item in ["1", "{}", "[]", r#""""#, r#"{"":1}"#, "[[[1]]]"] {
+            let value = parse_stored(format!(r#"{{"":[{}]}}"#, [item; 50].join(",")).as_bytes()).unwrap();
+            let (bound, exact) = (Size::at_most(&value), Size::of(&value));
+            assert!(bound.depth >= exact.depth && bound.list_objects >= exact.list_objects, "{item}");
+            assert!(bound.bytes >= exact.bytes, "{item}");
+        }
     }
 
     #[test]

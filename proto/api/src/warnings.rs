@@ -120,7 +120,7 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
     }
 }
 
-fn annotations(out: &mut Vec<String>, pod: &Value, at: &str) {
+pub(crate) fn annotations(out: &mut Vec<String>, pod: &Value, at: &str) {
     for (key, _) in sorted(meta::annotations(pod)) {
         let path = format!("{at}metadata.annotations[{key}]");
         if key == "seccomp.security.alpha.kubernetes.io/pod"

@@ -104,6 +104,7 @@ pub fn default_tolerations(pod: &mut Value) {
         return;
     }
     let mut tolerations = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
+    let given = tolerations.len();
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let covered = tolerations.iter().any(|t| {
             let (its_key, effect) = (meta::str_at(t, &["key"]), meta::str_at(t, &["effect"]));
@@ -114,7 +115,7 @@ pub fn default_tolerations(pod: &mut Value) {
                 .push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}));
         }
     }
-    if !tolerations.is_empty() {
+    if tolerations.len() > given {
         pod["spec"]["tolerations"] = Value::Array(tolerations);
     }
 }

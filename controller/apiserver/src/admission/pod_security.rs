@@ -66,7 +66,7 @@ fn changes_code(old: &Value, new: &Value) -> bool {
             || key.contains("seccomp.security.alpha.kubernetes.io/")
     };
     let mut annotations = meta::map_at(new, &["metadata", "annotations"]).into_iter().flatten();
-    !images(old).eq(images(new))
+    !old["spec"].is_copy_of(&new["spec"]) && !images(old).eq(images(new))
         || annotations.any(|(key, value)| is_profile(key) && meta::annotation(old, key) != value.as_str())
 }
 

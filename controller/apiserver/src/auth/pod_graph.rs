@@ -5,26 +5,18 @@
 
 use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
-use crate::storage::peek::{Paths, project};
+use crate::storage::peek::peek;
 use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::meta;
 use skiff_api::reads;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use std::collections::HashMap;
-use std::sync::LazyLock;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Resource, namespace, name.
 type Object = (&'static str, String, String);
-
-/// The fields that show whether a pod's references may have changed.
-static CHANGE_FIELDS: LazyLock<Paths> = LazyLock::new(|| {
-    let paths =
-        [["metadata", "uid"], ["metadata", "generation"], ["spec", "nodeName"], ["status", "resourceClaimStatuses"]];
-    Paths::of(paths.map(|path| path.to_vec()))
-});
 
 /// A pod that is bound to a node.
 struct BoundPod {
@@ -37,12 +29,12 @@ struct BoundPod {
 
 impl BoundPod {
     /// Whether the pod's references are unchanged. Its generation counts changes to its spec.
-    fn is_same(&self, summary: &Value) -> bool {
+    fn is_same(&self, pod: &Value) -> bool {
         self.generation > 0
-            && self.generation == meta::generation(summary)
-            && self.uid == meta::uid(summary)
-            && self.node == meta::str_at(summary, &["spec", "nodeName"])
-            && summary["status"]["resourceClaimStatuses"].is_null()
+            && self.generation == meta::generation(pod)
+            && self.uid == meta::uid(pod)
+            && self.node == meta::str_at(pod, &["spec", "nodeName"])
+            && pod["status"]["resourceClaimStatuses"].is_null()
     }
 }
 
@@ -79,12 +71,10 @@ impl PodGraph {
 
 impl Index for PodGraph {
     fn apply(&mut self, key: &str, object: Option<&[u8]>) {
-        if let (Some(bound), Some(bytes)) = (self.pods.get(key), object)
-            && project(bytes, &CHANGE_FIELDS).is_some_and(|summary| bound.is_same(&summary))
-        {
+        let pod = object.map(peek);
+        if self.pods.get(key).zip(pod.as_ref()).is_some_and(|(bound, pod)| bound.is_same(pod)) {
             return;
         }
-        let pod: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         let node = pod.as_ref().map(|pod| meta::str_at(pod, &["spec", "nodeName"]).to_string()).unwrap_or_default();
         self.forget(key);
         let (Some(pod), Some((namespace, _))) = (pod, key.split_once('/')) else { return };

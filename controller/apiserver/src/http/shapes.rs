@@ -3,7 +3,6 @@
 use super::media::meta_version;
 use crate::reply::List;
 use crate::storage::encode::Stored;
-use crate::storage::peek::peek;
 use jiff::Timestamp;
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta, table};
@@ -44,10 +43,7 @@ pub fn list_metadata(list: &List) -> Value {
 
 /// An object with nothing but its metadata.
 pub fn partial(object: &Stored, beta: bool) -> Value {
-    let mut metadata = peek(&object.bytes, &["metadata"]).unwrap_or_else(|| object.decode()["metadata"].take());
-    if let (Some(map), true) = (metadata.as_object_mut(), object.revision != 0) {
-        map.insert("resourceVersion".into(), json!(object.revision.to_string()));
-    }
+    let metadata = object.decode()["metadata"].take();
     json!({"kind": "PartialObjectMetadata", "apiVersion": meta_version(beta), "metadata": metadata})
 }
 

@@ -5,7 +5,7 @@
 //! omit kind and apiVersion, so they begin at `"metadata"`.
 
 use bytes::Bytes;
-use skiff_json::{Map, Value};
+use skiff_json::{Map, Value, write_string};
 use skiff_store::{KeyValue, Revision};
 
 const METADATA: &[u8] = b"\"metadata\":{";
@@ -32,11 +32,11 @@ impl Stored {
     pub fn encode(object: &Value, kind: &str, api_version: &str) -> Bytes {
         let empty = Map::new();
         let object = object.as_object().unwrap_or(&empty);
-        let mut out = Vec::with_capacity(1024);
+        let mut out = Vec::with_capacity(8192);
         out.extend_from_slice(b"{\"kind\":");
-        push(&mut out, &Value::from(kind));
+        write_string(&mut out, kind);
         out.extend_from_slice(b",\"apiVersion\":");
-        push(&mut out, &Value::from(api_version));
+        write_string(&mut out, api_version);
         out.extend_from_slice(b",\"metadata\":{");
         let mut first = true;
         if let Some(metadata) = object.get("metadata").and_then(Value::as_object) {
@@ -50,7 +50,7 @@ impl Stored {
             field(&mut out, key, value, &mut first);
         }
         out.push(b'}');
-        Bytes::from(out)
+        Bytes::copy_from_slice(&out)
     }
 
     /// The object, with its resourceVersion. Bytes that are not JSON are logged, and decode to an object with empty
@@ -94,7 +94,9 @@ impl Stored {
         let inside = at + METADATA.len();
         out.extend_from_slice(METADATA);
         if self.revision != 0 {
-            out.extend_from_slice(format!("\"resourceVersion\":\"{}\"", self.revision).as_bytes());
+            out.extend_from_slice(b"\"resourceVersion\":\"");
+            Value::from(self.revision).write_to(out);
+            out.push(b'"');
             if self.bytes.get(inside) != Some(&b'}') {
                 out.push(b',');
             }
@@ -110,18 +112,13 @@ impl Stored {
     }
 }
 
-fn push(out: &mut Vec<u8>, value: &Value) {
-    // Writing JSON to memory fails only for maps with keys that are not text, which a Value cannot hold.
-    skiff_json::to_writer(out, value).unwrap_or_default();
-}
-
 fn field(out: &mut Vec<u8>, key: &str, value: &Value, first: &mut bool) {
     if !std::mem::take(first) {
         out.push(b',');
     }
-    push(out, &Value::from(key));
+    write_string(out, key);
     out.push(b':');
-    push(out, value);
+    value.write_to(out);
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ pub fn as_kind(stored: Stored, kind: &Kind) -> Stored {
     if !kind.rules.has_other_versions() || needs_no_conversion(&stored, kind) {
         return stored;
     }
-    let Ok(mut object) = skiff_json::from_slice::<Value>(&stored.bytes) else { return stored };
+    let Ok(mut object) = skiff_api::size::parse_stored(&stored.bytes) else { return stored };
     fill(&mut object, kind);
     if !kind.is_version(meta::api_version(&object)) {
         object = value_as(object, kind);

@@ -148,11 +148,11 @@ pub fn apply_and_check(call: &mut Call, kind: &Kind, old: &Value, document: &Doc
         return Err(invalid(why));
     }
     let mut problems = Vec::new();
-    decode::clean(&mut patched, kind, &mut problems).map_err(invalid)?;
+    decode::clean(&mut patched, kind, old, &mut problems).map_err(invalid)?;
     decode::report_problems(call, &problems, |all| invalid(format!("strict decoding error: {all}")))?;
     check_name(call, &patched)?;
     create::check_namespace(call, &mut patched)?;
-    defaults::apply_defaults(kind, &mut patched);
+    defaults::apply_to_changes(kind, &mut patched, old);
     Ok(patched)
 }
 
@@ -222,9 +222,9 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
         }
         let now = state.now();
         let mut object = apply::apply(&kind, schema, Some(old), &applied, &manager, force, &subresource, now)?;
-        check_values(schema, &object)?;
+        check_values(schema, &skiff_api::schema::changes(&object, old))?;
         meta::unset(&mut object, "resourceVersion");
-        defaults::apply_defaults(&kind, &mut object);
+        defaults::apply_to_changes(&kind, &mut object, old);
         Ok(Changed { object, tracked: true })
     })
     .await

@@ -3,7 +3,6 @@
 use crate::call::Call;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
-use crate::storage::peek::Paths;
 use crate::storage::selector::{SelectorAttrs, SelectorQuery};
 use skiff_api::Kind;
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
@@ -18,8 +17,6 @@ pub struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
     prefix: String,
-    /// The paths that must be read from each object.
-    paths: Paths,
 }
 
 impl Selection {
@@ -45,7 +42,6 @@ impl Selection {
             labels: LabelSelector::parse(labels).map_err(|e| Status::bad_request(e.to_string()))?,
             fields: FieldSelector::parse(kind, fields)?,
             prefix: keys::prefix(kind),
-            paths: SelectorAttrs::paths(kind),
         })
     }
 
@@ -78,7 +74,7 @@ impl Selection {
 
     /// Whether an object in the version of the kind has the fields.
     pub fn has_fields(&self, object: &Stored) -> bool {
-        SelectorAttrs::of(&self.kind, &self.paths, &object.bytes).matches_fields(&self.fields)
+        SelectorAttrs::of(&self.kind, &object.bytes).matches_fields(&self.fields)
     }
 
     /// Whether stored bytes match.
@@ -111,7 +107,7 @@ impl Selection {
     }
 
     fn attrs(&self, kv: &KeyValue) -> SelectorAttrs {
-        SelectorAttrs::of(&self.kind, &self.paths, &kv.value)
+        SelectorAttrs::of(&self.kind, &kv.value)
     }
 
     fn attrs_match(&self, attrs: &SelectorAttrs) -> bool {

@@ -5,7 +5,7 @@
 
 use crate::admission::{Admission, Operation, quota};
 use crate::allocation;
-use crate::call::Call;
+use crate::call::{Body, Call};
 use crate::custom::convert;
 use crate::decode;
 use crate::metadata;
@@ -35,10 +35,11 @@ pub struct Changed {
 
 pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "UpdateOptions")?;
-    let mut sent = decode::object(call)?;
+    let stored = stored_for_comparison(state, call).await;
+    let mut sent = decode::successor(call, &call.kind.clone(), &stored)?;
     check_name(call, &sent)?;
     create::check_namespace(call, &mut sent)?;
-    defaults::apply_defaults(&call.kind, &mut sent);
+    defaults::apply_to_changes(&call.kind, &mut sent, &stored);
     if call.kind.rules.allows_create_on_update() && call.info.subresource.is_empty() {
         let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
         if found.is_none() {
@@ -59,6 +60,17 @@ pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
         Ok(Changed { object: sent.clone(), tracked: false })
     })
     .await
+}
+
+/// Any recent version of the object, or null. An in-process client sends back most of what it read, and those parts
+/// need no checks. A body from the network shares nothing with it.
+async fn stored_for_comparison(state: &State, call: &Call) -> Value {
+    if !matches!(call.body, Body::Value(_)) || !call.kind.is_builtin() {
+        return Value::Null;
+    }
+    let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Local).await;
+    let found = found.ok().flatten().map(|stored| stored.decode());
+    found.filter(|found| call.kind.is_version(meta::api_version(found))).unwrap_or_default()
 }
 
 /// The name of the body must be that of the path.
@@ -113,7 +125,7 @@ pub async fn change(
 
 /// Whether two encodings are equal, ignoring key order.
 fn is_same(a: &[u8], b: &[u8]) -> bool {
-    let value = |bytes| skiff_json::from_slice::<Value>(bytes).ok();
+    let value = |bytes| skiff_api::size::parse_stored(bytes).ok();
     a == b || a.len() == b.len() && value(a).is_some_and(|a| Some(a) == value(b))
 }
 

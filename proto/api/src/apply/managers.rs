@@ -25,38 +25,7 @@ pub(super) struct Manager {
     pub api_version: String,
     pub subresource: String,
     pub time: Option<String>,
-    pub owned: OwnedFields,
-}
-
-/// An entry's fields. Most writes leave most entries unchanged, so the original JSON is reused.
-#[derive(Debug, Clone, Default)]
-pub(super) struct OwnedFields {
-    set: FieldSet,
-    as_read: Option<Value>,
-}
-
-impl From<FieldSet> for OwnedFields {
-    fn from(set: FieldSet) -> OwnedFields {
-        OwnedFields { set, as_read: None }
-    }
-}
-
-impl OwnedFields {
-    pub fn set(&self) -> &FieldSet {
-        &self.set
-    }
-
-    pub fn remove_paths(&mut self, gone: &FieldSet) {
-        if self.set.remove_all(gone) {
-            self.as_read = None;
-        }
-    }
-
-    pub fn add(&mut self, more: OwnedFields) {
-        if more.set.intersection(&self.set) != more.set {
-            *self = std::mem::take(&mut self.set).union(more.set).into();
-        }
-    }
+    pub owned: FieldSet,
 }
 
 impl Manager {
@@ -85,15 +54,13 @@ impl Manager {
         (self.operation == Operation::Update, &self.time, &self.name, &self.api_version, &self.subresource)
     }
 
-    fn decode(mut entry: Value) -> Option<Self> {
-        let as_read = entry.get_mut("fieldsV1").map(Value::take);
-        let entry = &entry;
+    fn decode(entry: &Value) -> Option<Self> {
         let operation = match meta::str_at(entry, &["operation"]) {
             "Apply" => Operation::Apply,
             "Update" => Operation::Update,
             _ => return None,
         };
-        let set = match &as_read {
+        let owned = match entry.get("fieldsV1") {
             Some(fields) => FieldSet::from_fields_v1(fields)?,
             None => FieldSet::default(),
         };
@@ -105,7 +72,7 @@ impl Manager {
             api_version: text("apiVersion"),
             subresource: text("subresource"),
             time,
-            owned: OwnedFields { set, as_read },
+            owned,
         })
     }
 
@@ -124,7 +91,7 @@ impl Manager {
             entry.insert("time".into(), time.into());
         }
         entry.insert("fieldsType".into(), "FieldsV1".into());
-        entry.insert("fieldsV1".into(), self.owned.as_read.unwrap_or_else(|| self.owned.set.to_fields_v1()));
+        entry.insert("fieldsV1".into(), self.owned.to_fields_v1());
         if !self.subresource.is_empty() {
             entry.insert("subresource".into(), self.subresource.into());
         }
@@ -139,20 +106,20 @@ pub(super) struct Managers(pub Vec<Manager>);
 impl Managers {
     /// The entries of `obj`, or none if they are invalid.
     pub fn of(obj: &Value) -> Managers {
-        Managers::read(meta::list_at(obj, &["metadata", "managedFields"]).to_vec())
+        Managers::read(meta::list_at(obj, &["metadata", "managedFields"]))
     }
 
     /// Removes and returns the entries of `obj`.
     pub fn take(obj: &mut Value) -> Managers {
         let metadata = obj.get_mut("metadata").and_then(Value::as_object_mut);
         match metadata.and_then(|metadata| metadata.shift_remove("managedFields")) {
-            Some(Value::Array(entries)) => Managers::read(entries),
+            Some(Value::Array(entries)) => Managers::read(&entries),
             _ => Managers::default(),
         }
     }
 
-    fn read(entries: Vec<Value>) -> Managers {
-        Managers(entries.into_iter().map(Manager::decode).collect::<Option<Vec<_>>>().unwrap_or_default())
+    fn read(entries: &[Value]) -> Managers {
+        Managers(entries.iter().map(Manager::decode).collect::<Option<Vec<_>>>().unwrap_or_default())
     }
 
     pub fn position(&self, manager: &Manager) -> Option<usize> {
@@ -160,7 +127,7 @@ impl Managers {
     }
 
     pub fn drop_empty(&mut self) {
-        self.0.retain(|m| !m.owned.set.is_empty());
+        self.0.retain(|m| !m.owned.is_empty());
     }
 
     /// Merges the oldest update entries per API version if there are too many.
@@ -185,7 +152,7 @@ impl Managers {
         for mut older in oldest.into_values() {
             let Some(mut newest) = older.pop() else { continue };
             if !older.is_empty() {
-                newest.owned.add(older.into_iter().map(|m| m.owned.set).collect::<FieldSet>().into());
+                newest.owned.add(older.into_iter().map(|m| m.owned).collect());
                 (newest.name, newest.subresource) = (OLD_UPDATES.into(), String::new());
             }
             self.0.push(newest);

@@ -17,7 +17,7 @@ use crate::schema::TypeDef;
 use crate::status::{Details, Status};
 use compare::{Comparison, compare};
 use jiff::Timestamp;
-use managers::{Manager, Managers, OwnedFields};
+use managers::{Manager, Managers};
 use path::SchemaRef;
 use set::FieldSet;
 use skiff_json::{Map, Value, json};
@@ -71,7 +71,7 @@ pub fn apply(
         api_version: kind.api_version(),
         subresource: subresource.into(),
         time: managers::stamp(now),
-        owned: OwnedFields::default(),
+        owned: FieldSet::default(),
     };
     let ignored = reset_fields(kind, subresource);
     let nothing = || Cow::Owned(json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
@@ -108,7 +108,7 @@ impl Request<'_> {
                 name: BEFORE_FIRST_APPLY.into(),
                 operation: Operation::Update,
                 subresource: String::new(),
-                owned: all.difference(&UNOWNED_FIELDS).into(),
+                owned: all.difference(&UNOWNED_FIELDS),
                 ..self.applier.clone()
             });
         }
@@ -116,14 +116,14 @@ impl Request<'_> {
         let set = typed::field_set(schema_ref, self.applied).without_below(self.ignored);
         let last = managers.position(self.applier).map(|at| managers.0.remove(at));
         if let Some(last) = &last {
-            merged = prune(schema_ref, merged, &managers, last.owned.set(), &set);
+            merged = prune(schema_ref, merged, &managers, &last.owned, &set);
         }
         transfer_ownership(&mut managers, self.applier, &compare(schema_ref, &live, &merged, self.ignored), force)?;
-        managers.0.iter_mut().for_each(|entry| entry.owned.remove_paths(&UNOWNED_FIELDS));
+        managers.0.iter_mut().for_each(|entry| _ = entry.owned.remove_all(&UNOWNED_FIELDS));
         let set = set.difference(&UNOWNED_FIELDS);
-        managers.0.push(match last.filter(|last| *last.owned.set() == set && merged == live) {
+        managers.0.push(match last.filter(|last| last.owned == set && merged == live) {
             Some(unchanged) => Manager { api_version: self.applier.api_version.clone(), ..unchanged },
-            None => Manager { owned: set.into(), ..self.applier.clone() },
+            None => Manager { owned: set, ..self.applier.clone() },
         });
         managers.drop_empty();
         managers.cap();
@@ -154,7 +154,7 @@ fn transfer_ownership(
 ) -> Result<(), Vec<Conflict>> {
     let mut conflicts: Vec<Conflict> = Vec::new();
     for entry in managers.0.iter().filter(|m| !m.is_same(applier)) {
-        let both = entry.owned.set().intersection(&changed.written);
+        let both = entry.owned.intersection(&changed.written);
         if !both.is_empty() {
             conflicts.push((entry.clone(), both));
         }
@@ -164,8 +164,8 @@ fn transfer_ownership(
         return Err(conflicts);
     }
     for entry in managers.0.iter_mut().filter(|m| !m.is_same(applier)) {
-        entry.owned.remove_paths(&changed.written);
-        entry.owned.remove_paths(&changed.removed);
+        entry.owned.remove_all(&changed.written);
+        entry.owned.remove_all(&changed.removed);
     }
     Ok(())
 }
@@ -179,7 +179,7 @@ fn prune(schema_ref: SchemaRef, merged: Value, others: &Managers, last: &FieldSe
         |gone: &FieldSet| typed::remove(schema_ref, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
     let paths = |value: &Value| typed::field_set(schema_ref, value).with_named_fields(schema_ref);
     let (last, all) = (last.clone().with_named_fields(schema_ref), paths(&merged));
-    let owned: FieldSet = others.0.iter().map(|m| m.owned.set()).chain([now]).cloned().collect();
+    let owned: FieldSet = others.0.iter().map(|m| &m.owned).chain([now]).cloned().collect();
     let unowned = all.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(schema_ref));
     without(&all.difference(&paths(&without(&unowned))).intersection(&last))
 }
@@ -217,18 +217,18 @@ pub fn track_update(
         api_version: meta::api_version(new).into(),
         subresource: subresource.into(),
         time: managers::stamp(now),
-        owned: OwnedFields::default(),
+        owned: FieldSet::default(),
     };
     let own = managers.position(&applier);
     for (at, entry) in managers.0.iter_mut().enumerate() {
-        entry.owned.remove_paths(&changed.removed);
+        entry.owned.remove_all(&changed.removed);
         if Some(at) != own {
-            entry.owned.remove_paths(&changed.written);
+            entry.owned.remove_all(&changed.written);
         }
     }
-    applier.owned = changed.written.difference(&UNOWNED_FIELDS).into();
+    applier.owned = changed.written.difference(&UNOWNED_FIELDS);
     match own.map(|at| &mut managers.0[at]) {
-        _ if applier.owned.set().is_empty() => {}
+        _ if applier.owned.is_empty() => {}
         Some(entry) => {
             entry.owned.add(applier.owned);
             (entry.time, entry.api_version) = (applier.time, applier.api_version);

@@ -50,8 +50,10 @@ impl PathElement {
             Self::Value(value) => format!("v:{value}"),
             Self::Index(i) => format!("i:{i}"),
             Self::Key(keys) => {
-                let map: Map = keys.iter().cloned().collect();
-                format!("k:{}", Value::Object(map))
+                let mut out = Vec::with_capacity(64);
+                out.extend_from_slice(b"k:");
+                Value::Object(keys.iter().cloned().collect()).write_to(&mut out);
+                String::from_utf8(out).unwrap_or_default()
             }
         }
     }

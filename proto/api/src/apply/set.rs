@@ -3,17 +3,29 @@
 //! A set is a tree with sorted branches. Its JSON form is the API's `fieldsV1`: `{"f:spec": {"f:ports":
 //! {"k:{\"port\":80}": {".": {}, "f:name": {}}}}}`.
 //!
-//! Every write uses them, so they are built bottom-up and modified in place.
+//! Every write uses them, and most touch few paths. So a stored set is decoded one level at a time, and the levels that
+//! stay unchanged keep their JSON.
 
 use super::path::{PathElement, SchemaRef};
 use skiff_json::{Map, Value};
+use std::sync::OnceLock;
 
 /// A set of paths.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FieldSet(Vec<Branch>);
+#[derive(Debug, Clone, Default)]
+pub struct FieldSet {
+    branches: OnceLock<Vec<Branch>>,
+    /// The JSON that the set was read from, while it is unchanged. Otherwise empty.
+    as_read: Map,
+}
+
+impl PartialEq for FieldSet {
+    fn eq(&self, other: &FieldSet) -> bool {
+        self.branches() == other.branches()
+    }
+}
 
 /// The paths that start with one element. Never empty within a set.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Branch {
     pub element: PathElement,
     /// The element itself is in the set.
@@ -22,6 +34,13 @@ pub struct Branch {
 }
 
 impl Branch {
+    /// Reads a member of `fieldsV1`.
+    fn read(key: &str, inner: &Value) -> Option<Branch> {
+        let inner = inner.as_object()?;
+        let is_member = inner.is_empty() || inner.contains_key(".");
+        Some(Branch { element: PathElement::parse(key)?, is_member, below: FieldSet::read(inner) })
+    }
+
     fn is_empty(&self) -> bool {
         !self.is_member && self.below.is_empty()
     }
@@ -33,11 +52,11 @@ impl From<Vec<Branch>> for FieldSet {
         branches.retain(|branch| !branch.is_empty());
         branches.sort_by(|a, b| a.element.cmp(&b.element));
         for alike in branches.chunk_by_mut(|a, b| a.element.cmp(&b.element).is_eq()).filter(|alike| alike.len() > 1) {
-            let below = alike.iter_mut().flat_map(|branch| std::mem::take(&mut branch.below).0).collect();
+            let below = alike.iter_mut().map(|branch| std::mem::take(&mut branch.below)).collect();
             (alike[0].is_member, alike[0].below) = (alike.iter().any(|branch| branch.is_member), below);
         }
         branches.dedup_by(|later, first| later.element.cmp(&first.element).is_eq());
-        FieldSet(branches)
+        FieldSet::of_sorted(branches)
     }
 }
 
@@ -50,7 +69,11 @@ impl FromIterator<Branch> for FieldSet {
 /// The union of many.
 impl FromIterator<FieldSet> for FieldSet {
     fn from_iter<I: IntoIterator<Item = FieldSet>>(sets: I) -> Self {
-        sets.into_iter().flat_map(|set| set.0).collect()
+        let mut sets: Vec<FieldSet> = sets.into_iter().filter(|set| !set.is_empty()).collect();
+        match sets.len() {
+            0 | 1 => sets.pop().unwrap_or_default(),
+            _ => sets.iter_mut().flat_map(|set| std::mem::take(set.branches_mut())).collect(),
+        }
     }
 }
 
@@ -59,20 +82,43 @@ impl FieldSet {
     pub fn of(fields: &[&str]) -> Self {
         let Some((first, rest)) = fields.split_first() else { return FieldSet::default() };
         let element = PathElement::Field((*first).into());
-        FieldSet(vec![Branch { element, is_member: rest.is_empty(), below: FieldSet::of(rest) }])
+        FieldSet::of_sorted(vec![Branch { element, is_member: rest.is_empty(), below: FieldSet::of(rest) }])
     }
 
-    /// Reads `fieldsV1`. None when it is not in that form.
+    fn of_sorted(branches: Vec<Branch>) -> Self {
+        FieldSet { branches: branches.into(), as_read: Map::new() }
+    }
+
+    /// Reads `fieldsV1`. None when it is not in that form. Stored parts were checked when they were written.
     pub fn from_fields_v1(fields: &Value) -> Option<Self> {
-        let fields = fields.as_object()?;
-        let mut branches = Vec::with_capacity(fields.len());
-        for (key, inner) in fields.iter().filter(|(key, _)| *key != ".") {
-            let members = inner.as_object()?;
-            let is_member = members.is_empty() || members.keys().any(|key| key == ".");
-            let below = if members.is_empty() { FieldSet::default() } else { Self::from_fields_v1(inner)? };
-            branches.push(Branch { element: PathElement::parse(key)?, is_member, below });
+        fn is_valid(fields: &Value) -> bool {
+            let is_path =
+                |(key, inner): (&String, _)| key == "." || PathElement::parse(key).is_some() && is_valid(inner);
+            fields.as_object().is_some_and(|fields| fields.source().is_some() || fields.iter().all(is_path))
         }
-        Some(branches.into())
+        fields.as_object().filter(|_| is_valid(fields)).map(FieldSet::read)
+    }
+
+    fn read(fields: &Map) -> Self {
+        let has_paths = fields.keys().any(|key| key != ".");
+        FieldSet { branches: OnceLock::new(), as_read: if has_paths { fields.clone() } else { Map::new() } }
+    }
+
+    fn branches(&self) -> &[Branch] {
+        if self.as_read.is_empty() {
+            return self.branches.get().map_or(&[], Vec::as_slice);
+        }
+        self.branches.get_or_init(|| {
+            let set: FieldSet = self.as_read.iter().filter_map(|(key, inner)| Branch::read(key, inner)).collect();
+            set.branches.into_inner().unwrap_or_default()
+        })
+    }
+
+    fn branches_mut(&mut self) -> &mut Vec<Branch> {
+        self.branches();
+        self.as_read.clear();
+        self.branches.get_or_init(Vec::new);
+        self.branches.get_mut().expect("it was just initialized")
     }
 
     pub fn to_fields_v1(&self) -> Value {
@@ -80,17 +126,21 @@ impl FieldSet {
     }
 
     fn encode(&self, is_member: bool) -> Value {
-        let itself = (is_member && !self.is_empty()).then(|| (".".to_owned(), Value::Object(Map::new())));
-        let below = self.0.iter().map(|branch| (branch.element.encoded(), branch.below.encode(branch.is_member)));
-        Value::Object(itself.into_iter().chain(below).collect())
+        if self.is_empty() || !self.as_read.is_empty() && self.as_read.contains_key(".") == is_member {
+            return Value::Object(self.as_read.clone());
+        }
+        let itself = is_member.then(|| (".".to_owned(), Value::Object(Map::new())));
+        let below = |branch: &Branch| (branch.element.encoded(), branch.below.encode(branch.is_member));
+        Value::Object(itself.into_iter().chain(self.branches().iter().map(below)).collect())
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.as_read.is_empty() && self.branches().is_empty()
     }
 
     pub fn branch(&self, element: &PathElement) -> Option<&Branch> {
-        self.0.binary_search_by(|branch| branch.element.cmp(element)).ok().map(|at| &self.0[at])
+        let branches = self.branches();
+        branches.binary_search_by(|branch| branch.element.cmp(element)).ok().map(|at| &branches[at])
     }
 
     pub fn union(self, other: FieldSet) -> FieldSet {
@@ -98,24 +148,40 @@ impl FieldSet {
     }
 
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
+        if other.is_empty() {
+            return FieldSet::default();
+        }
         let both = |ours: &Branch| {
             let theirs = other.branch(&ours.element)?;
             let (is_member, below) = (ours.is_member && theirs.is_member, ours.below.intersection(&theirs.below));
             (is_member || !below.is_empty()).then(|| Branch { element: ours.element.clone(), is_member, below })
         };
-        FieldSet(self.0.iter().filter_map(both).collect())
+        FieldSet::of_sorted(self.branches().iter().filter_map(both).collect())
     }
 
     /// Removes the other set's paths. Returns false if none were present.
     pub fn remove_all(&mut self, other: &FieldSet) -> bool {
-        let mut is_changed = false;
-        self.0.retain_mut(|ours| {
+        if other.is_empty() || self.is_empty() {
+            return false;
+        }
+        let (as_read, mut is_changed) = (self.as_read.clone(), false);
+        self.branches_mut().retain_mut(|ours| {
             let Some(theirs) = other.branch(&ours.element) else { return true };
             is_changed |= ours.below.remove_all(&theirs.below) || ours.is_member && theirs.is_member;
             ours.is_member &= !theirs.is_member;
             !ours.is_empty()
         });
+        if !is_changed {
+            self.as_read = as_read;
+        }
         is_changed
+    }
+
+    /// Adds the other set's paths.
+    pub fn add(&mut self, other: FieldSet) {
+        if other.intersection(self) != other {
+            *self = std::mem::take(self).union(other);
+        }
     }
 
     /// Paths of this set that are not in the other.
@@ -126,7 +192,7 @@ impl FieldSet {
 
     /// This set without the given paths and everything below them.
     pub fn without_below(mut self, other: &FieldSet) -> FieldSet {
-        self.0.retain_mut(|ours| {
+        self.branches_mut().retain_mut(|ours| {
             let Some(theirs) = other.branch(&ours.element) else { return true };
             ours.below = std::mem::take(&mut ours.below).without_below(&theirs.below);
             !theirs.is_member && !ours.is_empty()
@@ -136,7 +202,7 @@ impl FieldSet {
 
     /// Adds the struct fields that lead to members: owning `a.b.c` implies owning `a` if `a` is a declared field.
     pub fn with_named_fields(mut self, shape: SchemaRef) -> FieldSet {
-        for branch in self.0.iter_mut().filter(|branch| !branch.below.is_empty()) {
+        for branch in self.branches_mut().iter_mut().filter(|branch| !branch.below.is_empty()) {
             if let (PathElement::Field(name), SchemaRef::Type(def)) = (&branch.element, shape) {
                 branch.is_member |= def.field(name).is_some();
             }
@@ -154,14 +220,14 @@ impl FieldSet {
 
     /// The number of paths.
     pub fn count(&self) -> usize {
-        self.0.iter().map(|branch| usize::from(branch.is_member) + branch.below.count()).sum()
+        self.branches().iter().map(|branch| usize::from(branch.is_member) + branch.below.count()).sum()
     }
 
     fn collect(&self, prefix: &str, limit: usize, out: &mut Vec<String>) {
         let path = |branch: &Branch| format!("{prefix}{:.512}", branch.element.to_string());
         let remaining = limit.saturating_sub(out.len());
-        out.extend(self.0.iter().filter(|branch| branch.is_member).take(remaining).map(path));
-        for branch in self.0.iter().filter(|branch| !branch.below.is_empty()) {
+        out.extend(self.branches().iter().filter(|branch| branch.is_member).take(remaining).map(path));
+        for branch in self.branches().iter().filter(|branch| !branch.below.is_empty()) {
             if out.len() < limit {
                 branch.below.collect(&path(branch), limit, out);
             }
@@ -187,6 +253,20 @@ mod tests {
         }
         assert_eq!(FieldSet::from_fields_v1(&json!({"x:1": {}})), None);
         assert_eq!(FieldSet::from_fields_v1(&json!([1])), None);
+    }
+
+    #[test]
+    fn a_stored_set_keeps_the_text_of_unchanged_levels() {
+        let stored = br#"{"f:a":{".":{},"f:b":{},"f:c":{}},"f:spec":{"f:z":{},"f:y":{}}}"#;
+        let mut set = FieldSet::from_fields_v1(&skiff_json::parse_lazily(stored).unwrap()).unwrap();
+        assert!(!set.remove_all(&FieldSet::of(&["spec", "x"])));
+        assert_eq!(set.to_fields_v1().to_string().as_bytes(), stored);
+        assert!(set.remove_all(&FieldSet::of(&["a"])));
+        set.add(FieldSet::of(&["d"]));
+        assert_eq!(
+            set.to_fields_v1().to_string(),
+            r#"{"f:a":{"f:b":{},"f:c":{}},"f:d":{},"f:spec":{"f:z":{},"f:y":{}}}"#
+        );
     }
 
     #[test]

@@ -22,14 +22,19 @@ use skiff_json::{Map, Value};
 
 /// Sets defaults for unset fields. Idempotent.
 pub fn apply_defaults(kind: &Kind, obj: &mut Value) {
+    apply_to_changes(kind, obj, &Value::Null);
+}
+
+/// Like [`apply_defaults`], but may skip the objects that `obj` shares with the stored `old`.
+pub fn apply_to_changes(kind: &Kind, obj: &mut Value, old: &Value) {
     if let Some(schema) = kind.schema() {
-        schema.normalize(obj);
+        schema.normalize_changes(obj, old);
         if !kind.is_builtin() {
             schema.fill(obj);
         }
     }
     if let Some(map) = obj.as_object_mut() {
-        kind.rules.defaults(map);
+        kind.rules.defaults_of_changes(map, old);
     }
 }
 

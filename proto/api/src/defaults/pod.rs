@@ -12,9 +12,12 @@ const HUGE_PAGES: &str = "hugepages-";
 const FILE_MODE: i64 = 0o644;
 
 /// Applies the template defaults and those specific to Pod objects.
-pub(crate) fn pod(map: &mut Map) {
+pub(crate) fn pod(map: &mut Map, old: &Value) {
     pair_addresses(map);
     with(map, "spec", |spec| {
+        if old["spec"].as_object().is_some_and(|old| old.is_copy_of(spec)) {
+            return;
+        }
         // Requests default to limits first, because later defaults depend on them.
         for list in ["initContainers", "containers"] {
             each(spec, list, |container| with(container, "resources", requests_from_limits));

@@ -95,6 +95,11 @@ pub trait Rules: Send + Sync + 'static {
     /// Sets defaults for unset fields. Must be idempotent.
     fn defaults(&self, _object: &mut Map) {}
 
+    /// Like [`Rules::defaults`], but may skip what the object shares with `_old`, which is null for a new object.
+    fn defaults_of_changes(&self, object: &mut Map, _old: &Value) {
+        self.defaults(object);
+    }
+
     /// Sets server-managed fields of a new object before validation.
     fn prepare_create(&self, _object: &mut Value) {}
 
@@ -185,7 +190,7 @@ pub trait Rules: Send + Sync + 'static {
         let is_as_it_was = self.ratcheted().is_some_and(|field| {
             let mut old = old.clone();
             // The old object may lack defaults that were added later.
-            old.as_object_mut().into_iter().for_each(|old| self.defaults(old));
+            old.as_object_mut().into_iter().for_each(|old| self.defaults_of_changes(old, &Value::Null));
             new.get(field) == old.get(field)
         });
         if !is_as_it_was {
@@ -236,11 +241,6 @@ pub trait Rules: Send + Sync + 'static {
     /// Whether a field can be matched on the stored object without conversion.
     fn matches_without_conversion(&self, _field: &str) -> bool {
         true
-    }
-
-    /// The paths that those fields are computed from (see [`Rules::field`]). Selector matching reads nothing else.
-    fn field_paths(&self) -> Vec<Vec<&str>> {
-        self.stored_fields().into_iter().map(field_paths::path).collect()
     }
 
     /// The value of a selectable field, as text.
@@ -295,6 +295,11 @@ pub trait Rules: Send + Sync + 'static {
     /// The warning sent with every response for this kind, including reads.
     fn deprecation(&self) -> Option<&str> {
         None
+    }
+
+    /// Whether an update certainly adds no warning, as far as that is cheaper to tell than the warnings themselves.
+    fn has_same_warnings(&self, _new: &Value, _old: &Value) -> bool {
+        false
     }
 
     /// Appends warnings for a valid object.

@@ -3,7 +3,7 @@
 use super::{Shape, TypeDef};
 use crate::meta;
 use crate::quantity::Quantity;
-use skiff_json::Value;
+use skiff_json::{Map, Value};
 use std::fmt;
 
 /// A field that is not in the schema.
@@ -46,6 +46,24 @@ impl TypeDef {
         let mut at = DecodePosition { owner: short(&self.name), path: String::new() };
         let message = object_error(self, obj, &mut at)?;
         Some((at.path, message))
+    }
+}
+
+/// `new` without the objects that it shares with `old`, which passed these checks when it was stored.
+pub fn changes(new: &Value, old: &Value) -> Value {
+    match (new, old) {
+        (Value::Object(new), Value::Object(was)) if new.is_copy_of(was) => Value::Object(Map::new()),
+        (Value::Object(new), Value::Object(_)) => {
+            let changed = new.iter().filter(|(key, value)| !value.is_copy_of(&old[key]));
+            changed.map(|(key, value)| (key.clone(), changes(value, &old[key]))).collect()
+        }
+        // Items keep their positions, which error messages show.
+        (Value::Array(items), Value::Array(_)) => {
+            let change =
+                |(at, item): (usize, &Value)| if item.is_copy_of(&old[at]) { Value::Null } else { item.clone() };
+            items.iter().enumerate().map(change).collect()
+        }
+        _ => new.clone(),
     }
 }
 

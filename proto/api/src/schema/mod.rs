@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
 
 pub use check::UnknownField;
-pub use check::{PROBLEMS_MAX, Step, Trail};
+pub use check::{PROBLEMS_MAX, Step, Trail, changes};
 pub use constraints::{Constraints, Pattern};
 pub use document::Document;
 pub use structural::NotStructural;

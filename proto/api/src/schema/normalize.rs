@@ -12,21 +12,26 @@ use skiff_json::{Map, Value};
 impl TypeDef {
     /// Normalizes `obj`. Idempotent. Values of the wrong type are left for [`TypeDef::type_error`] to report.
     pub fn normalize(&self, obj: &mut Value) {
+        self.normalize_changes(obj, &Value::Null);
+    }
+
+    /// Like [`TypeDef::normalize`], but skips the objects that `obj` shares with `before`, which is normalized.
+    pub fn normalize_changes(&self, obj: &mut Value, before: &Value) {
         if let Some(map) = obj.as_object_mut() {
-            normalize_object(self, map);
+            normalize_object(self, map, before);
         }
     }
 }
 
 /// Iterates over the object's members, because a type has many more fields than an object uses.
-fn normalize_object(def: &TypeDef, map: &mut Map) {
-    if def.fields.iter().all(Field::is_preserved) {
+fn normalize_object(def: &TypeDef, map: &mut Map, before: &Value) {
+    if before.as_object().is_some_and(|before| before.is_copy_of(map)) || def.fields.iter().all(Field::is_preserved) {
         return;
     }
     map.retain(|key, value| {
         let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { return true };
         if !value.is_null() {
-            normalize_value(&field.shape, value);
+            normalize_value(&field.shape, value, &before[key]);
             if !counts_as_absent(field, value) {
                 return true;
             }
@@ -70,7 +75,7 @@ fn zero(shape: &Shape) -> Value {
         Shape::Any | Shape::Time | Shape::MicroTime | Shape::List(_) | Shape::Map(_) => Value::Null,
         Shape::Object(def) => {
             let mut map = Map::new();
-            normalize_object(def.get(), &mut map);
+            normalize_object(def.get(), &mut map, &Value::Null);
             Value::Object(map)
         }
     }
@@ -98,12 +103,16 @@ fn is_empty_collection(value: &Value) -> bool {
     }
 }
 
-fn normalize_value(shape: &Shape, value: &mut Value) {
+fn normalize_value(shape: &Shape, value: &mut Value, before: &Value) {
     match (shape, &mut *value) {
-        (Shape::Object(def), Value::Object(map)) => normalize_object(def.get(), map),
-        (Shape::List(list), Value::Array(items)) => items.iter_mut().for_each(|item| normalize_item(&list.item, item)),
-        (Shape::Map(map), Value::Object(members)) => {
-            members.values_mut().for_each(|member| normalize_item(&map.value, member));
+        (Shape::Object(def), Value::Object(map)) => normalize_object(def.get(), map, before),
+        (Shape::List(list), Value::Array(items)) => {
+            items.iter_mut().enumerate().for_each(|(at, item)| normalize_item(&list.item, item, &before[at]));
+        }
+        (Shape::Map(map), Value::Object(members))
+            if before.as_object().is_none_or(|before| !before.is_copy_of(members)) =>
+        {
+            members.values_mut().for_each(|member| normalize_item(&map.value, member, &Value::Null));
         }
         // Base64 may be line-wrapped or have non-zero trailing bits. The canonical form works with every decoder.
         (Shape::Bytes, Value::String(text)) => base64::normalize(text),
@@ -127,11 +136,11 @@ fn normalize_value(shape: &Shape, value: &mut Value) {
 }
 
 /// List items and map values are not pointers, so null becomes the zero value.
-fn normalize_item(shape: &Shape, item: &mut Value) {
+fn normalize_item(shape: &Shape, item: &mut Value, before: &Value) {
     if item.is_null() {
         *item = zero(shape);
     } else {
-        normalize_value(shape, item);
+        normalize_value(shape, item, before);
     }
 }
 

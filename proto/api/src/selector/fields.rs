@@ -143,11 +143,6 @@ pub fn of_kind(kind: &Kind) -> Vec<&str> {
     kind.rules.stored_fields()
 }
 
-/// The object paths that the selectable fields are computed from (see [`field_of`]).
-pub fn read_from(kind: &Kind) -> Vec<Vec<&str>> {
-    kind.rules.field_paths()
-}
-
 /// The value of a selectable field, as text.
 pub fn field_of(kind: &Kind, obj: &Value, field: &str) -> String {
     match field {

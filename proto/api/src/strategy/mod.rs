@@ -32,7 +32,7 @@ pub fn prepare_for_create(kind: &Kind, obj: &mut Value) {
         set_or_remove(obj, "status", None);
     }
     kind.rules.prepare_create(obj);
-    normalize(kind, obj);
+    normalize(kind, obj, &Value::Null);
 }
 
 /// Restores the fields that an ordinary update must not change.
@@ -42,7 +42,7 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
         set_or_remove(new, "status", old.get("status").cloned());
     }
     kind.rules.prepare_update(new, old);
-    normalize(kind, new);
+    normalize(kind, new, old);
     if bumps_generation(kind.rules.generation(), new, old) {
         meta::set(new, "generation", meta::generation(old).saturating_add(1));
     }
@@ -60,14 +60,14 @@ pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
             }
         }
     }
-    normalize(kind, new);
+    normalize(kind, new, old);
 }
 
 /// Restores everything in a CertificateSigningRequest except its conditions.
 pub fn prepare_for_approval(kind: &Kind, new: &mut Value, old: &Value) {
     keep_identity(new, old);
     certificates::approval(new, old);
-    normalize(kind, new);
+    normalize(kind, new, old);
 }
 
 /// Restores everything in a pod except pod and container resources (`resize`).
@@ -112,7 +112,7 @@ fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
             None => meta::unset(new, key),
         }
     }
-    normalize(kind, new);
+    normalize(kind, new, old);
     if new.get("spec") != old.get("spec") {
         meta::set(new, "generation", meta::generation(old).saturating_add(1));
     }
@@ -174,9 +174,9 @@ pub(crate) fn add_to_list(obj: &mut Value, path: &[&str; 2], item: &str) {
     }
 }
 
-fn normalize(kind: &Kind, obj: &mut Value) {
+fn normalize(kind: &Kind, obj: &mut Value, before: &Value) {
     if let Some(schema) = kind.schema() {
-        schema.normalize(obj);
+        schema.normalize_changes(obj, before);
     }
 }
 

@@ -7,6 +7,9 @@ use std::collections::HashSet;
 
 /// Warnings for `new`. On update, omits those that `old` already had.
 pub fn of(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
+    if old.is_some_and(|old| kind.rules.has_same_warnings(new, old)) {
+        return Vec::new();
+    }
     let found = about(kind, new);
     match old {
         Some(old) if !found.is_empty() => {

@@ -87,7 +87,7 @@ async fn apply_policy(
     let complete = |changed: &mut Value| {
         skiff_api::size::check(changed, Some(&before)).map_err(|limit| limit.to_string())?;
         let mut problems = Vec::new();
-        crate::decode::clean(changed, &case.converted, &mut problems)?;
+        crate::decode::clean(changed, &case.converted, &Value::Null, &mut problems)?;
         if let Some(first) = problems.first() {
             return Err(first.clone());
         }

@@ -101,7 +101,7 @@ fn patched(
     size::check(&changed, Some(versioned)).map_err(|limit| to_error(limit.to_string()))?;
     if let Some(kind) = subject.schema_kind(kind) {
         // Unknown fields are dropped silently, as for an older client.
-        decode::clean(&mut changed, &kind, &mut Vec::new()).map_err(to_error)?;
+        decode::clean(&mut changed, &kind, &Value::Null, &mut Vec::new()).map_err(to_error)?;
         defaults::apply_defaults(&kind, &mut changed);
     }
     Ok((changed != *versioned).then_some(changed))

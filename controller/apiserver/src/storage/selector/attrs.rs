@@ -1,9 +1,9 @@
 //! Extracts the labels and fields of a stored object that label and field selectors can match.
 
-use crate::storage::peek::{Paths, project};
+use crate::storage::peek::peek;
 use skiff_api::Kind;
+use skiff_api::meta;
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
-use skiff_json::Value;
 
 /// Pairs sorted by name. Empty fields are omitted, and a missing field reads as the empty string.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,9 +14,9 @@ pub struct SelectorAttrs {
 
 impl SelectorAttrs {
     /// Extracts the attributes from stored bytes in one pass. Invalid bytes have none.
-    pub fn of(kind: &Kind, paths: &Paths, json: &[u8]) -> SelectorAttrs {
-        let object = project(json, paths).unwrap_or_default();
-        let labels = object.pointer("/metadata/labels").and_then(Value::as_object).into_iter().flatten();
+    pub fn of(kind: &Kind, json: &[u8]) -> SelectorAttrs {
+        let object = peek(json);
+        let labels = meta::labels(&object).into_iter().flatten();
         let mut labels: Vec<_> =
             labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect();
         labels.sort();
@@ -27,12 +27,6 @@ impl SelectorAttrs {
             .collect();
         of_kind.sort();
         SelectorAttrs { labels, fields: of_kind }
-    }
-
-    /// The paths that [`SelectorAttrs::of`] needs for a kind.
-    pub fn paths(kind: &Kind) -> Paths {
-        let labels = [vec!["metadata", "labels"]];
-        Paths::of(labels.into_iter().chain(fields::read_from(kind)))
     }
 
     pub fn matches_labels(&self, selector: &LabelSelector) -> bool {
@@ -56,11 +50,11 @@ pub fn find<'a, T: AsRef<str>>(pairs: &'a [(T, T)], name: &str) -> Option<&'a st
 mod tests {
     use super::*;
     use skiff_api::kinds;
-    use skiff_json::json;
+    use skiff_json::{Value, json};
 
     fn attrs(group: &str, kind: &str, object: &Value) -> SelectorAttrs {
         let kind = kinds::by_kind(group, "v1", kind).expect("a kind");
-        SelectorAttrs::of(&kind, &SelectorAttrs::paths(&kind), object.to_string().as_bytes())
+        SelectorAttrs::of(&kind, object.to_string().as_bytes())
     }
 
     /// Attributes match selectors exactly as the objects do, for every selectable field of every kind.
@@ -109,6 +103,6 @@ mod tests {
             }
         }
         let (kind, none) = (kinds::by_kind("", "v1", "ConfigMap").expect("a kind"), json!("no object").to_string());
-        assert_eq!(SelectorAttrs::of(&kind, &SelectorAttrs::paths(&kind), none.as_bytes()), SelectorAttrs::default());
+        assert_eq!(SelectorAttrs::of(&kind, none.as_bytes()), SelectorAttrs::default());
     }
 }

@@ -3,7 +3,6 @@
 use super::attrs::{SelectorAttrs, find};
 use super::interner::{Interner, Symbol};
 use super::key_set::KeySet;
-use crate::storage::peek::Paths;
 use crate::storage::watch_cache::Index;
 use skiff_api::kinds::{self, Kind, Registry};
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
@@ -37,7 +36,6 @@ enum By {
 /// The objects of one kind.
 struct KindIndex {
     kind: Arc<Kind>,
-    paths: Paths,
     /// By the key below the root.
     entries: BTreeMap<Symbol, Entry>,
     /// Keys that cannot be decrypted. While there are any, lists fall back to a scan, which reports the error.
@@ -109,7 +107,7 @@ impl Index for SelectorIndex {
         let Some((key_prefix, kind_index, interner)) = self.of(key) else { return };
         kind_index.unreadable.remove(key);
         let entry = object.map(|json| {
-            let marks = SelectorAttrs::of(&kind_index.kind, &kind_index.paths, json);
+            let marks = SelectorAttrs::of(&kind_index.kind, json);
             let mut intern_pairs = |pairs: &[(String, String)]| {
                 pairs.iter().map(|(k, v)| (interner.intern(k), interner.intern(v))).collect()
             };
@@ -133,8 +131,7 @@ impl Index for SelectorIndex {
 impl KindIndex {
     fn of(registry: &Registry, key_prefix: &str) -> Option<KindIndex> {
         let kind = kind_at(registry, key_prefix)?;
-        let paths = SelectorAttrs::paths(&kind);
-        Some(KindIndex { kind, paths, entries: BTreeMap::new(), unreadable: BTreeSet::new(), with: HashMap::new() })
+        Some(KindIndex { kind, entries: BTreeMap::new(), unreadable: BTreeSet::new(), with: HashMap::new() })
     }
 
     fn set(&mut self, key: &str, new: Option<Entry>, interner: &mut Interner) {

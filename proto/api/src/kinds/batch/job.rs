@@ -36,10 +36,6 @@ impl Rules for Job {
         Some(vec!["status.successful"])
     }
 
-    fn field_paths(&self) -> Vec<Vec<&str>> {
-        vec![vec!["status", "succeeded"]]
-    }
-
     fn field(&self, object: &Value, field: &str) -> String {
         match field {
             "status.successful" => number(object, &["status", "succeeded"]).to_string(),

@@ -29,10 +29,6 @@ impl Rules for Event {
         events::stored_fields()
     }
 
-    fn field_paths(&self) -> Vec<Vec<&str>> {
-        events::field_paths()
-    }
-
     fn field(&self, object: &Value, field: &str) -> String {
         events::field(object, field)
     }

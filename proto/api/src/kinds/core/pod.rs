@@ -23,8 +23,8 @@ pub(super) fn kind() -> Kind {
 struct Pod;
 
 impl Rules for Pod {
-    fn defaults(&self, object: &mut Map) {
-        defaults::pod::pod(object);
+    fn defaults_of_changes(&self, object: &mut Map, old: &Value) {
+        defaults::pod::pod(object, old);
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -34,7 +34,7 @@ impl Rules for Pod {
     /// Admission set these fields on create, so a client that replaces the pod from its manifest omits them.
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         for key in ["priority", "preemptionPolicy"] {
-            if meta::at(new, &["spec", key]).is_none() {
+            if meta::at(new, &["spec", key]).is_none() && meta::at(old, &["spec", key]).is_some() {
                 strategy::set_member(new, "spec", key, meta::at(old, &["spec", key]).cloned());
             }
         }
@@ -128,6 +128,15 @@ impl Rules for Pod {
     fn warnings(&self, out: &mut Vec<String>, object: &Value) {
         warnings::hostname(out, object);
         warnings::pod(out, object, "");
+    }
+
+    fn has_same_warnings(&self, new: &Value, old: &Value) -> bool {
+        let own = |pod| {
+            let mut found = Vec::new();
+            warnings::annotations(&mut found, pod, "");
+            found
+        };
+        new["spec"].is_copy_of(&old["spec"]) && own(new) == own(old)
     }
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {

@@ -15,9 +15,12 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     metadata::update(errs, new, old);
     metadata::revalidate(errs, new, metadata::subdomain);
     annotations::update(errs, new, old);
+    let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
+    // Any error in an unchanged spec is one that the stored pod has too, and those are not reported.
+    if new_spec == old_spec && meta::annotation(new, annotations::MIRROR).is_none() {
+        return annotations::values(errs, new, &Path::new("metadata.annotations"));
+    }
     common_rules(errs, new);
-    let null = Value::Null;
-    let (new_spec, old_spec) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));
     if new_spec == old_spec {
         return;
     }
