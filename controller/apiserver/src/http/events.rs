@@ -23,9 +23,10 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub fn watch(stream: WatchStream, output: ResponseFormat, include: &str) -> Result<(&'static str, Body), Status> {
     let events = EventEncoder { kind: stream.kind.clone(), output, include: Include::parse(include)?, is_first: true };
     let chunks = stream::unfold((stream, events), async |(mut stream, mut events)| {
-        let mut chunk = Vec::new();
-        events.write(&mut chunk, stream.next().await?);
-        while stream.has_ready() && chunk.len() < CHUNK_BYTES {
+        let first = stream.next().await?;
+        let mut chunk = Vec::with_capacity(if stream.has_ready() { CHUNK_BYTES + CHUNK_BYTES / 4 } else { 0 });
+        events.write(&mut chunk, first);
+        while chunk.len() < CHUNK_BYTES && stream.has_ready() {
             match stream.next().await {
                 Some(notice) => events.write(&mut chunk, notice),
                 None => break,
@@ -77,7 +78,10 @@ impl EventEncoder {
     fn write_json(&mut self, out: &mut Vec<u8>, notice: WatchEvent) {
         match notice {
             WatchEvent::Change { change, object } => {
-                out.extend_from_slice(format!("{{\"type\":\"{}\",\"object\":", change.name()).as_bytes());
+                out.reserve(object.bytes.len() + 80);
+                for part in ["{\"type\":\"", change.name(), "\",\"object\":"] {
+                    out.extend_from_slice(part.as_bytes());
+                }
                 match self.output.shape {
                     Shape::Table { beta } => {
                         let rows = vec![row(&self.kind, &object, self.include, beta)];

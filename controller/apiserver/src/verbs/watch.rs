@@ -253,11 +253,7 @@ impl WatchStream {
                 next = tokio::time::timeout_at(wake, watcher.next()) => next,
             };
             match next {
-                Ok(Ok(batch)) => self.take(&batch),
-                Ok(Err(error)) => {
-                    self.failed = true;
-                    self.ready.push_back(WatchEvent::Error(watch_status(&error, self.seen)));
-                }
+                Ok(next) => self.receive(next),
                 Err(_) if Instant::now() >= self.deadline => return self.end(),
                 Err(_) => {
                     self.next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
@@ -278,6 +274,16 @@ impl WatchStream {
         for kv in leases.iter().filter(|kv| kv.mod_revision <= self.seen && self.selection.matches(kv)) {
             let renewed = node_leases::renewed(state, &Stored::at(kv, self.seen), RENEW_INTERVAL);
             self.ready.extend(renewed.map(|object| WatchEvent::Change { change: Change::Modified, object }));
+        }
+    }
+
+    fn receive(&mut self, next: Result<WatchBatch, WatchError>) {
+        match next {
+            Ok(batch) => self.take(&batch),
+            Err(error) => {
+                self.failed = true;
+                self.ready.push_back(WatchEvent::Error(watch_status(&error, self.seen)));
+            }
         }
     }
 
@@ -316,7 +322,14 @@ impl WatchStream {
     }
 
     /// Whether an event is available without waiting.
-    pub fn has_ready(&self) -> bool {
+    pub fn has_ready(&mut self) -> bool {
+        // A watch that fell behind sends several of the store's batches in one write.
+        while self.ready.is_empty()
+            && let Some(next) =
+                self.watcher.as_mut().filter(|_| !self.failed).and_then(|from| from.try_next().transpose())
+        {
+            self.receive(next);
+        }
         !self.ready.is_empty() && (self.converter.is_none() || self.converted > 0)
     }
 
