@@ -9,6 +9,7 @@ import http.client
 import itertools
 import json
 import re
+import signal
 import statistics
 import tempfile
 import threading
@@ -38,6 +39,11 @@ WATCH_POD = """name => { window.shown = new Promise(done => new MutationObserver
     observer.disconnect();
     requestAnimationFrame(() => setTimeout(() => done(Date.now())));
 }).observe(document, {childList: true, subtree: true})) }"""
+WATCH_INCIDENT = """text => { window.shown = new Promise(done => new MutationObserver((_, observer) => {
+    if (document.querySelector("[aria-label=Incident] .badge")?.textContent !== text) return;
+    observer.disconnect();
+    requestAnimationFrame(() => setTimeout(() => done(Date.now())));
+}).observe(document, {childList: true, characterData: true, subtree: true})) }"""
 SCROLL_FRAMES = """async () => {
     const frame = () => new Promise(requestAnimationFrame), gaps = [];
     for (let last = await frame(); gaps.length < 300;) {
@@ -148,6 +154,20 @@ def measure_changes(page, writer):
     report("API request to screen", delays)
 
 
+def measure_timeline(bench):
+    """From the leader's observation of a node's loss or return until the Timeline page shows it."""
+    cluster, delays = Cluster(bench, agents=1), []
+    with Dashboard(bench, cluster.kubeconfig) as dashboard:
+        dashboard.go("timeline")
+        steps = [(signal.SIGSTOP, "Node lost", "detectedMs"), (signal.SIGCONT, "Node returned", "endMs")]
+        for number, text, field in 10 * steps:
+            dashboard.page.evaluate(WATCH_INCIDENT, text)
+            cluster["a1"].send_signal(number)
+            shown = dashboard.page.evaluate("window.shown")
+            delays.append(shown - cluster.get("/skiff/timeline")["incidents"][0][field])
+    report("failover step to screen", delays)
+
+
 def measure_memory(dashboard, minutes, churned):
     devtools, begun = dashboard.page.context.new_cdp_session(dashboard.page), time.monotonic()
     for minute in range(0, minutes + 1, min(minutes, 5)):
@@ -166,8 +186,11 @@ def main():
     parser.add_argument("--pods", type=int, default=5000)
     parser.add_argument("--minutes", type=int, default=0, help="how long to follow the memory use")
     parser.add_argument("--screenshot", type=Path, help="a PNG file for the map")
+    parser.add_argument("--timeline", action="store_true", help="measure the Timeline page instead, with a real agent")
     options = parser.parse_args()
     with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
+        if options.timeline:
+            return measure_timeline(bench)
         cluster = Cluster(bench, agents=0)
         populate(cluster, options.nodes, options.pods)
         with Dashboard(bench, cluster.kubeconfig) as dashboard:

@@ -118,6 +118,20 @@ def test_logs_follow_search_and_keep_only_the_newest_lines(cluster, dashboard):
     expect(log.locator("mark")).to_have_count(0)
 
 
+def test_logs_of_the_previous_run(cluster, dashboard):
+    page, log = dashboard.page, dashboard.page.get_by_role("group", name="Log")
+    script = "if [ -e /scratch/ran ]; then echo second; sleep 1000000; else echo first; : >/scratch/ran; exit 1; fi"
+    twice = pod("twice", script, volumeMounts=[{"name": "scratch", "mountPath": "/scratch"}])
+    twice["spec"]["volumes"] = [{"name": "scratch", "emptyDir": {}}]
+    cluster.apply(twice)
+    dashboard.go("workloads/Pod/default/twice/logs")
+    expect(log).to_have_text("second")
+    page.get_by_label("Previous run").check()
+    expect(log).to_have_text("first")
+    page.get_by_label("Previous run").uncheck()
+    expect(log).to_have_text("second")
+
+
 def test_the_terminal_runs_commands_and_ignores_title_and_link_escapes(cluster, dashboard):
     page, screen = dashboard.page, dashboard.page.locator(".xterm-rows")
     cluster.apply(pod("idle", "sleep 1000000"))
@@ -176,6 +190,32 @@ def test_scale_restart_and_roll_back(cluster, dashboard, kind):
     assert cluster.get(path)["spec"]["template"] == template
 
 
+@pytest.mark.parametrize("kind", ["DaemonSet", "Deployment"])
+def test_a_roll_back_restores_the_pods_of_the_revision_before_a_restart(cluster, dashboard, kind):
+    page, count = dashboard.page, 2 if kind == "DaemonSet" else 1
+    path = f"/apis/apps/v1/namespaces/default/{kind.lower()}s/web"
+
+    def restarted():
+        pods = cluster.wait_for_pods(count).values()
+        return {"kubectl.kubernetes.io/restartedAt" in one["metadata"].get("annotations", {}) for one in pods}
+
+    cluster.apply(workload(kind, "web", web_pod()))
+    assert restarted() == {False}
+    template = cluster.get(path)["spec"]["template"]
+    dashboard.go(f"workloads/{kind}/default/web")
+    confirm(open_dialog(page, "Restart"), "Restart")
+    wait_until("the pods are restarted", lambda: restarted() == {True})
+    cluster.kubectl("annotate", kind, "web", "kubernetes.io/change-cause=a restart")
+    dialog = open_dialog(page, "Roll back")
+    expect(dialog.get_by_label("Revision 1")).to_be_checked()
+    confirm(dialog, "Roll back")
+    assert cluster.get(path)["spec"]["template"] == template
+    wait_until("the pods are rolled back", lambda: restarted() == {False})
+    expect(page.get_by_role("main")).to_contain_text("All pods are up to date and available")
+    if kind == "Deployment":
+        assert "kubernetes.io/change-cause" not in cluster.get(path)["metadata"]["annotations"]
+
+
 def test_cordon_and_a_drain_that_waits_for_a_disruption_budget(cluster, dashboard):
     page, main = dashboard.page, dashboard.page.get_by_role("main")
     spec = {"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}}
@@ -197,7 +237,16 @@ def test_cordon_and_a_drain_that_waits_for_a_disruption_budget(cluster, dashboar
     expect(page.get_by_role("group", name="Evictions")).to_contain_text(re.compile("Blocked.*disruption budget"))
     inspect(dashboard, "drain")
     assert "deletionTimestamp" not in cluster.pods()[original]["metadata"]
+
+    press(page, "Stop")
+    expect(main).to_contain_text("Stopped0 of 1 pod evicted")
     cluster.kubectl("scale", "deployment/web", "--replicas=2")
+    cluster.wait_for_pods(2, "web")
+    # A drain that still ran would evict the pod in its next round.
+    page.wait_for_timeout(1500)
+    assert original in cluster.wait_for_pods(2, "web")
+    open_dialog(page, "Drain").get_by_label("Evict these pods too").check()
+    confirm(dialog, "Drain")
     expect(main).to_contain_text("Drained1 of 1 pod evicted")
     assert {one["spec"]["nodeName"] for one in cluster.wait_for_pods(2, "web").values()} == {"s1"}
     assert cluster.pods("agent").keys() == agents.keys()
@@ -283,6 +332,46 @@ def test_forbidden_actions_are_unavailable(cluster):
         for what in ("the checks", "backups", "nodes"):
             expect(main).to_contain_text(f"You do not have access to {what}")
         expect(main).to_contain_text("Your kubeconfig")
+
+
+def test_pages_keep_their_state_while_disconnected_and_recover(cluster, dashboard):
+    page, main = dashboard.page, dashboard.page.get_by_role("main")
+    cluster.apply(workload("Deployment", "web", web_pod("a1")), pod("talks", "echo hello; sleep 1000000"))
+    cluster.wait_for_pods(2)
+    dashboard.go("workloads/Pod/default/talks/logs")
+    expect(page.get_by_role("group", name="Log")).to_have_text("hello")
+    tabs = {}
+    for route in ("workloads/Deployment/default/web", "actions/a1"):
+        tabs[route] = page.context.new_page()
+        tabs[route].goto(f"{dashboard.url}#/{route}")
+        expect(tabs[route].get_by_role("group", name="Pods")).to_contain_text("web-")
+
+    cluster["s1"].stop()
+    try:
+        expect(main).to_contain_text(re.compile("Reconnecting to the cluster.*Reconnecting to the log.*hello"))
+        for tab, action in zip(tabs.values(), ("Restart", "Drain"), strict=True):
+            expect(tab.get_by_role("group", name="Pods")).to_contain_text("web-")
+            expect(tab.get_by_role("button", name=action)).to_be_disabled()
+            tab.get_by_role("button", name=action).press("Enter")
+            expect(tab.get_by_role("main")).to_contain_text(f"{action} is unavailable: the cluster is unreachable")
+        dashboard.go("workloads")
+        expect(main).to_contain_text(re.compile("Cannot load workloads.*talksReady"))
+        dashboard.go("actions")
+        page.get_by_label("YAML").fill("kind: Pod")
+        expect(page.get_by_role("button", name="Review changes")).to_be_disabled()
+        dashboard.go("health")
+        expect(main).to_contain_text(re.compile("when the cluster is reachable again.*Cannot load backups"))
+        inspect(dashboard, "disconnected")
+    finally:
+        cluster["s1"].start()
+        cluster.wait_for_agent(cluster["a1"])
+    expect(page.get_by_role("group", name="Findings")).to_be_visible()
+    expect(page.get_by_role("group", name="Certificates")).to_contain_text("Server s1364 days left")
+    expect(main).not_to_contain_text(re.compile("Cannot load|Reconnecting"))
+    tab = tabs["workloads/Deployment/default/web"]
+    cluster.kubectl("scale", "deployment/web", "--replicas=2")
+    expect(tab.get_by_role("main")).to_contain_text("Ready2 of 2")
+    expect(tab.get_by_role("button", name="Restart")).to_be_enabled()
 
 
 def test_health_reports_findings_certificates_backups_and_versions(cluster, dashboard):

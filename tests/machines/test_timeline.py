@@ -1,11 +1,13 @@
 """The history of failovers, rollouts and leader changes: what it records, what it survives, and who may read it."""
 
+import contextlib
+import http.client
 import json
 import signal
 
 import pytest
 
-from bench import BINARY, Cluster, Traffic, http_get, service, wait_until, web_pod, workload
+from bench import BINARY, IMAGE, Cluster, Traffic, http_get, network_of, service, wait_until, web_pod, workload
 
 pytestmark = pytest.mark.long
 
@@ -65,6 +67,49 @@ def tenant_kubeconfig(cluster, namespace):
     path = cluster.bench.dir / f"{namespace}.kubeconfig"
     path.write_text(json.dumps(config))
     return path
+
+
+@contextlib.contextmanager
+def watch(cluster, namespace, user):
+    """Yields the reports of a watch by `user`."""
+    connection = http.client.HTTPSConnection(cluster["s1"].address, 6443, context=cluster._tls, timeout=30)
+    with contextlib.closing(connection):
+        with network_of(cluster.bench.pid):
+            path = f"/skiff/timeline?namespace={namespace}&watch=true"
+            connection.request("GET", path, headers={"Impersonate-User": user})
+        response = connection.getresponse()
+        assert response.status == 200, response.read()
+        yield map(json.loads, response)
+
+
+def test_a_watch_sends_the_changes_that_its_user_may_see(bench):
+    cluster = Cluster(bench, agents=0)
+
+    def deploy(name, namespace="default"):
+        cluster.kubectl("-n", namespace, "create", "deployment", name, f"--image={IMAGE}")
+        wait_until(f"{name} is recorded", lambda: name in [one["name"] for one in incidents(cluster, "rollout")])
+
+    def names(report):
+        return [one["name"] for one in report["incidents"]]
+
+    def may_watch():
+        return cluster.kubectl("--as=ann", "get", "pods", check=False).returncode == 0
+
+    denied = cluster.kubectl("--as=ann", "get", "--raw", "/skiff/timeline?namespace=default&watch=true", check=False)
+    assert "Forbidden" in denied.stderr
+    cluster.kubectl("create", "rolebinding", "ann", "--clusterrole=view", "--user=ann")
+    wait_until("ann has access", may_watch)
+    deploy("first")
+    with watch(cluster, "default", "ann") as reports:
+        assert names(next(reports)) == ["first"]
+        deploy("foreign", "kube-public")
+        deploy("second")
+        assert next(new for report in reports if (new := set(names(report)) - {"first"})) == {"second"}
+
+        cluster.kubectl("delete", "rolebinding", "ann")
+        wait_until("ann has no access", lambda: not may_watch())
+        deploy("third")
+        assert all("third" not in names(report) for report in reports)
 
 
 def test_a_failover_survives_the_leader_and_a_restart(bench):

@@ -30,9 +30,9 @@ impl IncidentType {
         }
     }
 
-    /// The delay of a write, which combines the changes in that time.
+    /// The delay of a write, which combines the changes in that time. Those between two ticks are always combined.
     fn write_delay_ms(self) -> i64 {
-        if self == IncidentType::Rollout { 1000 } else { 100 }
+        if self == IncidentType::Rollout { 1000 } else { 0 }
     }
 }
 

@@ -26,7 +26,7 @@ function statusError(text: string, code: number): ApiError {
 }
 
 /** Sends a request and returns a successful response. A body that is not a string is sent as JSON. */
-export async function request(method: string, path: string, body?: unknown, contentType = "application/json") {
+async function request(method: string, path: string, body?: unknown, contentType = "application/json") {
   const response = await fetch(path.startsWith("/local/") ? path : `/k8s${path}`, {
     method,
     headers: { authorization: `Bearer ${secret()}`, "content-type": contentType },
@@ -80,6 +80,18 @@ export function stream(path: string, onText: (text: string) => void, signal: Abo
       else reject(new ApiError(0, "skiff dashboard does not respond"));
     };
   });
+}
+
+/** Like `stream`, for a body with one JSON document on each line. */
+export async function streamLines(path: string, onLine: (line: string) => void, signal: AbortSignal) {
+  let partial = "";
+  const onText = (text: string) => {
+    const lines = (partial + text).split("\n");
+    partial = lines.pop() ?? "";
+    lines.filter(Boolean).forEach((line) => onLine(line));
+  };
+  await stream(path, onText, signal);
+  if (!signal.aborted) onText("\n");
 }
 
 /** Whether RBAC allows the user an action. */

@@ -25,7 +25,6 @@ export interface Condition {
   status: string;
   reason?: string;
   message?: string;
-  lastTransitionTime?: string;
 }
 
 export interface Container {
@@ -37,7 +36,7 @@ export interface Container {
 export interface ContainerState {
   waiting?: { reason?: string; message?: string };
   running?: { startedAt?: string };
-  terminated?: { reason?: string; message?: string; exitCode: number; finishedAt?: string };
+  terminated?: { reason?: string; message?: string; exitCode: number };
 }
 
 export interface ContainerStatus {
@@ -49,7 +48,7 @@ export interface ContainerStatus {
 }
 
 export interface Pod extends KubeObject {
-  spec: { nodeName?: string; containers: Container[]; initContainers?: Container[] };
+  spec: { nodeName?: string; containers: Container[]; initContainers?: Container[]; volumes?: { emptyDir?: object }[] };
   status?: {
     phase?: string;
     reason?: string;
@@ -62,12 +61,11 @@ export interface Pod extends KubeObject {
 }
 
 export interface Node extends KubeObject {
-  spec?: { unschedulable?: boolean; taints?: { key: string; value?: string; effect: string }[] };
+  spec?: { unschedulable?: boolean };
   status?: {
     conditions?: Condition[];
     allocatable?: Record<string, string>;
-    addresses?: { type: string; address: string }[];
-    nodeInfo?: { kubeletVersion?: string; architecture?: string; osImage?: string; kernelVersion?: string };
+    nodeInfo?: { containerRuntimeVersion?: string };
   };
 }
 
@@ -76,8 +74,7 @@ export interface Service extends KubeObject {
     type?: string;
     clusterIP?: string;
     externalName?: string;
-    selector?: Record<string, string>;
-    ports?: { port: number; protocol?: string }[];
+    ports?: { port: number }[];
   };
 }
 

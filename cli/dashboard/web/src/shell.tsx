@@ -80,8 +80,15 @@ function Caption() {
 }
 
 function Locked() {
-  const [isPrinted, setPrinted] = useState(false);
-  const print = async () => setPrinted((await fetch("/link", { method: "POST" })).ok);
+  const [result, setResult] = useState("");
+  const print = async () => {
+    const response = await fetch("/link", { method: "POST" }).catch(() => undefined);
+    setResult(
+      response?.ok
+        ? "Open the last link in the terminal that runs skiff dashboard."
+        : "No link was printed. Check that skiff dashboard is running, and try again.",
+    );
+  };
   return (
     <main class="stack gate">
       <PageHeader title="Open the dashboard from its link" />
@@ -92,7 +99,7 @@ function Locked() {
         <button class="primary" onClick={print}>
           Print a new link
         </button>
-        <p role="status">{isPrinted && "Open the last link in the terminal that runs skiff dashboard."}</p>
+        <p role="status">{result}</p>
       </Empty>
     </main>
   );
@@ -101,11 +108,16 @@ function Locked() {
 function Page({ id, path }: { id: string; path: string[] }) {
   const [error, retry] = useErrorBoundary((thrown) => reportError(thrown)) as [unknown, () => void];
   const page = pages.find((one) => one.id === id);
+  useEffect(() => {
+    if (!error) return;
+    addEventListener("hashchange", retry);
+    return () => removeEventListener("hashchange", retry);
+  }, [error, retry]);
   if (page && !error) return <page.View path={path} />;
   return (
     <>
       <PageHeader title={page ? "This page failed" : "Page not found"} />
-      <Empty title={page ? String(error) : "The dashboard has no page at this address"} icon="warn">
+      <Empty title={page ? plain(String(error)) : "The dashboard has no page at this address"} icon="warn">
         {page ? <button onClick={retry}>Try again</button> : <a href={href("map")}>Go to the cluster map</a>}
       </Empty>
     </>
@@ -133,7 +145,9 @@ export function Shell() {
     addEventListener("keydown", onKey);
     return () => removeEventListener("keydown", onKey);
   }, []);
-  useEffect(() => scrollTo(0, 0), [id]);
+  // The fourth segment is a tab of an object's page.
+  const view = href(id, ...path.slice(0, 3));
+  useEffect(() => void scrollTo(0, 0), [view]);
   if (state === "locked") return <Locked />;
   return (
     <>

@@ -1,6 +1,6 @@
 // Live data for components: shared list-and-watch caches, and polling for data that cannot be watched.
-import { useCallback, useEffect, useState } from "preact/hooks";
-import { ApiError, get, query, stream } from "./api";
+import { useEffect, useState } from "preact/hooks";
+import { ApiError, get, query, streamLines } from "./api";
 import { Cell, useCell } from "./cell";
 import type { KubeObject } from "./kube";
 
@@ -14,9 +14,11 @@ export interface Remote<T> {
 const LINGER_MS = 30_000;
 /** The shortest time between two renders of one cache. */
 const BATCH_MS = 40;
+/** The longest time before a poll that failed for a transient reason is repeated. */
+const RETRY_MS = 2000;
 
-const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
-const isTransient = ({ code }: ApiError) => code === 0 || code === 410 || code === 429 || code >= 500;
+export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+export const isTransient = ({ code }: ApiError) => code === 0 || code === 410 || code === 429 || code >= 500;
 const keyOf = ({ metadata }: KubeObject) => `${metadata.namespace ?? ""} ${metadata.name}`;
 
 type WatchEvent =
@@ -80,18 +82,13 @@ class Cache extends Cell<Remote<KubeObject[]>> {
   private async watch() {
     const { fieldSelector, version: resourceVersion } = this;
     const path = this.path + query({ watch: true, allowWatchBookmarks: true, resourceVersion, fieldSelector });
-    let partial = "";
     let failure: ApiError | undefined;
-    const onText = (text: string) => {
-      const lines = (partial + text).split("\n");
-      partial = lines.pop() ?? "";
-      for (const line of lines.filter(Boolean)) {
-        const event = JSON.parse(line) as WatchEvent;
-        if (event.type === "ERROR") failure = new ApiError(event.object.code, event.object.message);
-        else this.apply(event.type, event.object);
-      }
+    const onLine = (line: string) => {
+      const event = JSON.parse(line) as WatchEvent;
+      if (event.type === "ERROR") failure = new ApiError(event.object.code, event.object.message);
+      else this.apply(event.type, event.object);
     };
-    await stream(path, onText, this.abort.signal);
+    await streamLines(path, onLine, this.abort.signal);
     if (failure) throw failure;
   }
 
@@ -136,10 +133,9 @@ export function useWatch<T extends KubeObject>(resource: string, namespace = "",
   return useCell(cache) as Remote<T[]>;
 }
 
-/** Gets `path` every `periodMs` while the tab is visible, or once if that is 0. A null path gets nothing. */
-export function usePoll<T>(path: string | null, periodMs: number): Remote<T> & { reload: () => void } {
+/** Gets `path` every `periodMs` while the tab is visible, or until it responds if that is 0. Null gets nothing. */
+export function usePoll<T>(path: string | null, periodMs: number): Remote<T> {
   const [result, setResult] = useState<Remote<T> & { path?: string }>({});
-  const [round, setRound] = useState(0);
   useEffect(() => {
     if (path === null) return;
     let isActive = true;
@@ -147,7 +143,7 @@ export function usePoll<T>(path: string | null, periodMs: number): Remote<T> & {
       for (let isFirst = true; isActive; isFirst = false) {
         let pause = periodMs;
         try {
-          if (isFirst || !document.hidden) {
+          if (isFirst || !periodMs || !document.hidden) {
             const data = await get<T>(path);
             if (isActive) setResult({ path, data });
           }
@@ -155,14 +151,24 @@ export function usePoll<T>(path: string | null, periodMs: number): Remote<T> & {
           const error = ApiError.from(thrown);
           const keeps = (last: typeof result) => last.path === path && isTransient(error);
           if (isActive) setResult((last) => ({ path, error, data: keeps(last) ? last.data : undefined }));
-          if (!isTransient(error)) pause = Math.max(pause, 10_000);
+          pause = isTransient(error) ? Math.min(periodMs || RETRY_MS, RETRY_MS) : Math.max(periodMs, 10_000);
         }
-        if (!periodMs) return;
+        if (!pause) return;
         await sleep(pause);
       }
     })();
     return () => void (isActive = false);
-  }, [path, periodMs, round]);
-  const reload = useCallback(() => setRound((count) => count + 1), []);
-  return result.path === path ? { data: result.data, error: result.error, reload } : { reload };
+  }, [path, periodMs]);
+  return result.path === path ? result : {};
+}
+
+/** Renders the component every `periodMs`, or never if that is 0, and returns the time. */
+export function useNow(periodMs: number): number {
+  const [, setTick] = useState(0);
+  useEffect(() => {
+    if (!periodMs) return;
+    const timer = setInterval(() => document.hidden || setTick(Date.now()), periodMs);
+    return () => clearInterval(timer);
+  }, [periodMs]);
+  return Date.now();
 }

@@ -1,7 +1,6 @@
-//! The dashboard's routes for the servers, the timeline and the demo's caption.
+//! The dashboard's routes for the servers and the demo's caption.
 
-use crate::commands::kube::timeline;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
 use skiff_dashboard::{Failure, Upstream};
@@ -16,15 +15,8 @@ pub struct Caption {
     pub text: String,
 }
 
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct Filter {
-    namespace: String,
-    after: u64,
-}
-
 pub(super) fn routes() -> Router<Upstream> {
-    Router::new().route("/local/servers", get(servers)).route("/local/timeline", get(history))
+    Router::new().route("/local/servers", get(servers))
 }
 
 /// The route that only the demo serves.
@@ -34,8 +26,4 @@ pub fn caption_route(caption: watch::Receiver<Caption>) -> Router<Upstream> {
 
 async fn servers(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure> {
     Ok(Json(upstream.api().get("/skiff/servers").await?))
-}
-
-async fn history(State(upstream): State<Upstream>, Query(filter): Query<Filter>) -> Result<Json<Value>, Failure> {
-    Ok(Json(timeline::fetch(&upstream.api(), &filter.namespace, filter.after).await?))
 }

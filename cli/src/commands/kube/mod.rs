@@ -35,7 +35,7 @@ pub mod scale;
 pub mod secrets_encrypt;
 mod target;
 mod terminal;
-pub mod timeline;
+mod timeline;
 pub mod token;
 pub mod token_key;
 pub mod upgrade;

@@ -35,8 +35,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         _ => bail!("specify KIND/NAME, such as node/worker-1 or deployment/web"),
     };
     let (api, namespace) = (options.cluster.api()?, options.cluster.namespace.as_deref());
-    let report = match fetch(&api, namespace.unwrap_or_default(), 0).await {
-        Err(error) if namespace.is_none() && has_code(&error, 403) => fetch(&api, &api.namespace, 0).await,
+    let report = match fetch(&api, namespace.unwrap_or_default()).await {
+        Err(error) if namespace.is_none() && has_code(&error, 403) => fetch(&api, &api.namespace).await,
         other => other,
     };
     let Report { now_ms, mut incidents, .. } = skiff_json::from_value(report?)?;
@@ -61,8 +61,8 @@ fn has_code(error: &anyhow::Error, code: u16) -> bool {
 }
 
 /// Requests the [`Report`] of a namespace, or of all if it is empty.
-pub async fn fetch(api: &Api, namespace: &str, after: u64) -> anyhow::Result<Value> {
-    api.get(&format!("{PATH}?namespace={}&after={after}", encode(namespace))).await.map_err(|mut error| {
+async fn fetch(api: &Api, namespace: &str) -> anyhow::Result<Value> {
+    api.get(&format!("{PATH}?namespace={}", encode(namespace))).await.map_err(|mut error| {
         if let Some(error) = error.downcast_mut::<ApiError>().filter(|error| error.code == 404) {
             let message = "this server records no timeline; upgrade it with `skiff upgrade`";
             error.status = skiff_json::json!({"reason": "NotFound", "message": message});

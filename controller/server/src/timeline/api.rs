@@ -1,4 +1,6 @@
 //! Serves `GET /skiff/timeline` and `GET /skiff/servers`, limited to what the requester may list in the API.
+//!
+//! With `watch=true`, the timeline's response is a line with a report, and then another for each change.
 
 use super::servers::ServerProbe;
 use super::stored::{self, now_ms};
@@ -9,15 +11,24 @@ use axum::body::Body;
 use axum::extract::Query;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt as _};
+use http::header::CONTENT_TYPE;
 use http::{Method, Request, Uri};
 use skiff_api::status::Status;
 use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
+use skiff_store::Watcher;
 use skiff_timeline::{PATH, Report};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
 
 const SERVERS: &str = "/skiff/servers";
 /// Until this long after its last Ingress counts, an incident's rates may not be stored yet.
 const STORE_DELAY_MS: i64 = 2000;
+/// A watch sends the rates that are not stored yet this often.
+const RATES_PERIOD: Duration = Duration::from_millis(250);
+/// A watch then ends. The next one authenticates again, and omits the incidents that were removed.
+const WATCH_TIME: Duration = Duration::from_secs(60);
 
 pub fn service(shared: &Arc<ServerState>) -> Service {
     Service(Arc::new(TimelineService(shared.clone(), Arc::default())))
@@ -31,6 +42,7 @@ struct Filter {
     /// Empty for all namespaces.
     namespace: String,
     after: u64,
+    watch: bool,
 }
 
 fn list(group: &str, resource: &str, namespace: &str) -> Permission {
@@ -57,7 +69,7 @@ impl ExtraService for TimelineService {
         Box::pin(async move {
             let response = match (request.method, request.uri.path()) {
                 (Method::GET, SERVERS) => Ok(Json(probe.report(&shared).await).into_response()),
-                (Method::GET, _) => report(&shared, &request.uri, may).await.map(|report| Json(report).into_response()),
+                (Method::GET, _) => timeline(shared, &request.uri, may).await,
                 _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
             };
             response.unwrap_or_else(|status| error_response(&status))
@@ -65,33 +77,70 @@ impl ExtraService for TimelineService {
     }
 }
 
-async fn report(shared: &ServerState, uri: &Uri, may: PermissionCheck) -> Result<Report, Status> {
-    let Query(Filter { namespace, after }) =
-        Query::try_from_uri(uri).map_err(|e| Status::bad_request(e.body_text()))?;
-    let only = Some(namespace.as_str()).filter(|namespace| !namespace.is_empty());
-    if !may(list("", "pods", &namespace)).await {
-        let scope = only.map_or("all namespaces; choose one".into(), |name| format!("the namespace {name:?}"));
-        return Err(Status::forbidden(
-            "",
-            "",
-            "",
-            &format!("the timeline requires permission to list pods in {scope}"),
-        ));
+async fn timeline(shared: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
+    let Query(filter) = Query::try_from_uri(uri).map_err(|e| Status::bad_request(e.body_text()))?;
+    let mut reader = ReportReader { shared, filter, may, has_unstored_rates: false };
+    if !reader.filter.watch {
+        return Ok(Json(reader.read().await?).into_response());
     }
-    let may_list_nodes = may(list("", "nodes", "")).await;
-    // The rates are those of the whole cluster.
-    let has_traffic_access = may(list("networking.k8s.io", "ingresses", "")).await;
-    let (revision, found) =
-        stored::read(shared, after).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
-    let mut report = Report { now_ms: now_ms(), revision, has_traffic_access, incidents: Vec::new() };
-    for (changed, mut incident) in found.into_iter().rev() {
-        if !has_traffic_access {
-            incident.traffic = None;
-        } else if incident.awaits_traffic(report.now_ms - STORE_DELAY_MS) {
-            stored::with_traffic(shared, |traffic| incident.update_traffic(traffic, report.now_ms));
-            report.revision = report.revision.min(changed - 1);
+    let changes = stored::watch(&reader.shared).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
+    let first = reader.read().await?;
+    let later = stream::unfold((reader, changes), |(mut reader, mut changes)| async move {
+        Some((reader.next_change(&mut changes).await?, (reader, changes)))
+    });
+    let reports = stream::iter([first]).chain(later.take_until(sleep(WATCH_TIME)));
+    let lines = reports.map(|report| skiff_json::to_string(&report).map(|json| json + "\n"));
+    Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
+}
+
+/// Reads one request's reports. Each has the incidents that changed since the one before.
+struct ReportReader {
+    shared: Arc<ServerState>,
+    filter: Filter,
+    may: PermissionCheck,
+    has_unstored_rates: bool,
+}
+
+impl ReportReader {
+    /// Waits for a change that the requester may see. Returns `None` if the watch cannot continue.
+    async fn next_change(&mut self, changes: &mut Watcher) -> Option<Report> {
+        loop {
+            tokio::select! {
+                batch = changes.next() => if batch.ok()?.events.is_empty() { continue },
+                () = sleep(RATES_PERIOD), if self.has_unstored_rates => {}
+            }
+            while changes.try_next().is_some() {}
+            let report = self.read().await.ok()?;
+            if !report.incidents.is_empty() {
+                return Some(report);
+            }
         }
-        report.incidents.extend(incident.restricted(only, may_list_nodes));
     }
-    Ok(report)
+
+    async fn read(&mut self) -> Result<Report, Status> {
+        let (shared, may, namespace) = (&self.shared, &self.may, self.filter.namespace.as_str());
+        let only = Some(namespace).filter(|namespace| !namespace.is_empty());
+        if !may(list("", "pods", namespace)).await {
+            let scope = only.map_or("all namespaces; choose one".into(), |name| format!("the namespace {name:?}"));
+            let message = format!("the timeline requires permission to list pods in {scope}");
+            return Err(Status::forbidden("", "", "", &message));
+        }
+        let may_list_nodes = may(list("", "nodes", "")).await;
+        // The rates are those of the whole cluster.
+        let has_traffic_access = may(list("networking.k8s.io", "ingresses", "")).await;
+        let (revision, found) =
+            stored::read(shared, self.filter.after).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
+        let mut report = Report { now_ms: now_ms(), revision, has_traffic_access, incidents: Vec::new() };
+        for (changed, mut incident) in found.into_iter().rev() {
+            if !has_traffic_access {
+                incident.traffic = None;
+            } else if incident.awaits_traffic(report.now_ms - STORE_DELAY_MS) {
+                stored::with_traffic(shared, |traffic| incident.update_traffic(traffic, report.now_ms));
+                report.revision = report.revision.min(changed - 1);
+            }
+            report.incidents.extend(incident.restricted(only, may_list_nodes));
+        }
+        (self.filter.after, self.has_unstored_rates) = (report.revision, report.revision < revision);
+        Ok(report)
+    }
 }

@@ -2,7 +2,7 @@
 
 use crate::ServerState;
 use skiff_fleet::traffic::BUCKET_MS;
-use skiff_store::{Error, KeyRange, Op, RangeRequest, Txn};
+use skiff_store::{Error, KeyRange, Op, RangeRequest, Txn, WatchError, WatchRequest, Watcher};
 use skiff_timeline::{Incident, TrafficSource, Write};
 
 /// Followed by the incident's ID. It is outside the API's keys, so older servers ignore it.
@@ -20,6 +20,11 @@ pub async fn read(shared: &ServerState, after: u64) -> Result<(u64, Vec<(u64, In
     let changed = found.kvs.iter().filter(|record| record.mod_revision > after);
     let decoded = changed.filter_map(|record| Some((record.mod_revision, skiff_json::from_slice(&record.value).ok()?)));
     Ok((found.revision, decoded.collect()))
+}
+
+/// Watches for future changes of the incidents.
+pub async fn watch(shared: &ServerState) -> Result<Watcher, WatchError> {
+    shared.store.watch(WatchRequest { range: KeyRange::prefix(KEYS), start_revision: 0 }).await
 }
 
 /// Applies writes in one transaction, unless the Raft term has ended.

@@ -1,4 +1,4 @@
-// Headers, cards, badges, meters and tables.
+// Headers, cards, search fields, badges, meters and tables.
 import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
 import type { Tone } from "../kube";
@@ -28,6 +28,19 @@ export function Card({ title, actions, children }: Parent & { title: string; act
       </div>
       {children}
     </section>
+  );
+}
+
+/** The page's search field, which the key / focuses. */
+export function Search({ label, value, onInput }: { label: string; value: string; onInput: (text: string) => void }) {
+  return (
+    <input
+      type="search"
+      aria-label={label}
+      placeholder={label}
+      value={value}
+      onInput={(event) => onInput(event.currentTarget.value)}
+    />
   );
 }
 

@@ -4,6 +4,7 @@ import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError } from "../api";
 import { plain } from "../format";
 import { Icon } from "./icon";
+import { toast } from "./toast";
 
 interface Props {
   title: string;
@@ -11,7 +12,7 @@ interface Props {
   action: string;
   danger?: boolean;
   disabled?: boolean;
-  /** The dialog closes when this resolves, and shows the error when it rejects. */
+  /** The dialog closes when this resolves, and shows the error when it rejects, as a toast if it was closed. */
   onConfirm: () => Promise<unknown>;
   onClose: () => void;
   children?: ComponentChildren;
@@ -32,7 +33,9 @@ export function Confirm({ title, action, danger, disabled, onConfirm, onClose, c
       await onConfirm();
       dialog.current?.close();
     } catch (thrown) {
-      setError(ApiError.from(thrown).message);
+      const { message } = ApiError.from(thrown);
+      if (dialog.current?.open) setError(message);
+      else toast(`${action} failed: ${message}`);
     }
     setBusy(false);
   }

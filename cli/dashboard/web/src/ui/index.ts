@@ -2,7 +2,7 @@
 import "./theme.css";
 import "./components.css";
 
-export { Badge, Card, Meter, PageHeader, Table } from "./basics";
+export { Badge, Card, Meter, PageHeader, Search, Table } from "./basics";
 export { Confirm } from "./confirm";
 export { Icon, type IconName } from "./icon";
 export { Plot } from "./plot";
@@ -10,3 +10,4 @@ export { Empty, Load, Loading, Problem } from "./states";
 export { openTerminal } from "./terminal";
 export { isDark, toggleTheme } from "./theme";
 export { toast, Toasts } from "./toast";
+export { type PlotOptions, usePlot } from "./uplot";

@@ -24,5 +24,5 @@ export async function openTerminal(element: HTMLElement) {
     resize.disconnect();
     terminal.dispose();
   };
-  return { terminal, fit, dispose };
+  return { terminal, dispose };
 }

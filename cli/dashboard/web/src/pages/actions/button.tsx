@@ -12,16 +12,19 @@ export type Right = Parameters<typeof can>;
 /** Names the first right that the user lacks. It is "" if there is none, and undefined until that is known. */
 export function useDenial(rights: Right[]): string | undefined {
   const [denial, setDenial] = useState<string>();
-  const [key, { state }] = [JSON.stringify(rights), useConnection()];
+  const [key, isLive] = [JSON.stringify(rights), useConnection().state === "live"];
   useEffect(() => {
+    if (!isLive) return;
+    let isActive = true;
     const all = JSON.parse(key) as Right[];
     // If the review fails, the API still decides on the action itself.
     void Promise.all(all.map((right) => can(...right).catch(() => true))).then((allowed) => {
       const [verb, , resource, namespace, subresource] = all[allowed.indexOf(false)] ?? [];
       const what = `${resource}${subresource ? `/${subresource}` : ""}${namespace ? ` in ${namespace}` : ""}`;
-      setDenial(verb ? `you may not ${verb} ${what}` : "");
+      if (isActive) setDenial(verb ? `you may not ${verb} ${what}` : "");
     });
-  }, [key, state]);
+    return () => void (isActive = false);
+  }, [key, isLive]);
   return denial;
 }
 

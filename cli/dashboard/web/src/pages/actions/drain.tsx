@@ -4,7 +4,7 @@ import { ApiError, get, query, send } from "../../api";
 import { Cell, useCell } from "../../cell";
 import { count, plain } from "../../format";
 import type { Pod, State } from "../../kube";
-import type { Remote } from "../../store";
+import { type Remote, sleep } from "../../store";
 import { Card, Confirm, Load, Meter, Table, toast } from "../../ui";
 import { controllerOf, fields, pathOf } from "../workloads/model";
 import { StateBadge } from "../workloads/parts";
@@ -27,7 +27,8 @@ const publish = () => drains.set(new Map(drains.value));
 
 export function stopDrain(node: string) {
   const drain = drains.value.get(node);
-  if (drain?.state === "running") drain.state = "stopped";
+  if (drain?.state !== "running") return;
+  drain.state = "stopped";
   publish();
 }
 
@@ -40,10 +41,9 @@ const stays = (pod: Pod) =>
 
 /** What an eviction destroys: the cases for which `kubectl drain` needs --force or --delete-emptydir-data. */
 function loss(pod: Pod): string | undefined {
-  const { volumes = [] } = pod.spec as { volumes?: { emptyDir?: object }[] };
   if (["Succeeded", "Failed"].includes(pod.status?.phase ?? "")) return;
   if (!controllerOf(pod)) return "It has no controller, so nothing replaces it";
-  if (volumes.some(({ emptyDir }) => emptyDir)) return "The data in its emptyDir volumes is deleted";
+  if (pod.spec.volumes?.some(({ emptyDir }) => emptyDir)) return "The data in its emptyDir volumes is deleted";
 }
 
 async function evict({ metadata: { name, namespace, uid } }: Pod, path: string): Promise<Omit<Eviction, "pod">> {
@@ -83,7 +83,7 @@ async function run(node: string, drain: Drain) {
       toast(`Drained ${node}.`);
     }
     publish();
-    await new Promise((resolve) => setTimeout(resolve, ROUND_MS));
+    await sleep(ROUND_MS);
   }
 }
 
@@ -140,7 +140,8 @@ export function DrainProgress({ node }: { node: string }) {
   return (
     <Card title="Drain" actions={state === "running" && <button onClick={() => stopDrain(node)}>Stop</button>}>
       <Meter label={label} value={done} max={total} text={`${done} of ${count(total, "pod")} evicted`} />
-      {total > 0 && (
+      {state === "stopped" && <p>No more pods are evicted. Stopping a drain does not uncordon the node.</p>}
+      {state !== "stopped" && total > 0 && (
         <Table label="Evictions" columns={["Pod", "Status", "Detail"]}>
           {evictions.map((eviction) => (
             <tr>

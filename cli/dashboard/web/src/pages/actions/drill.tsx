@@ -1,10 +1,10 @@
 // A drill: the predicted impact of losing a node, and the impact measured while it is disconnected.
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { ApiError, send } from "../../api";
 import { Cell, useCell } from "../../cell";
 import { duration, plain } from "../../format";
 import { href } from "../../router";
-import { usePoll } from "../../store";
+import { useNow, usePoll } from "../../store";
 import { Badge, Card, Confirm, Load, Meter, Table, toast } from "../../ui";
 
 /** A pod that moves has `node` and `predictedMs`. One that stays down has `reason`. */
@@ -100,11 +100,7 @@ export function DrillDialog({ node, onClose }: { node: string; onClose: () => vo
 }
 
 function Countdown({ drill: { startMs, seconds } }: { drill: Drill }) {
-  const [now, setNow] = useState(Date.now());
-  useEffect(() => {
-    const timer = setInterval(() => setNow(Date.now()), 250);
-    return () => clearInterval(timer);
-  }, []);
+  const now = useNow(250);
   const left = Math.ceil(seconds - Math.max(0, now - startMs) / 1000);
   const text = left > 0 ? `${left} s left` : "Waiting for the node to be Ready";
   return <Meter label="Disconnected" value={seconds - left} max={seconds} text={text} />;

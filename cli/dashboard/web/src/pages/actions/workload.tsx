@@ -9,6 +9,7 @@ import { controllerOf, imagesOf, pathOf, RESOURCES, type Kind, type Template, ty
 import { Action, type Right } from "./button";
 
 const MERGE = "application/merge-patch+json";
+const CAUSE = "kubernetes.io/change-cause";
 
 interface Props {
   kind: Kind;
@@ -81,11 +82,18 @@ const historyOf = (kind: Kind) => (kind === "Deployment" ? "replicasets" : "cont
 const numberOf = (one: Revision) =>
   one.revision ?? Number(one.metadata.annotations?.["deployment.kubernetes.io/revision"]);
 
-function restore(path: string, { spec, data }: Revision) {
+function restore(kind: Kind, workload: Workload, { metadata, spec, data }: Revision) {
+  const path = pathOf(RESOURCES[kind], workload);
   if (!spec) return send("PATCH", path, data, "application/strategic-merge-patch+json");
   const value = structuredClone(spec.template);
   delete value.metadata?.labels?.["pod-template-hash"];
-  return send("PATCH", path, [{ op: "replace", path: "/spec/template", value }], "application/json-patch+json");
+  // The controller copies the Deployment's annotations to the revision, which would otherwise lose its own cause.
+  const annotations = { ...workload.metadata.annotations, [CAUSE]: metadata.annotations?.[CAUSE] };
+  const patch = [
+    { op: "replace", path: "/spec/template", value },
+    { op: "add", path: "/metadata/annotations", value: annotations },
+  ];
+  return send("PATCH", path, patch, "application/json-patch+json");
 }
 
 function RollBack({ kind, workload, onClose }: Props) {
@@ -96,12 +104,12 @@ function RollBack({ kind, workload, onClose }: Props) {
   const [choice, choose] = useState("");
   const chosen = earlier.find((one) => one.metadata.uid === choice) ?? earlier[0];
   const onConfirm = async () => {
-    await restore(pathOf(RESOURCES[kind], workload), chosen);
+    await restore(kind, workload, chosen);
     toast(`Rolling ${name} back to revision ${numberOf(chosen)}.`);
   };
   const describe = (one: Revision) => {
     const { annotations, creationTimestamp = "" } = one.metadata;
-    const facts = [new Date(creationTimestamp).toLocaleString(), annotations?.["kubernetes.io/change-cause"]];
+    const facts = [new Date(creationTimestamp).toLocaleString(), annotations?.[CAUSE]];
     return (
       <span class="reason">
         <span>

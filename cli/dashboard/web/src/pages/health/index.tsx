@@ -1,9 +1,10 @@
 // The Health page: the findings of `skiff doctor`, certificate expiry, backups and versions.
-import { useEffect } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { ApiError, send } from "../../api";
 import { Cell, useCell } from "../../cell";
 import { age, count, plain } from "../../format";
 import type { Node, State, Tone } from "../../kube";
+import { useConnection } from "../../session";
 import { usePoll, useWatch, type Remote } from "../../store";
 import { Badge, Card, Empty, Load, Loading, PageHeader, Problem, Table } from "../../ui";
 import { useDenial } from "../actions/button";
@@ -39,10 +40,13 @@ function Doctor() {
     ["list", "", "nodes"],
     ["get", "", "nodes", "", "proxy"],
   ]);
+  const [openedMs] = useState(Date.now);
+  const isLive = useConnection().state === "live";
   useEffect(() => {
-    if (denial === "" && Date.now() - (checkup.value.atMs ?? 0) > FRESH_MS) void runDoctor();
-  }, [denial]);
-  const problem = denial ? new ApiError(403, denial) : error;
+    if (isLive && denial === "" && openedMs - (checkup.value.atMs ?? 0) > FRESH_MS) void runDoctor();
+  }, [denial, isLive, openedMs]);
+  const unreachable = !isLive && !data && new ApiError(0, "The checks run when the cluster is reachable again.");
+  const problem = denial ? new ApiError(403, denial) : unreachable || error;
   const rows = (tone: Tone, label: string, lines: string[]) =>
     lines.map((line) => (
       <tr>
@@ -52,7 +56,7 @@ function Doctor() {
         <td class="prose">{plain(line)}</td>
       </tr>
     ));
-  const again = !denial && (data ?? error) && (
+  const again = isLive && !denial && (data ?? error) && (
     <button onClick={runDoctor}>
       {isRunning && <span class="spinner" />}
       Run again
@@ -67,7 +71,7 @@ function Doctor() {
           <p role="status">
             <strong>{data.faults.length ? count(data.faults.length, "fault") : "No faults"} found</strong>{" "}
             <span class="muted">
-              at {new Date(atMs).toLocaleTimeString()}: {data.summary}.
+              at {new Date(atMs).toLocaleTimeString()}: {plain(data.summary)}.
             </span>
           </p>
           <Table label="Findings" columns={["Result", "Finding"]}>
@@ -180,8 +184,7 @@ function Versions() {
   const add = (version: string, name: string) => machines.set(version, (machines.get(version) ?? new Set()).add(name));
   for (const { name, version } of data?.servers ?? []) if (version) add(version, name);
   for (const { metadata, status } of nodes.data ?? []) {
-    const { containerRuntimeVersion: version = "unknown" } = (status?.nodeInfo ?? {}) as Record<string, string>;
-    add(version.replace("skiff://", ""), metadata.name);
+    add(status?.nodeInfo?.containerRuntimeVersion?.replace("skiff://", "") ?? "unknown", metadata.name);
   }
   const isMixed = machines.size > 1;
   const verdict = machines.size > 0 && <Badge tone={isMixed ? "warn" : "ok"}>{count(machines.size, "version")}</Badge>;
@@ -210,6 +213,8 @@ function Versions() {
 }
 
 export function Health() {
+  // Without a server, only the kubeconfig's certificates are listed, so a change of state loads them again.
+  const { state } = useConnection();
   return (
     <>
       <PageHeader title="Health" />
@@ -218,7 +223,7 @@ export function Health() {
         <Backups />
         <Versions />
       </div>
-      <Certificates />
+      <Certificates key={state} />
     </>
   );
 }

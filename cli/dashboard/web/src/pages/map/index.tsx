@@ -5,7 +5,7 @@ import { condition, type EndpointSlice, type KubeObject, type Node, type Pod, ty
 import { href } from "../../router";
 import { useNamespace } from "../../session";
 import { usePoll, useWatch } from "../../store";
-import { Empty, Icon, Load, Loading, PageHeader, Problem } from "../../ui";
+import { Empty, Icon, Load, Loading, PageHeader, Problem, Search } from "../../ui";
 import "./map.css";
 import { failoverOf, isLost, type NodeView, viewNodes, viewPod, viewServices } from "./model";
 import { NodeCard } from "./nodes";
@@ -116,13 +116,7 @@ export function ClusterMap() {
   return (
     <>
       <PageHeader title="Cluster map">
-        <input
-          type="search"
-          aria-label="Filter by name or state"
-          placeholder="Filter by name or state"
-          value={filter}
-          onInput={(event) => setFilter(event.currentTarget.value)}
-        />
+        <Search label="Filter by name or state" value={filter} onInput={setFilter} />
       </PageHeader>
       <div class="map-notices" role="status">
         {map.failovers.map((failover) => (

@@ -1,4 +1,5 @@
 // Derives what the map shows from nodes, pods, Services and EndpointSlices.
+import { plain } from "../../format";
 import { condition, type EndpointSlice, type Node, type Pod, podState, type Service, type State } from "../../kube";
 
 const SPARE_FOR = "skiff.dev/spare-for";
@@ -53,7 +54,9 @@ function groupBy<T>(items: T[], keyOf: (item: T) => string): Map<string, T[]> {
 
 export const viewPod = cached((pod: Pod): PodView => {
   const { uid, name, namespace = "", annotations } = pod.metadata;
-  return { ...podState(pod), uid, name, namespace, node: pod.spec.nodeName ?? "", spareFor: annotations?.[SPARE_FOR] };
+  const { label, tone } = podState(pod);
+  const node = pod.spec.nodeName ?? "";
+  return { label: plain(label), tone, uid, name, namespace, node, spareFor: annotations?.[SPARE_FOR] };
 });
 
 const byName = new Intl.Collator("en", { numeric: true }).compare;

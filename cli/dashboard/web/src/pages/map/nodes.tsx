@@ -20,7 +20,7 @@ function PodRow({ pod }: { pod: PodView }) {
         {pod.name}
       </a>
       {pod.spareFor && <span class="tag">spare</span>}
-      <span class={pod.tone === "ok" ? "sr-only" : "map-item-state"}>{plain(pod.label)}</span>
+      <span class={pod.tone === "ok" ? "sr-only" : "map-item-state"}>{pod.label}</span>
     </li>
   );
 }
@@ -39,7 +39,11 @@ function Pods({ pods }: { pods: PodView[] }) {
       {isDense && (
         <div class="squares" role="img" aria-label={summary} onClick={open}>
           {pods.map((pod) => (
-            <i key={pod.uid} class={pod.spareFor ? `${pod.tone} spare` : pod.tone} title={`${pod.name}: ${pod.label}`} />
+            <i
+              key={pod.uid}
+              class={pod.spareFor ? `${pod.tone} spare` : pod.tone}
+              title={`${pod.name}: ${pod.label}`}
+            />
           ))}
         </div>
       )}

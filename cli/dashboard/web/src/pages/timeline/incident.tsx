@@ -1,6 +1,7 @@
 // One incident: its key figures, a choice of workload and time range, and the chart.
 import { useState } from "preact/hooks";
 import { count, duration, plain } from "../../format";
+import { useNow } from "../../store";
 import { Badge, Icon } from "../../ui";
 import { Chart } from "./chart";
 import {
@@ -19,6 +20,8 @@ import {
 
 /** A step that takes longer no longer widens the axis while it lasts. */
 const PENDING_MAX_MS = 60_000;
+/** How often the times of an incident that lasts advance. */
+const CLOCK_MS = 200;
 
 /** In a failover, withdrawal and replacement are those of `workload`. */
 function figures(incident: Incident, workload: Workload | undefined, nowMs: number): [string, string][] {
@@ -78,8 +81,9 @@ function Warning({ children }: { children: string }) {
   );
 }
 
-export function IncidentView(props: { incident: Incident; nowMs: number; hasTrafficAccess: boolean }) {
-  const { incident, nowMs, hasTrafficAccess } = props;
+export function IncidentView(props: { incident: Incident; aheadMs: number; hasTrafficAccess: boolean }) {
+  const { incident, aheadMs, hasTrafficAccess } = props;
+  const nowMs = useNow(incident.endMs === undefined ? CLOCK_MS : 0) + aheadMs;
   const [uid, setUid] = useState<string>();
   const [isWhole, setWhole] = useState(false);
   const workloads = ranked(incident.workloads);

@@ -1,12 +1,11 @@
 // The Timeline page: the history of failovers, rollouts and leader changes, and one of them in detail.
-import { useEffect, useMemo, useState } from "preact/hooks";
-import { query } from "../../api";
+import { useState } from "preact/hooks";
 import { href } from "../../router";
 import { useNamespace } from "../../session";
-import { type Remote, usePoll } from "../../store";
 import { Empty, Icon, type IconName, Load, PageHeader } from "../../ui";
+import { type History, useHistory } from "./history";
 import { IncidentView } from "./incident";
-import { type Incident, type Report, status, subject, title, took } from "./model";
+import { type Incident, status, subject, title, took } from "./model";
 import "./timeline.css";
 
 const TYPES: Record<Incident["type"], { label: string; icon: IconName }> = {
@@ -17,28 +16,6 @@ const TYPES: Record<Incident["type"], { label: string; icon: IconName }> = {
 
 const TIME = new Intl.DateTimeFormat([], { timeStyle: "medium" });
 const DATE = new Intl.DateTimeFormat([], { dateStyle: "short", timeStyle: "short" });
-
-/** Loads the whole history rarely, and the incidents that have changed since then often. */
-function useHistory(namespace: string): Remote<Report> {
-  const all = usePoll<Report>(`/local/timeline${query({ namespace })}`, 20_000);
-  const recent = usePoll<Report>(
-    all.data ? `/local/timeline${query({ namespace, after: all.data.revision })}` : null,
-    150,
-  );
-  const { reload } = all;
-  const failure = !all.data && all.error && all.error.code >= 500 && all.error;
-  useEffect(() => {
-    if (!failure) return;
-    const retry = setTimeout(reload, 1000);
-    return () => clearTimeout(retry);
-  }, [failure, reload]);
-  const data = useMemo(() => {
-    if (!all.data || !recent.data) return all.data;
-    const byId = new Map([...all.data.incidents, ...recent.data.incidents].map((one) => [one.id, one]));
-    return { ...recent.data, incidents: [...byId.values()].sort((a, b) => (a.id < b.id ? 1 : -1)) };
-  }, [all.data, recent.data]);
-  return { data, error: all.error };
-}
 
 function Entry({ incident, isCurrent }: { incident: Incident; isCurrent: boolean }) {
   const { label, tone } = status(incident);
@@ -59,7 +36,7 @@ function Entry({ incident, isCurrent }: { incident: Incident; isCurrent: boolean
   );
 }
 
-function History({ report, id }: { report: Report; id?: string }) {
+function Incidents({ report, id }: { report: History; id?: string }) {
   const [type, setType] = useState("");
   const incidents = report.incidents.filter((one) => !type || one.type === type);
   const current = id ? report.incidents.find((one) => one.id === id) : incidents.at(0);
@@ -69,7 +46,7 @@ function History({ report, id }: { report: Report; id?: string }) {
         <IncidentView
           key={current.id}
           incident={current}
-          nowMs={report.nowMs}
+          aheadMs={report.aheadMs}
           hasTrafficAccess={report.hasTrafficAccess}
         />
       ) : (
@@ -102,9 +79,8 @@ function History({ report, id }: { report: Report; id?: string }) {
   );
 }
 
-export function Timeline({ path }: { path: string[] }) {
-  const history = useHistory(useNamespace());
-  const id = path.at(0);
+function Page({ namespace, id }: { namespace: string; id?: string }) {
+  const history = useHistory(namespace);
   return (
     <>
       <PageHeader title="Timeline">
@@ -119,7 +95,7 @@ export function Timeline({ path }: { path: string[] }) {
       <Load remote={history} what="the timeline">
         {(report) =>
           report.incidents.length ? (
-            <History report={report} id={id} />
+            <Incidents report={report} id={id} />
           ) : (
             <div class="card">
               <Empty title="Nothing has happened yet" icon="timeline">
@@ -132,4 +108,9 @@ export function Timeline({ path }: { path: string[] }) {
       </Load>
     </>
   );
+}
+
+export function Timeline({ path }: { path: string[] }) {
+  const namespace = useNamespace();
+  return <Page key={namespace} namespace={namespace} id={path.at(0)} />;
 }

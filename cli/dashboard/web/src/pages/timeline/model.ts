@@ -1,4 +1,4 @@
-// The incidents of /local/timeline, their wording, and the time axis that shows one.
+// The incidents of /skiff/timeline, their wording, and the time axis that shows one.
 import { duration, plain } from "../../format";
 import type { Tone } from "../../kube";
 
@@ -63,7 +63,6 @@ export interface Incident {
 
 export interface Report {
   nowMs: number;
-  revision: number;
   hasTrafficAccess: boolean;
   incidents: Incident[];
 }

@@ -1,11 +1,8 @@
 // The plot of Ingress requests and errors. It has no axes or padding of its own, so that it lines up with the phases.
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect } from "preact/hooks";
 import type uPlot from "uplot";
-import { useCell } from "../../cell";
-import { isDark } from "../../ui/theme";
+import { type PlotOptions, usePlot } from "../../ui";
 import { type Axis, type Rates, total } from "./model";
-
-const HEIGHT_PX = 120;
 
 interface Props {
   rates: Rates;
@@ -16,9 +13,9 @@ interface Props {
   onPoint: (index?: number) => void;
 }
 
-function options(library: typeof uPlot, props: { current: Props }, element: HTMLElement): uPlot.Options {
+const options: PlotOptions<Props> = (props, style, library) => {
   const series = (tone: string, alpha: string): uPlot.Series => {
-    const stroke = getComputedStyle(element).getPropertyValue(`--${tone}`);
+    const stroke = style.getPropertyValue(`--${tone}`);
     return {
       stroke,
       fill: stroke + alpha,
@@ -33,8 +30,7 @@ function options(library: typeof uPlot, props: { current: Props }, element: HTML
     onPoint(left < 0 ? undefined : Math.floor((plot.posToVal(left, "x") - rates.fromMs) / rates.stepMs));
   };
   return {
-    width: element.clientWidth,
-    height: HEIGHT_PX,
+    height: 120,
     padding: [0, 0, 1, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false }, points: { show: false } },
@@ -46,33 +42,11 @@ function options(library: typeof uPlot, props: { current: Props }, element: HTML
     series: [{}, series("info", "1f"), series("bad", "80")],
     hooks: { setCursor: [point] },
   };
-}
+};
 
 export function RatesPlot(props: Props) {
-  const element = useRef<HTMLDivElement>(null);
-  const latest = useRef(props);
-  latest.current = props;
-  const [plot, setPlot] = useState<uPlot>();
-  const dark = useCell(isDark);
+  const { element, plot } = usePlot(props, options);
   const { rates, axis, max } = props;
-  useEffect(() => {
-    let created: uPlot | undefined;
-    let isActive = true;
-    const resize = new ResizeObserver(([{ contentRect }]) =>
-      created?.setSize({ width: contentRect.width, height: HEIGHT_PX }),
-    );
-    void import("../../lazy/uplot").then(({ uPlot }) => {
-      if (!isActive || !element.current) return;
-      created = new uPlot(options(uPlot, latest, element.current), undefined, element.current);
-      resize.observe(element.current);
-      setPlot(created);
-    });
-    return () => {
-      isActive = false;
-      resize.disconnect();
-      created?.destroy();
-    };
-  }, [dark]);
   useEffect(() => {
     // A last point ends the last interval.
     const [requests, errors] = [rates.requests, rates.errors].map((values) => [...values, values.at(-1) ?? 0]);

@@ -5,7 +5,7 @@ import { podState, type KubeObject, type Pod } from "../../kube";
 import { href } from "../../router";
 import { useNamespace } from "../../session";
 import { useWatch } from "../../store";
-import { Card, Empty, Load, PageHeader } from "../../ui";
+import { Card, Empty, Load, PageHeader, Search } from "../../ui";
 import { WorkloadActions } from "../actions/workload";
 import { controllerOf, fields, isKind, link, RESOURCES, rollout, type Kind, type Workload } from "./model";
 import { Age, LongTable, PodTable, StateBadge } from "./parts";
@@ -67,13 +67,7 @@ function List() {
   return (
     <>
       <PageHeader title="Workloads">
-        <input
-          type="search"
-          aria-label="Filter workloads and pods"
-          placeholder="Filter by name or status"
-          value={filter}
-          onInput={(event) => setFilter(event.currentTarget.value)}
-        />
+        <Search label="Filter by name or status" value={filter} onInput={setFilter} />
       </PageHeader>
       <Card title="Controllers">
         <Load remote={remote} what="workloads">

@@ -2,8 +2,8 @@
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError, query, stream } from "../../api";
 import { count, plain } from "../../format";
-import type { Remote } from "../../store";
-import { Empty, Load } from "../../ui";
+import { isTransient, type Remote, sleep } from "../../store";
+import { Empty, Load, Search } from "../../ui";
 
 const LINES_MAX = 5000;
 /** A longer line is split, which bounds the memory. */
@@ -23,39 +23,40 @@ function append(lines: string[], text: string) {
 
 /** Streams a log from its tail. A new `run` or a broken stream starts over, so no line is lost or repeated. */
 function useLog(path: string, run: string, isLive: boolean): Remote<string[]> {
-  const [log, setLog] = useState<Remote<string[]>>({});
+  const [log, setLog] = useState<Remote<string[]> & { path?: string }>({});
   useEffect(() => {
     const abort = new AbortController();
     let lines: string[] = [];
-    let isChanged = true;
+    let [isChanged, hasLines] = [true, false];
     const publish = () => {
       if (!isChanged || abort.signal.aborted) return;
       isChanged = false;
       const shown = lines.at(-1) ? lines : lines.slice(0, -1);
-      setLog({ data: shown.map((line) => plain(line.replace(/\r$/, ""))) });
+      setLog({ path, data: shown.map((line) => plain(line.replace(/\r$/, ""))) });
     };
     const onText = (text: string) => {
       append(lines, text);
-      isChanged = true;
+      isChanged = hasLines = true;
     };
     const timer = setInterval(() => lines.length && publish(), RENDER_MS);
     void (async () => {
       for (let retries = true; retries && !abort.signal.aborted;) {
         [lines, isChanged] = [[], true];
-        // An empty log sends nothing, so silence counts as empty.
-        const silence = setTimeout(publish, RETRY_MS);
+        // An empty log sends nothing, so silence counts as empty, unless the log has had lines.
+        const silence = setTimeout(() => hasLines || publish(), RETRY_MS);
         try {
           await stream(path, onText, abort.signal);
           publish();
           retries = isLive;
         } catch (thrown) {
           const error = ApiError.from(thrown);
-          retries = error.code === 0 || error.code >= 500;
+          retries = isTransient(error);
           isChanged = false;
-          if (!abort.signal.aborted) setLog((last) => ({ error, data: retries ? last.data : undefined }));
+          const kept = (last: typeof log) => (retries && last.path === path ? last.data : undefined);
+          if (!abort.signal.aborted) setLog((last) => ({ path, error, data: kept(last) }));
         }
         clearTimeout(silence);
-        await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+        await sleep(RETRY_MS);
       }
     })();
     return () => {
@@ -63,7 +64,7 @@ function useLog(path: string, run: string, isLive: boolean): Remote<string[]> {
       clearInterval(timer);
     };
   }, [path, run, isLive]);
-  return log;
+  return log.path === path ? log : {};
 }
 
 function Lines({ lines, search }: { lines: string[]; search: string }) {
@@ -121,13 +122,7 @@ export function Logs({ pod, container, restarts, isRunning }: Props) {
   return (
     <>
       <div class="row log-tools">
-        <input
-          type="search"
-          aria-label="Search the log"
-          placeholder="Search the log"
-          value={search}
-          onInput={(event) => setSearch(event.currentTarget.value)}
-        />
+        <Search label="Search the log" value={search} onInput={setSearch} />
         {toggle("follow", "Follow")}
         {toggle("timestamps", "Timestamps")}
         {restarts > 0 && toggle("previous", "Previous run")}

@@ -17,7 +17,6 @@ type Emulator = Awaited<ReturnType<typeof openTerminal>>["terminal"];
 /** Connects the emulator to a new shell, and returns the function that disconnects it. */
 function attach(terminal: Emulator, path: string, onEnd: (status: ApiError) => void): () => void {
   IGNORED_OSC.forEach((code) => terminal.parser.registerOscHandler(code, () => true));
-  terminal.attachCustomKeyEventHandler(({ key, shiftKey }) => !(key === "Tab" && shiftKey));
   const session = socket(path);
   const send = (channel: number, text: string) => {
     if (session.readyState === WebSocket.OPEN)
