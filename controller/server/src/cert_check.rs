@@ -22,6 +22,10 @@ pub fn check(view: &SharedView, members: &Store, trust: &Trust, der: &[u8]) -> R
     if !trust.is_trusted_issuer(der) {
         return Err("this certificate is from a CA that is no longer trusted; get one from the new CA".into());
     }
+    // Most requests are a user's, and each of the functions below parses the certificate again.
+    if !matches!(skiff_identity::organization(der).as_deref(), Some("system:nodes" | "system:skiff-servers")) {
+        return Ok(());
+    }
     if nodes::is_server(der) {
         let key = skiff_identity::certificate_key_hash(der).ok_or("the certificate cannot be read")?;
         return members
