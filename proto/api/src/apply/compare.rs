@@ -77,7 +77,7 @@ fn at(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
     NodeDiff::new(old.is_some(), new.is_some(), differs, below)
 }
 
-fn is_same_number(old: Option<&Value>, new: Option<&Value>) -> bool {
+pub(super) fn is_same_number(old: Option<&Value>, new: Option<&Value>) -> bool {
     matches!((old, new), (Some(Value::Number(a)), Some(Value::Number(b))) if a.as_f64() == b.as_f64())
 }
 

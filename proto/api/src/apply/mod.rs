@@ -6,6 +6,7 @@
 
 mod compare;
 mod managers;
+mod outline;
 mod path;
 mod set;
 mod typed;
@@ -205,12 +206,22 @@ pub fn track_update(
     if managers.0.is_empty() && old.is_some() {
         return;
     }
-    let ignored = reset_fields(kind, subresource).union(FieldSet::of(&["metadata", "managedFields"]));
+    let ignored = || reset_fields(kind, subresource).union(FieldSet::of(&["metadata", "managedFields"]));
     let before = match old {
         Some(old) => Cow::Borrowed(old),
         None => Cow::Owned(new_object(schema, meta::api_version(new), meta::kind(new))),
     };
-    let changed = compare(schema_ref, &before, new, &ignored);
+    let changes = || compare(schema_ref, &before, new, &ignored());
+    let changed = match managers.0.is_empty() && kind.is_builtin() && subresource.is_empty() {
+        true => {
+            let owned = || changes().written.difference(&UNOWNED_FIELDS);
+            Comparison {
+                written: outline::cached(&schema.name, schema_ref, [&before, new], owned),
+                ..Default::default()
+            }
+        }
+        false => changes(),
+    };
     let mut applier = Manager {
         name: manager.into(),
         operation,

@@ -119,3 +119,22 @@ fn kubectl_takes_over_client_side_apply() {
     assert_eq!(taken["data"], json!({"a": "2", "b": "1"}));
     assert_eq!(owners(&taken)["kubectl/Apply"], json!({"f:data": {"f:a": {}}}));
 }
+
+/// Each pod differs from the one before it in something that the cached fields of a create depend on, or in a value.
+#[test]
+fn creates_of_similar_objects_own_their_own_fields() {
+    let kind = crate::kinds::by_kind("", "v1", "Pod").expect("a kind");
+    let owned = |labels: Value, container: Value| {
+        let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": labels},
+            "spec": {"containers": [container]}});
+        track_update(&kind, None, &mut pod, "m", Operation::Update, "", Timestamp::UNIX_EPOCH);
+        pod["metadata"]["managedFields"][0]["fieldsV1"].to_string()
+    };
+    let first = owned(json!({"a": "1"}), json!({"name": "web", "image": "i"}));
+    let expected = r#"{"f:metadata":{"f:labels":{".":{},"f:a":{}}},"f:spec":{"f:containers":{"k:{\"name\":\"web\"}":{".":{},"f:image":{},"f:name":{}}}}}"#;
+    assert_eq!(first, expected);
+    assert_eq!(owned(json!({"a": "2"}), json!({"name": "web", "image": "j"})), first);
+    assert_eq!(owned(json!({"b": "2"}), json!({"name": "web", "image": "j"})), first.replace("f:a\"", "f:b\""));
+    assert_eq!(owned(json!({"a": "2"}), json!({"name": "db", "image": "j"})), first.replace("web", "db"));
+    assert_eq!(owned(json!({"a": "2"}), json!({"name": "web"})), first.replace("\"f:image\":{},", ""));
+}
