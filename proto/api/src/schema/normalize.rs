@@ -17,32 +17,37 @@ impl TypeDef {
 
     /// Like [`TypeDef::normalize`], but skips the objects that `obj` shares with `before`, which is normalized.
     pub fn normalize_changes(&self, obj: &mut Value, before: &Value) {
-        if let Some(map) = obj.as_object_mut() {
-            normalize_object(self, map, before);
+        if let Some(normalized) = obj.as_object().and_then(|map| normalized_object(self, map, before)) {
+            *obj = Value::Object(normalized);
         }
     }
 }
 
-/// Iterates over the object's members, because a type has many more fields than an object uses.
-fn normalize_object(def: &TypeDef, map: &mut Map, before: &Value) {
+/// The normalized object, or `None` if it is normalized already and so can stay shared.
+fn normalized_object(def: &TypeDef, map: &Map, before: &Value) -> Option<Map> {
     if before.as_object().is_some_and(|before| before.is_copy_of(map)) || def.fields.iter().all(Field::is_preserved) {
-        return;
+        return None;
     }
-    map.retain(|key, value| {
-        let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { return true };
-        if !value.is_null() {
-            normalize_value(&field.shape, value, &before[key]);
-            if !counts_as_absent(field, value) {
-                return true;
-            }
+    let mut changed: Option<Map> = None;
+    // A type has many more fields than an object uses, so this iterates over the members.
+    for (key, value) in map {
+        let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { continue };
+        let normalized = normalized_value(&field.shape, value, &before[key]);
+        let is_absent = value.is_null() || counts_as_absent(field, normalized.as_ref().unwrap_or(value));
+        match if is_absent { absent(field) } else { normalized } {
+            Some(Value::Null) if value.is_null() => {}
+            Some(new) => drop(changed.get_or_insert_with(|| map.clone()).insert(key.clone(), new)),
+            None if is_absent => drop(changed.get_or_insert_with(|| map.clone()).shift_remove(key)),
+            None => {}
         }
-        absent(field).map(|instead| *value = instead).is_some()
-    });
+    }
     for field in def.fields.iter().filter(|field| matches!(field.absent, Absent::Zero | Absent::Null)) {
         if !map.contains_key(&field.name) {
-            map.extend(absent(field).map(|instead| (field.name.to_string(), instead)));
+            let member = absent(field).map(|instead| (field.name.to_string(), instead));
+            changed.get_or_insert_with(|| map.clone()).extend(member);
         }
     }
+    changed
 }
 
 fn counts_as_absent(field: &Field, value: &Value) -> bool {
@@ -73,11 +78,7 @@ fn zero(shape: &Shape) -> Value {
         Shape::Bool => false.into(),
         Shape::Quantity => "0".into(),
         Shape::Any | Shape::Time | Shape::MicroTime | Shape::List(_) | Shape::Map(_) => Value::Null,
-        Shape::Object(def) => {
-            let mut map = Map::new();
-            normalize_object(def.get(), &mut map, &Value::Null);
-            Value::Object(map)
-        }
+        Shape::Object(def) => normalized_object(def.get(), &Map::new(), &Value::Null).unwrap_or_default().into(),
     }
 }
 
@@ -103,45 +104,45 @@ fn is_empty_collection(value: &Value) -> bool {
     }
 }
 
-fn normalize_value(shape: &Shape, value: &mut Value, before: &Value) {
-    match (shape, &mut *value) {
-        (Shape::Object(def), Value::Object(map)) => normalize_object(def.get(), map, before),
+/// The normalized value, or `None` if it is normalized already.
+fn normalized_value(shape: &Shape, value: &Value, before: &Value) -> Option<Value> {
+    let text = match (shape, value) {
+        (Shape::Object(def), Value::Object(map)) => return normalized_object(def.get(), map, before).map(Value::from),
         (Shape::List(list), Value::Array(items)) => {
-            items.iter_mut().enumerate().for_each(|(at, item)| normalize_item(&list.item, item, &before[at]));
+            let mut changed: Option<Vec<Value>> = None;
+            for (at, item) in items.iter().enumerate() {
+                if let Some(item) = normalized_item(&list.item, item, &before[at]) {
+                    changed.get_or_insert_with(|| items.clone())[at] = item;
+                }
+            }
+            return changed.map(Value::Array);
         }
-        (Shape::Map(map), Value::Object(members))
-            if before.as_object().is_none_or(|before| !before.is_copy_of(members)) =>
-        {
-            members.values_mut().for_each(|member| normalize_item(&map.value, member, &Value::Null));
+        (Shape::Map(map), Value::Object(members)) if !value.is_copy_of(before) => {
+            let mut changed: Option<Map> = None;
+            for (key, member) in members {
+                if let Some(member) = normalized_item(&map.value, member, &Value::Null) {
+                    changed.get_or_insert_with(|| members.clone())[key] = member;
+                }
+            }
+            return changed.map(Value::Object);
         }
         // Base64 may be line-wrapped or have non-zero trailing bits. The canonical form works with every decoder.
-        (Shape::Bytes, Value::String(text)) => base64::normalize(text),
-        (Shape::Quantity, _) => {
-            if let Some(quantity) = Quantity::from_value(value) {
-                *value = quantity.to_string().into();
-            }
+        (Shape::Bytes, Value::String(text)) => {
+            let mut text = text.clone();
+            base64::normalize(&mut text);
+            text
         }
-        (Shape::Time, Value::String(text)) => {
-            if let Some(at) = meta::parse_time(text) {
-                *value = meta::format_time(at).into();
-            }
-        }
-        (Shape::MicroTime, Value::String(text)) => {
-            if let Some(at) = meta::parse_time(text) {
-                *value = meta::format_micro_time(at).into();
-            }
-        }
-        _ => {}
-    }
+        (Shape::Quantity, _) if !value.is_null() => Quantity::from_value(value)?.to_string(),
+        (Shape::Time, Value::String(text)) if value != before => meta::format_time(meta::parse_time(text)?),
+        (Shape::MicroTime, Value::String(text)) => meta::format_micro_time(meta::parse_time(text)?),
+        _ => return None,
+    };
+    (*value != text).then(|| text.into())
 }
 
 /// List items and map values are not pointers, so null becomes the zero value.
-fn normalize_item(shape: &Shape, item: &mut Value, before: &Value) {
-    if item.is_null() {
-        *item = zero(shape);
-    } else {
-        normalize_value(shape, item, before);
-    }
+fn normalized_item(shape: &Shape, item: &Value, before: &Value) -> Option<Value> {
+    if item.is_null() { Some(zero(shape)) } else { normalized_value(shape, item, before) }
 }
 
 #[cfg(test)]
