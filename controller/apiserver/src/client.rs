@@ -15,7 +15,6 @@ use crate::reply::Reply;
 use crate::request_trace::RequestTrace;
 use crate::state::State;
 use crate::storage::encode::Stored;
-use crate::storage::peek::peek_text;
 use crate::verbs::delete_options::{DeleteOptions, options_body};
 use crate::verbs::watch::{WatchEvent, WatchStream};
 use bytes::Bytes;
@@ -33,7 +32,6 @@ pub struct Client {
     user: UserInfo,
     agent: String,
     fence: Option<Term>,
-    terse: bool,
 }
 
 /// Objects and the revision of the store at which they were read.
@@ -98,7 +96,7 @@ impl Select {
 impl Client {
     pub(crate) fn new(state: Arc<State>, user: UserInfo) -> Self {
         let agent = user.name.rsplit(':').next().unwrap_or_default().to_string();
-        Client { state, user, agent, fence: None, terse: false }
+        Client { state, user, agent, fence: None }
     }
 
     /// A client whose writes are rejected once `term` ends, for work that only the leader may do.
@@ -114,12 +112,6 @@ impl Client {
     /// A client that uses `manager` as its field manager.
     pub fn with_manager(&self, manager: &str) -> Self {
         Client { agent: manager.into(), ..self.clone() }
-    }
-
-    /// A client whose writes return only the name and the resourceVersion. Decoding an unused result costs as much as
-    /// the write.
-    pub fn without_results(&self) -> Self {
-        Client { terse: true, ..self.clone() }
     }
 
     pub fn user(&self) -> &UserInfo {
@@ -189,17 +181,6 @@ impl Client {
         reply
     }
 
-    /// Decodes the result of a write.
-    fn written(&self, reply: Reply) -> Result<Value, Status> {
-        match reply {
-            Reply::Object { object, .. } if self.terse => {
-                let name = peek_text(&object.bytes, &["metadata", "name"]);
-                Ok(json!({"metadata": {"name": name, "resourceVersion": object.revision.to_string()}}))
-            }
-            reply => value(reply),
-        }
-    }
-
     pub async fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Result<Value, Status> {
         value(self.run(kind, "get", namespace, name, "", Query::default(), Body::Empty).await?)
     }
@@ -245,13 +226,13 @@ impl Client {
     }
 
     pub async fn create(&self, kind: &Kind, namespace: &str, object: Value) -> Result<Value, Status> {
-        self.written(self.run(kind, "create", namespace, "", "", Query::default(), Body::Value(object)).await?)
+        value(self.run(kind, "create", namespace, "", "", Query::default(), Body::Value(object)).await?)
     }
 
     /// Replaces an object. If it has a resourceVersion, that must be the current one.
     pub async fn update(&self, kind: &Kind, namespace: &str, object: Value) -> Result<Value, Status> {
         let name = skiff_api::meta::name(&object).to_string();
-        self.written(self.run(kind, "update", namespace, &name, "", Query::default(), Body::Value(object)).await?)
+        value(self.run(kind, "update", namespace, &name, "", Query::default(), Body::Value(object)).await?)
     }
 
     /// Replaces the status of an object.
@@ -268,9 +249,7 @@ impl Client {
         object: Value,
     ) -> Result<Value, Status> {
         let name = skiff_api::meta::name(&object).to_string();
-        self.written(
-            self.run(kind, "update", namespace, &name, subresource, Query::default(), Body::Value(object)).await?,
-        )
+        value(self.run(kind, "update", namespace, &name, subresource, Query::default(), Body::Value(object)).await?)
     }
 
     /// `subresource` is empty, or for example `status`.
@@ -289,7 +268,7 @@ impl Client {
             query.set("force", if force { "true" } else { "false" });
         }
         let body = Body::Raw { bytes: Bytes::from(patch.to_string()), media: how.media().into() };
-        self.written(self.run(kind, "patch", namespace, name, subresource, query, body).await?)
+        value(self.run(kind, "patch", namespace, name, subresource, query, body).await?)
     }
 
     /// Returns the object if its deletion is still pending, otherwise a success Status.
@@ -300,7 +279,7 @@ impl Client {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<Value, Status> {
-        self.written(self.run(kind, "delete", namespace, name, "", Query::default(), options_body(options)).await?)
+        value(self.run(kind, "delete", namespace, name, "", Query::default(), options_body(options)).await?)
     }
 
     pub async fn delete_collection(&self, kind: &Kind, select: &Select, options: &DeleteOptions) -> Result<(), Status> {
@@ -346,7 +325,7 @@ impl Client {
     pub async fn finalize_namespace(&self, namespace: Value) -> Result<Value, Status> {
         let kind = builtin("", "namespaces")?;
         let name = skiff_api::meta::name(&namespace).to_string();
-        self.written(self.run(&kind, "update", "", &name, "finalize", Query::default(), Body::Value(namespace)).await?)
+        value(self.run(&kind, "update", "", &name, "finalize", Query::default(), Body::Value(namespace)).await?)
     }
 
     /// Requests a service account token through the `token` subresource.

@@ -33,7 +33,7 @@ impl LeaderContext {
             skiff_reconcile::MANAGER => UserInfo::new(account, []),
             account => UserInfo::service_account("kube-system", account, ""),
         };
-        let client = self.api.client(user).with_manager("kube-controller-manager").without_results();
+        let client = self.api.client(user).with_manager("kube-controller-manager");
         if bug!("not_fenced") { client } else { client.fenced(self.term) }
     }
 }

@@ -59,7 +59,7 @@ impl NodeClients {
     /// Returns an API client that acts as the node.
     fn node(&self, name: &str) -> Client {
         let user = UserInfo::new(format!("system:node:{name}"), ["system:nodes", "system:authenticated"]);
-        self.api.client(user).with_manager("skiff-agent").without_results()
+        self.api.client(user).with_manager("skiff-agent")
     }
 
     /// Returns an API client that acts as this server, for handling joins.

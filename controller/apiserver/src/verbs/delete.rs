@@ -148,6 +148,7 @@ pub async fn delete_one(
         let step = plan(&kind, &object, &options, state.now());
         let mut write = Write { key: key.clone(), expected: current.revision, fence: call.fence, ..Default::default() };
         let removed = matches!(step, Step::Remove(_));
+        let is_finishing = matches!(&step, Step::Mark(new) if is_finished(&kind, new)) && !options.dry_run;
         let bytes = match step {
             Step::Stay => return Ok(Reply::ok(&kind, current)),
             Step::Mark(new) => {
@@ -167,7 +168,7 @@ pub async fn delete_one(
             }
             // A pod with no grace period is marked first, so that watchers see the change, and then removed. The
             // resourceVersion precondition applied to the first step only.
-            Committed::Done(stored) if !removed && is_finished(&kind, &stored.decode()) && !options.dry_run => {
+            Committed::Done(stored) if is_finishing => {
                 options.uid = Some(meta::uid(&object).to_owned());
                 options.resource_version = None;
                 checks = if checks == DeleteAdmission::Full { DeleteAdmission::RulesOnly } else { checks };

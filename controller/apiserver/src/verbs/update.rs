@@ -227,6 +227,8 @@ async fn attempt_change(
             Committed::Raced => None,
         });
     }
+    // Freed before the wait, so that the next request reuses the memory while it is in the CPU's cache.
+    drop(new);
     if is_same(&bytes, &current.bytes) {
         return Ok(Some(Reply::ok(&kind, current.clone())));
     }

@@ -42,7 +42,7 @@ pub async fn apply(api: &ApiServer, document: &Document) -> Result<(), Failure> 
         let problem = format!("{} has no such kind; check the spelling, or add its CRD", meta::api_version(object));
         return Err(failure(document, "kind", &problem, true));
     };
-    let client = api.client(UserInfo::apiserver()).with_manager(FIELD_MANAGER).without_results();
+    let client = api.client(UserInfo::apiserver()).with_manager(FIELD_MANAGER);
     let how = PatchType::Apply { force: true };
     let applied = client.patch(&kind, namespace(document), meta::name(object), "", how, object).await;
     applied.map(drop).map_err(|status| rejection(document, &status))

@@ -1,11 +1,10 @@
 //! Dotted field paths for field selectors, such as `spec.nodeName`.
 
-use crate::meta;
 use skiff_json::Value;
 
 /// The string at a field's path, or empty if it is missing.
 pub(crate) fn text(obj: &Value, field: &str) -> String {
-    meta::str_at(obj, &path(field)).to_string()
+    field.split('.').try_fold(obj, |value, key| value.get(key)).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
 /// Splits a field path into its keys.
