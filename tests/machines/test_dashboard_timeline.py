@@ -77,3 +77,9 @@ def test_the_demo_has_a_caption_for_each_step(bench):
         expect(incident).to_contain_text(re.compile("Failover of a3.*Ingress traffic"))
         expect(caption).to_contain_text(re.compile("11 of 11.*That was the demo"))
         expect(page.get_by_role("region", name="History")).to_contain_text("became leader")
+        demo.send_signal(signal.SIGINT)
+        output = demo.stdout.read()
+        print(output)
+        # The time limits are for a machine that does not also run a browser, and `tests/run demo` checks them.
+        assert not [line for line in output.splitlines() if "<-- FAILED" in line and " at most " not in line]
+        assert re.search(r"\b31 checks (passed|failed)", output)
