@@ -131,8 +131,8 @@ impl<'r> Check<'r> {
         let (mut tried, mut last) = (Vec::new(), "auth-url leads to no usable address".to_owned());
         for _ in 0..ATTEMPTS_MAX {
             let Some(pod) = self.pool.next(&server.addresses, &tried, tls) else { break };
-            let (_busy, request) = (InFlightGuard::new(pod.clone()), self.auth_request(auth, &server.path)?);
-            match pod.send(request, server.protocol).await {
+            let (_busy, mut request) = (InFlightGuard::new(pod.clone()), self.auth_request(auth, &server.path)?);
+            match pod.send(&mut request, server.protocol).await {
                 Ok(response) => return Ok(response.into_parts().0),
                 Err(error) => last = error.into_reason(),
             }
@@ -172,7 +172,7 @@ impl<'r> Check<'r> {
 
     fn auth_request(&self, auth: &ExternalAuth, path: &PathAndQuery) -> Result<Request<Upload>, String> {
         let Variables { scheme, method, target, .. } = self.request;
-        let mut request = Request::new(Upload::empty());
+        let mut request = Request::new(Upload::default());
         *request.method_mut() = auth.method.parse().map_err(|_| "auth-method is invalid")?;
         *request.uri_mut() = path.clone().into();
         let all = request.headers_mut();

@@ -20,6 +20,8 @@ use tokio::time::timeout;
 use tokio_rustls::StartHandshake;
 
 use crate::activity::Activity;
+use crate::batch::Batched;
+use crate::head_timer::HeadTimer;
 use crate::headers::ClientInfo;
 use crate::limiter::ClientStream;
 use crate::pool::{ATTEMPTS_MAX, InFlightGuard, PodEndpoint};
@@ -162,7 +164,7 @@ impl ConnectionHandler {
         });
         if !is_http2 {
             let mut builder = http1::Builder::new();
-            builder.timer(TokioTimer::new()).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
+            builder.timer(HeadTimer::new()).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
             let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
             return connection.await.map_err(io::Error::other);
         }
@@ -170,16 +172,17 @@ impl ConnectionHandler {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_INTERVAL);
         builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);
+        let [stream, batch] = Batched::pair(stream);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
         tokio::select! {
-            ended = &mut connection => return ended.map_err(io::Error::other),
+            ended = batch.drive(connection.as_mut()) => return ended,
             () = visits.idle(self.head_timeout) => {}
             () = drain => {}
         }
         connection.as_mut().graceful_shutdown();
         // A client that ignores GOAWAY is disconnected after a second timeout.
         tokio::select! {
-            ended = &mut connection => ended.map_err(io::Error::other),
+            ended = batch.drive(connection) => ended,
             () = visits.idle(2 * self.head_timeout) => Ok(()),
         }
     }

@@ -19,6 +19,7 @@
 //! | [`table`] | routes, certificates and backend endpoints |
 //! | `headers` | hop-by-hop and forwarding headers. Pure |
 //! | `upload`, `response` | request and response bodies |
+//! | `http1` | the HTTP/1.1 client for pods |
 //! | `pool` | connection pooling and load balancing |
 //! | `mirror`, `tee` | request and body mirroring |
 //! | `proxy` | proxying of one request |
@@ -26,6 +27,8 @@
 //! | `quota`, `tunnel` | per-namespace connection quota, and upgraded connections |
 //! | `proxy_protocol` | client addresses behind a load balancer |
 //! | `tls`, `connection` | one client connection: HTTP or passthrough |
+//! | `batch`, `head_timer` | batched HTTP/2 writes, and the HTTP/1 header timeout |
+//! | `workers` | the threads that serve connections |
 //! | `udp`, `flows` | UDP sockets and flow tracking |
 //! | `listen` | opens ports while there are routes for them |
 //! | `sockets` | listening sockets, inherited from the previous process and passed to the next |
@@ -37,6 +40,7 @@
 mod access;
 mod activity;
 mod annotated;
+mod batch;
 pub mod certificates;
 mod changes;
 mod clients;
@@ -46,8 +50,10 @@ mod cors;
 mod denied;
 mod filters;
 mod flows;
+mod head_timer;
 mod headers;
 mod hosts;
+mod http1;
 mod ingresses;
 mod limiter;
 mod listen;
@@ -70,6 +76,7 @@ mod tunnel;
 mod udp;
 mod upload;
 mod variables;
+mod workers;
 
 pub use certificates::Certificates;
 pub use limiter::ClientLimits;

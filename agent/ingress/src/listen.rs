@@ -30,6 +30,7 @@ use crate::sockets::Sockets;
 use crate::table::Table;
 use crate::tls;
 use crate::udp::UdpPort;
+use crate::workers::Workers;
 
 /// Retry interval for a port that is in use.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -97,6 +98,7 @@ impl Server {
         let response_counts = Default::default();
         let proxy = Arc::new(Proxy {
             table,
+            workers: Workers::default(),
             pool,
             mirrors,
             quota,
@@ -259,9 +261,10 @@ async fn accept_loop(shared_state: Arc<Shared>, listener: TcpListener, handler: 
             Ok((stream, from)) => {
                 // Acquired after `accept`, so that idle listeners hold no slots.
                 let Some(permit) = shared_state.limiter.acquire().await else { return };
-                let (shared_state, handler, from) = (shared_state.clone(), handler.clone(), from.ip().to_canonical());
-                tokio::spawn(async move {
-                    if let Err(error) = admit(&shared_state, &handler, (stream, permit), from).await {
+                let (shared, handler, from) = (shared_state.clone(), handler.clone(), from.ip().to_canonical());
+                let stream = stream.into_std();
+                shared_state.proxy.workers.spawn(async move {
+                    if let Err(error) = admit(&shared, &handler, (stream, permit), from).await {
                         tracing::debug!(%from, port, %error, "client connection failed");
                     }
                 });
@@ -277,9 +280,11 @@ async fn accept_loop(shared_state: Arc<Shared>, listener: TcpListener, handler: 
 async fn admit(
     shared_state: &Shared,
     handler: &ConnectionHandler,
-    (mut stream, permit): (TcpStream, OwnedSemaphorePermit),
+    (stream, permit): (io::Result<std::net::TcpStream>, OwnedSemaphorePermit),
     mut client: IpAddr,
 ) -> io::Result<()> {
+    // Registers the socket with this thread's runtime.
+    let mut stream = TcpStream::from_std(stream?)?;
     // Limits apply to the real client behind a load balancer.
     if (shared_state.relays)(client) {
         let named = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream, client)).await?;

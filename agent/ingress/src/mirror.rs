@@ -4,7 +4,7 @@
 //! Source: Gateway API reference, `HTTPRequestMirrorFilter`.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,10 +52,12 @@ impl Mirrors {
             return;
         };
         let (body, progress) = request.body_mut().copy(&self.bytes);
-        let (copy, busy) = (with_head_of(request, body), InFlightGuard::new(pod.clone()));
+        let (mut copy, busy) = (with_head_of(request, body), InFlightGuard::new(pod.clone()));
         tokio::spawn(async move {
             let _held = (permit, busy);
-            let Some(Ok(response)) = progress.with_idle_timeout(MIRROR_TIMEOUT, pod.send(copy, protocol)).await else {
+            let Some(Ok(response)) =
+                progress.with_idle_timeout(MIRROR_TIMEOUT, pin!(pod.send(&mut copy, protocol))).await
+            else {
                 tracing::debug!(pod = %pod.at, "mirror backend did not respond");
                 return;
             };

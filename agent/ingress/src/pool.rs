@@ -9,26 +9,26 @@ use std::time::Duration;
 use http::header::HOST;
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, Uri, Version};
-use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::body::Body as _;
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::clients::Slot;
 use crate::connector::Connector;
+use crate::http1::body::PodBody;
+use crate::http1::connection::{Connection, IdleConnections, Stream};
+use crate::http1::exchange;
 use crate::table::BackendProtocol;
 use crate::trust::WithId;
-use crate::upload::Upload;
+use crate::upload::{Upload, with_head_of};
+use crate::workers::{self, THREADS};
 
 /// Connect timeout. In-cluster pods accept immediately, so another pod is tried after this.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than the connect timeout, because the TLS handshake needs the pod's process, which may be busy.
 const BACKEND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum idle connections per pod, and their idle timeout.
-const IDLE_MAX: usize = 256;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// HTTP/2 keep-alive ping interval.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -37,11 +37,6 @@ pub const ATTEMPTS_MAX: usize = 3;
 
 /// The backend TLS connector, or `None` for plaintext.
 pub type BackendConnector<'t> = Option<&'t Arc<WithId<Connector>>>;
-
-/// A plaintext or TLS connection to a pod.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// Connections and load counters for all backend pods.
 #[derive(Default)]
@@ -56,9 +51,10 @@ pub struct PodEndpoint {
     tls: Option<Arc<WithId<Connector>>>,
     /// Requests whose responses are not yet complete.
     in_flight: AtomicUsize,
-    idle: Mutex<Vec<(Instant, http1::SendRequest<Upload>)>>,
-    /// The HTTP/2 connection, shared by all requests.
-    shared: Mutex<Option<http2::SendRequest<Upload>>>,
+    /// Each thread has its own connections.
+    idle: [Arc<IdleConnections>; THREADS],
+    /// The HTTP/2 connection that all requests of a thread share.
+    shared: [Mutex<Option<http2::SendRequest<Upload>>>; THREADS],
 }
 
 /// Counts a request as in flight until dropped.
@@ -79,14 +75,14 @@ fn connect_timeout(request: &Request<Upload>) -> Duration {
 /// The reason that a request to a pod failed.
 pub enum SendError {
     /// The request was not sent, so it can be retried on another pod.
-    NotSent { request: Box<Request<Upload>>, reason: String },
-    /// The pod may have started processing the request.
+    NotSent { reason: String },
+    /// The pod may have started processing the request. Only one without a body is still intact.
     Lost { reason: String },
 }
 
 impl SendError {
     pub fn into_reason(self) -> String {
-        let (SendError::NotSent { reason, .. } | SendError::Lost { reason }) = self;
+        let (SendError::NotSent { reason } | SendError::Lost { reason }) = self;
         reason
     }
 }
@@ -141,7 +137,7 @@ impl Pool {
         let wanted: HashSet<_> = wanted.collect();
         let connectors: HashSet<_> = connectors.chain([0]).collect();
         lock(&self.pods).retain(|(at, connector), pod| {
-            lock(&pod.idle).retain(|(since, pooled)| since.elapsed() < IDLE_TIMEOUT && !pooled.is_closed());
+            pod.idle.iter().for_each(|idle| idle.prune());
             wanted.contains(at) && connectors.contains(connector)
         });
     }
@@ -153,8 +149,8 @@ impl PodEndpoint {
             at,
             tls: tls.cloned(),
             in_flight: AtomicUsize::new(0),
-            idle: Mutex::default(),
-            shared: Mutex::default(),
+            idle: Default::default(),
+            shared: Default::default(),
         }
     }
 
@@ -185,111 +181,56 @@ impl PodEndpoint {
         }
     }
 
-    /// Sends a request on a pooled or new connection, and returns when the response headers arrive. The dial future is
-    /// large and rarely used, so it is boxed.
+    /// Sends a request on a pooled or new connection, and returns when the response headers arrive. The futures that
+    /// most requests do not need are boxed.
     pub async fn send(
-        self: &Arc<PodEndpoint>,
-        request: Request<Upload>,
+        &self,
+        request: &mut Request<Upload>,
         protocol: BackendProtocol,
-    ) -> Result<Response<Incoming>, SendError> {
-        match protocol {
-            BackendProtocol::Http1 => self.send_http1(request).await,
-            BackendProtocol::Http2 => self.send_http2(request).await,
+    ) -> Result<Response<PodBody>, SendError> {
+        if protocol == BackendProtocol::Http2 {
+            return Box::pin(self.send_http2(request)).await;
         }
-    }
-
-    async fn send_http1(
-        self: &Arc<PodEndpoint>,
-        mut request: Request<Upload>,
-    ) -> Result<Response<Incoming>, SendError> {
-        *request.version_mut() = Version::HTTP_11;
-        loop {
-            let pooled = self.pooled();
-            let is_pooled = pooled.is_some();
-            let mut connection = match pooled {
-                Some(pooled) => pooled,
-                None => match Box::pin(self.dial_http1(connect_timeout(&request))).await {
-                    Ok(new) => new,
-                    Err(reason) => return Err(SendError::NotSent { request: Box::new(request), reason }),
-                },
-            };
-            match connection.try_send_request(request).await {
-                Ok(response) => {
-                    self.recycle(connection);
-                    return Ok(response);
-                }
-                Err(error) => match failure(error) {
-                    // The pod closed the idle connection.
-                    SendError::NotSent { request: back, .. } if is_pooled => request = *back,
-                    failure => return Err(failure),
-                },
+        let idle = &self.idle[workers::current()];
+        let connection = match idle.take() {
+            Some(pooled) => pooled,
+            None => {
+                idle.watch();
+                let stream = Box::pin(self.dial_within(connect_timeout(request), Some("http/1.1"))).await;
+                Connection::new(stream.map_err(|reason| SendError::NotSent { reason })?)
             }
-        }
-    }
-
-    fn pooled(&self) -> Option<http1::SendRequest<Upload>> {
-        let mut idle = lock(&self.idle);
-        loop {
-            let (since, pooled) = idle.pop()?;
-            if since.elapsed() < IDLE_TIMEOUT && pooled.is_ready() {
-                return Some(pooled);
-            }
-        }
-    }
-
-    async fn dial_http1(&self, limit: Duration) -> Result<http1::SendRequest<Upload>, String> {
-        let stream = TokioIo::new(self.dial_within(limit, Some("http/1.1")).await?);
-        let (sender, connection) = http1::handshake(stream).await.map_err(|error| error.to_string())?;
-        // Connection errors reach the caller that awaits the response.
-        tokio::spawn(async move { drop(connection.with_upgrades().await) });
-        Ok(sender)
-    }
-
-    /// Returns a connection to the pool once its response is fully read.
-    fn recycle(self: &Arc<PodEndpoint>, mut connection: http1::SendRequest<Upload>) {
-        // A short response arrives together with its headers.
-        if connection.is_ready() {
-            return self.put_back(connection);
-        }
-        let pod = self.clone();
-        tokio::spawn(async move {
-            if connection.ready().await.is_ok() {
-                pod.put_back(connection);
-            }
-        });
-    }
-
-    fn put_back(&self, connection: http1::SendRequest<Upload>) {
-        let mut idle = lock(&self.idle);
-        if idle.len() < IDLE_MAX {
-            idle.push((Instant::now(), connection));
-        }
-    }
-
-    async fn send_http2(&self, mut request: Request<Upload>) -> Result<Response<Incoming>, SendError> {
-        *request.version_mut() = Version::HTTP_2;
-        let Some(uri) = self.absolute_uri(&request) else {
-            return Err(SendError::NotSent { request: Box::new(request), reason: "the request has no host".into() });
         };
-        *request.uri_mut() = uri;
+        exchange::send(connection, request, idle).await.map_err(|error| SendError::Lost { reason: error_chain(&error) })
+    }
+
+    async fn send_http2(&self, request: &mut Request<Upload>) -> Result<Response<PodBody>, SendError> {
+        let not_sent = |reason| SendError::NotSent { reason };
+        *request.uri_mut() = self.absolute_uri(request).ok_or_else(|| not_sent("the request has no host".into()))?;
+        let shared = &self.shared[workers::current()];
         loop {
-            let pooled = lock(&self.shared).clone().filter(|pooled| !pooled.is_closed());
+            let pooled = lock(shared).clone().filter(|pooled| !pooled.is_closed());
             let is_pooled = pooled.is_some();
             let mut connection = match pooled {
                 Some(pooled) => pooled,
-                None => match Box::pin(self.dial_http2(connect_timeout(&request))).await {
-                    Ok(new) => new,
-                    Err(reason) => return Err(SendError::NotSent { request: Box::new(request), reason }),
-                },
-            };
-            match connection.try_send_request(request).await.map_err(failure) {
-                Ok(response) => return Ok(response),
-                Err(SendError::NotSent { request: back, .. }) if is_pooled => {
-                    *lock(&self.shared) = None;
-                    request = *back;
+                None => {
+                    let new = Box::pin(self.dial_http2(connect_timeout(request))).await.map_err(not_sent)?;
+                    lock(shared).insert(new).clone()
                 }
-                Err(failure) => return Err(failure),
+            };
+            let is_empty = request.body().is_end_stream();
+            let mut sent = if is_empty { with_head_of(request, Upload::default()) } else { std::mem::take(request) };
+            *sent.version_mut() = Version::HTTP_2;
+            let mut error = match connection.try_send_request(sent).await {
+                Ok(response) => return Ok(response.map(PodBody::Http2)),
+                Err(error) => error,
+            };
+            let (unsent, reason) = (error.take_message(), error_chain(&error.into_error()));
+            let Some(unsent) = unsent else { return Err(SendError::Lost { reason }) };
+            *request = unsent;
+            if !is_pooled {
+                return Err(not_sent(reason));
             }
+            *lock(shared) = None;
         }
     }
 
@@ -307,17 +248,7 @@ impl PodEndpoint {
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).adaptive_window(true);
         let (sender, connection) = builder.handshake(stream).await.map_err(|error| error.to_string())?;
         tokio::spawn(async move { drop(connection.await) });
-        *lock(&self.shared) = Some(sender.clone());
         Ok(sender)
-    }
-}
-
-fn failure(mut error: TrySendError<Request<Upload>>) -> SendError {
-    let request = error.take_message().map(Box::new);
-    let reason = error_chain(&error.into_error());
-    match request {
-        Some(request) => SendError::NotSent { request, reason },
-        None => SendError::Lost { reason },
     }
 }
 

@@ -1,7 +1,7 @@
 //! HTTP reverse proxy: routes one request, applies filters and forwards it to a pod.
 
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -21,21 +21,24 @@ use crate::clients::IngressStates;
 use crate::cors::CorsRequest;
 use crate::filters;
 use crate::headers::{self, ClientInfo};
+use crate::http1::body::PodBody;
 use crate::ingresses::CHALLENGES;
 use crate::mirror::{self, Mirrors};
-use crate::pool::{ATTEMPTS_MAX, BackendConnector, InFlightGuard, PodEndpoint, Pool, SendError};
+use crate::pool::{ATTEMPTS_MAX, BackendConnector, InFlightGuard, Pool, SendError};
 use crate::quota::{Charge, Quota};
 use crate::request_target::{RequestTarget, bad_request};
 use crate::response::{LocalReply, ResponseBody};
 use crate::site::{RouteRule, Site};
 use crate::table::{Backend, BackendProtocol, Table};
 use crate::tunnel;
-use crate::upload::{Progress, Upload, with_head_of};
+use crate::upload::{Progress, Upload};
 use crate::variables::Variables;
+use crate::workers::Workers;
 
 /// State shared by all requests.
 pub struct Proxy {
     pub table: watch::Receiver<Arc<Table>>,
+    pub workers: Workers,
     pub pool: Pool,
     pub mirrors: Mirrors,
     pub quota: Quota,
@@ -295,7 +298,7 @@ impl Proxy {
         let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
         let (mut response, mut busy) = tokio::select! {
             biased;
-            sent = self.send(request, &progress, to, terms) => sent?,
+            sent = self.send(&mut request, &progress, to, terms) => sent?,
             Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(gateway_timeout(limit)),
         };
         let mut idle_timeout = self.upgrade_idle_timeout;
@@ -321,33 +324,30 @@ impl Proxy {
     /// Tries pods in turn until one responds or may have received the request.
     async fn send(
         &self,
-        mut request: Request<Upload>,
-        progress: &Arc<Progress>,
+        request: &mut Request<Upload>,
+        progress: &Progress,
         to: &Upstream<'_>,
         terms: &ProxyOptions,
-    ) -> Result<(Response<Incoming>, InFlightGuard), LocalReply> {
-        let mut retry = retry_copy(&request, progress);
+    ) -> Result<(Response<PodBody>, InFlightGuard), LocalReply> {
+        let mut may_retry = is_retryable(request);
         let (mut tried, mut last) = (Vec::new(), String::new());
         while tried.len() < ATTEMPTS_MAX
             && let Some(pod) = self.pool.next(to.candidates(&tried), &tried, to.tls)
         {
-            let busy = InFlightGuard::new(pod.clone());
-            let to_client_response = progress
-                .with_idle_timeout(terms.answer_timeout, PodEndpoint::send(&pod, request, to.app_protocol))
-                .await;
-            match to_client_response.ok_or_else(|| gateway_timeout(terms.answer_timeout))? {
+            let busy = InFlightGuard::new(pod);
+            let sent =
+                progress.with_idle_timeout(terms.answer_timeout, pin!(busy.pod.send(request, to.app_protocol))).await;
+            match sent.ok_or_else(|| gateway_timeout(terms.answer_timeout))? {
                 Ok(response) => return Ok((response, busy)),
-                Err(SendError::NotSent { request: back, reason }) => {
-                    tracing::debug!(pod = %pod.at, reason, "pod did not accept the request; trying another");
-                    tried.push(pod.at);
-                    (request, last) = (*back, reason);
+                Err(SendError::NotSent { reason }) => {
+                    tracing::debug!(pod = %busy.pod.at, reason, "pod did not accept the request; trying another");
+                    tried.push(busy.pod.at);
+                    last = reason;
                 }
                 Err(SendError::Lost { .. }) if progress.is_too_long() => return Err(body_too_large(terms)),
-                Err(SendError::Lost { reason }) => match retry.take() {
-                    // The pod may have closed an idle connection just as it was reused.
-                    Some(again) => request = again,
-                    None => return Err(bad_gateway(&reason)),
-                },
+                // The pod may have closed an idle connection just as it was reused.
+                Err(SendError::Lost { .. }) if may_retry => may_retry = false,
+                Err(SendError::Lost { reason }) => return Err(bad_gateway(&reason)),
             }
         }
         Err(bad_gateway(&last))
@@ -384,11 +384,9 @@ fn body_too_large(terms: &ProxyOptions) -> LocalReply {
     LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 
-/// A copy of the request for a retry, if its method is safe and it has no body.
-fn retry_copy(request: &Request<Upload>, progress: &Arc<Progress>) -> Option<Request<Upload>> {
-    let may_be =
-        request.method().is_safe() && request.body().is_end_stream() && headers::upgrade(request.headers()).is_none();
-    may_be.then(|| with_head_of(request, Upload::none(progress.clone())))
+/// Whether a pod may receive the request twice: its method is safe and it has no body.
+fn is_retryable(request: &Request<Upload>) -> bool {
+    request.method().is_safe() && request.body().is_end_stream() && headers::upgrade(request.headers()).is_none()
 }
 
 /// Applies the request filters to the headers, and returns the rewritten path.
@@ -414,7 +412,7 @@ fn rewritten(
 
 /// Converts a pod's response for the client. After an upgrade, tunnels the two connections.
 fn to_client_response(
-    mut response: Response<Incoming>,
+    mut response: Response<PodBody>,
     busy: InFlightGuard,
     client: Option<(OnUpgrade, Charge, Duration)>,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -427,12 +425,12 @@ fn to_client_response(
         return response.map(|body| ResponseBody::Streamed { body, deadline, _busy: busy, _visit: None });
     };
     headers::set_upgrade(response.headers_mut(), protocol);
-    let pod = hyper::upgrade::on(&mut response);
+    let (head, body) = response.into_parts();
     tokio::spawn(async move {
-        if let Ok((client, pod)) = tokio::try_join!(client, pod) {
-            tunnel::run(TokioIo::new(client), TokioIo::new(pod), idle_timeout).await;
+        if let (Ok(client), PodBody::Upgraded(pod)) = (client.await, body) {
+            tunnel::run(TokioIo::new(client), pod.stream, pod.input.bytes, idle_timeout).await;
         }
         drop((busy, charge));
     });
-    response.map(|_| ResponseBody::Local(None))
+    Response::from_parts(head, ResponseBody::Local(None))
 }

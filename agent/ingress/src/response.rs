@@ -6,16 +6,17 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
 use http::{Response, StatusCode};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 
 use crate::activity::ActivityGuard;
+use crate::http1::body::PodBody;
 use crate::pool::InFlightGuard;
 
 /// A response body.
 pub enum ResponseBody {
     /// Streamed from a pod, which counts as busy until the body is complete.
     Streamed {
-        body: Incoming,
+        body: PodBody,
         /// The route's deadline for the body.
         deadline: Option<Pin<Box<tokio::time::Sleep>>>,
         _busy: InFlightGuard,
@@ -47,7 +48,7 @@ impl Body for ResponseBody {
                 if deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready()) {
                     return Poll::Ready(Some(Err("the response exceeded the route's timeout".into())));
                 }
-                Pin::new(body).poll_frame(context).map_err(Into::into)
+                Pin::new(body).poll_frame(context)
             }
             ResponseBody::Local(message) => Poll::Ready(message.take().map(|message| Ok(Frame::data(message)))),
         }

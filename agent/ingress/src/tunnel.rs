@@ -5,14 +5,24 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::activity::Activity;
 
 const BUFFER_BYTES: usize = 8 << 10;
 
-pub async fn run(client: impl AsyncRead + AsyncWrite, pod: impl AsyncRead + AsyncWrite, idle_timeout: Duration) {
+/// `early` holds the bytes that arrived with the pod's response.
+pub async fn run(
+    client: impl AsyncRead + AsyncWrite,
+    pod: impl AsyncRead + AsyncWrite,
+    early: BytesMut,
+    idle_timeout: Duration,
+) {
     let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
+    // A copy, which releases the read buffer.
+    let from_pod = io::Cursor::new(early.to_vec()).chain(from_pod);
+    drop(early);
     let activity = Activity::new();
     let both = async { tokio::try_join!(copy(from_client, to_pod, &activity), copy(from_pod, to_client, &activity)) };
     tokio::select! {

@@ -15,16 +15,19 @@ use tokio::time::Instant;
 
 use crate::tee::{TeeReceiver, TeeSender, tee};
 
-/// A request body being forwarded to a pod.
+/// A request body being forwarded to a pod. The default is empty.
+#[derive(Default)]
 pub struct Upload {
     source: Source,
     /// Bytes remaining under the size limit.
     left: u64,
-    progress: Arc<Progress>,
+    progress: Option<Arc<Progress>>,
     taps: Vec<TeeSender>,
 }
 
+#[derive(Default)]
 enum Source {
+    #[default]
     None,
     Client(Incoming),
     Copied(TeeReceiver),
@@ -51,8 +54,11 @@ impl Progress {
     }
 
     /// Awaits the response. Returns `None` if the upload makes no progress for `limit`.
-    pub async fn with_idle_timeout<T>(&self, limit: Duration, response: impl Future<Output = T>) -> Option<T> {
-        let mut response = std::pin::pin!(response);
+    pub async fn with_idle_timeout<T>(
+        &self,
+        limit: Duration,
+        mut response: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
         loop {
             let until = self.last_activity() + limit;
             tokio::select! {
@@ -67,22 +73,12 @@ impl Progress {
 impl Upload {
     fn of(source: Source, left: u64) -> (Upload, Arc<Progress>) {
         let progress = Progress::new();
-        (Upload { source, left, progress: progress.clone(), taps: Vec::new() }, progress)
+        (Upload { source, left, progress: Some(progress.clone()), taps: Vec::new() }, progress)
     }
 
     /// Wraps a body with a size limit.
     pub fn new(body: Incoming, bytes_max: u64) -> (Upload, Arc<Progress>) {
         Upload::of(Source::Client(body), bytes_max)
-    }
-
-    /// The body of a request that the proxy itself makes.
-    pub fn empty() -> Upload {
-        Upload::none(Progress::new())
-    }
-
-    /// An empty body, for a retried request.
-    pub fn none(progress: Arc<Progress>) -> Upload {
-        Upload { source: Source::None, left: 0, progress, taps: Vec::new() }
     }
 
     /// Creates a copy that receives all data read from now on. `budget` is the byte budget of all copies.
@@ -135,13 +131,15 @@ impl Body for Upload {
             self.feed_copies(None);
             return Poll::Ready(None);
         };
-        *self.progress.last_activity.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        if let Some(progress) = &self.progress {
+            *progress.last_activity.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        }
         let frame = frame?;
         let length = frame.data_ref().map_or(0, |data| data.remaining() as u64);
         match self.left.checked_sub(length) {
             Some(left) => self.left = left,
             None => {
-                self.progress.is_too_long.store(true, Ordering::Relaxed);
+                self.progress.iter().for_each(|progress| progress.is_too_long.store(true, Ordering::Relaxed));
                 return Poll::Ready(Some(Err("the body is longer than the Ingress allows".into())));
             }
         }

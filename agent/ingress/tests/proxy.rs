@@ -427,3 +427,148 @@ async fn unenforced_restriction_denies_the_route() {
     assert!(world.request(GET, "").await.starts_with("HTTP/1.1 403"));
     assert_eq!(connections.load(Ordering::SeqCst), 0);
 }
+
+/// Reads exactly the expected bytes.
+async fn expect(stream: &mut TcpStream, expected: &str) {
+    let mut received = vec![0; expected.len()];
+    soon(stream.read_exact(&mut received)).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&received), expected);
+}
+
+/// A proxy for one pod, whose side the test plays.
+async fn scripted(annotations: Value) -> (Fixture, TcpListener, TcpStream) {
+    let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let world = fixture(&[pod.local_addr().unwrap()], BackendProtocol::Http1, annotations).await;
+    let client = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+    (world, pod, client)
+}
+
+/// Sends a request, and returns the pod's side of the new connection after the head.
+async fn forward(client: &mut TcpStream, request: &str, pod: &TcpListener) -> TcpStream {
+    client.write_all(request.as_bytes()).await.unwrap();
+    let (mut upstream, _) = soon(pod.accept()).await.unwrap();
+    soon(head(&mut upstream)).await.unwrap();
+    upstream
+}
+
+async fn status(client: &mut TcpStream) -> String {
+    soon(head(client)).await.unwrap()[9..12].to_owned()
+}
+
+const POST: &str = "POST / HTTP/1.1\r\nhost: a.example\r\n";
+const NO_CONTENT: &[u8] = b"HTTP/1.1 204 No Content\r\n\r\n";
+
+#[tokio::test]
+async fn idle_connection_that_the_pod_closes_is_dropped_at_once() {
+    let (_world, pod, mut client) = scripted(json!({})).await;
+    for farewell in ["", "HTTP/1.1 408 Request Timeout\r\n\r\n", ""] {
+        let mut upstream = forward(&mut client, &format!("{POST}content-length: 2\r\n\r\nhi"), &pod).await;
+        expect(&mut upstream, "hi").await;
+        upstream.write_all(NO_CONTENT).await.unwrap();
+        assert_eq!(status(&mut client).await, "204");
+        upstream.write_all(farewell.as_bytes()).await.unwrap();
+        upstream.shutdown().await.unwrap();
+        end(&mut upstream).await;
+    }
+}
+
+#[tokio::test]
+async fn only_safe_requests_are_repeated_after_a_reused_connection_closes() {
+    for (method, is_repeated) in [("GET", true), ("POST", false)] {
+        let (_world, pod, mut client) = scripted(json!({})).await;
+        let request = format!("{method} / HTTP/1.1\r\nhost: a.example\r\n\r\n");
+        let mut reused = forward(&mut client, &request, &pod).await;
+        reused.write_all(NO_CONTENT).await.unwrap();
+        assert_eq!(status(&mut client).await, "204");
+        client.write_all(request.as_bytes()).await.unwrap();
+        let first = soon(head(&mut reused)).await;
+        drop(reused);
+        if is_repeated {
+            let (mut fresh, _) = soon(pod.accept()).await.unwrap();
+            assert_eq!(soon(head(&mut fresh)).await, first);
+            fresh.write_all(NO_CONTENT).await.unwrap();
+        }
+        assert_eq!(status(&mut client).await, if is_repeated { "204" } else { "502" });
+    }
+}
+
+#[tokio::test]
+async fn upload_continues_after_an_early_response() {
+    for response in ["content-length: 4\r\n\r\nahoy", "content-length: 9\r\n\r\nahoy"] {
+        let (_world, pod, mut client) = scripted(json!({})).await;
+        let request = format!("{POST}expect: 100-continue\r\ntransfer-encoding: chunked\r\n\r\n");
+        let mut upstream = forward(&mut client, &request, &pod).await;
+        assert_eq!(status(&mut client).await, "100");
+        upstream.write_all(format!("HTTP/1.1 200 OK\r\n{response}").as_bytes()).await.unwrap();
+        assert_eq!(status(&mut client).await, "200");
+        expect(&mut client, "ahoy").await;
+        client.write_all(b"1\r\nx\r\n0\r\n\r\n").await.unwrap();
+        expect(&mut upstream, "1\r\nx\r\n0\r\n\r\n").await;
+    }
+}
+
+#[tokio::test]
+async fn chunked_upload_over_the_limit_ends_the_exchange() {
+    for has_responded in [false, true] {
+        let (_world, pod, mut client) = scripted(json!({"ingress.skiff.dev/max-body-size-mib": "1"})).await;
+        let mut upstream = forward(&mut client, &format!("{POST}transfer-encoding: chunked\r\n\r\n"), &pod).await;
+        if has_responded {
+            upstream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n").await.unwrap();
+            assert_eq!(status(&mut client).await, "200");
+        }
+        let body = format!("100001\r\n{}", "x".repeat((1 << 20) + 1));
+        let (sent, received) = tokio::join!(client.write_all(body.as_bytes()), end(&mut upstream));
+        assert!(sent.is_ok() && !received.ends_with(b"0\r\n\r\n"));
+        assert_eq!(end(&mut client).await.starts_with(b"HTTP/1.1 413"), !has_responded);
+    }
+}
+
+#[tokio::test]
+async fn abandoned_response_closes_the_pod_connection() {
+    for response in ["", "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nahoy"] {
+        let (_world, pod, mut client) = scripted(json!({})).await;
+        let mut upstream = forward(&mut client, &format!("{GET}\r\n\r\n"), &pod).await;
+        upstream.write_all(response.as_bytes()).await.unwrap();
+        drop(client);
+        end(&mut upstream).await;
+    }
+}
+
+#[tokio::test]
+async fn upgrade_passes_on_the_bytes_that_came_with_the_response() {
+    let (_world, pod, mut client) = scripted(json!({})).await;
+    let upgrade = "connection: upgrade\r\nupgrade: x\r\n\r\n";
+    let mut upstream = forward(&mut client, &format!("{GET}\r\n{upgrade}"), &pod).await;
+    upstream.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}early").as_bytes()).await.unwrap();
+    assert_eq!(status(&mut client).await, "101");
+    expect(&mut client, "early").await;
+    client.write_all(b"reply").await.unwrap();
+    expect(&mut upstream, "reply").await;
+}
+
+/// The bodies exceed the write batch, the flow control windows and the largest read.
+#[tokio::test]
+async fn http2_streams_echo_large_bodies_through_http1() {
+    let (_world, pod, client) = scripted(json!({})).await;
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = pod.accept().await {
+            let echo = hyper::service::service_fn(async |request: http::Request<hyper::body::Incoming>| {
+                Ok::<_, std::convert::Infallible>(http::Response::new(request.into_body()))
+            });
+            tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), echo));
+        }
+    });
+    let (sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
+    tokio::spawn(connection);
+    let mut streams = tokio::task::JoinSet::new();
+    for length in [0, 1, 1000, 20_000, 900_000] {
+        let (mut sender, body) = (sender.clone(), (0..length).map(|at| (at % 251) as u8).collect::<Bytes>());
+        streams.spawn(async move {
+            let request = http::Request::post("http://a.example/").body(Full::new(body.clone())).unwrap();
+            let echoed = sender.send_request(request).await.unwrap().into_body().collect().await.unwrap();
+            assert!(echoed.to_bytes() == body, "{length}");
+        });
+    }
+    soon(streams.join_all()).await;
+}

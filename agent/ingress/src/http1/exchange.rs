@@ -1,0 +1,97 @@
+//! One HTTP/1.1 request to a pod, up to the head of its response.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+
+use http::{Method, Request, Response, StatusCode};
+use tokio::io::{AsyncRead, AsyncWriteExt as _};
+use tokio::task::JoinHandle;
+
+use super::body::PodBody;
+use super::connection::{Connection, IdleConnections, Input};
+use super::request::{Encoder, UploadError, encode_head, upload};
+use super::response::{self, Framing};
+use crate::upload::Upload;
+
+/// Sends a request, of which only the body is consumed. The connection goes to `idle` after the response.
+pub async fn send(
+    mut connection: Box<Connection>,
+    request: &mut Request<Upload>,
+    idle: &Arc<IdleConnections>,
+) -> io::Result<Response<PodBody>> {
+    connection.output.clear();
+    let (encoder, is_reusable) = encode_head(request, &mut connection.output);
+    let (response, upload) = if encoder == Encoder::Length(0) {
+        connection.stream.write_all(&connection.output).await?;
+        connection.stream.flush().await?;
+        (read_head(&mut connection.stream, &mut connection.input, request.method()).await?, None)
+    } else {
+        Box::pin(send_with_body(&mut connection, request, encoder)).await?
+    };
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(response.map(|_| PodBody::Upgraded(connection)));
+    }
+    Ok(response.map(|mut framing| {
+        framing.is_reusable &= is_reusable;
+        PodBody::http1(connection, framing, idle, upload)
+    }))
+}
+
+async fn read_head(
+    from: &mut (impl AsyncRead + Unpin),
+    input: &mut Input,
+    method: &Method,
+) -> io::Result<Response<Framing>> {
+    loop {
+        let seen = input.bytes.len();
+        if poll_fn(|cx| input.poll_fill(from, cx)).await? == 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection closed before the response"));
+        }
+        if let Some(response) = response::parse(&mut input.bytes, seen, method)? {
+            return Ok(response);
+        }
+    }
+}
+
+/// Reads while it writes, because a pod may respond before it has the whole body. The upload then continues in the
+/// task that this returns, independently of how fast the client reads.
+async fn send_with_body(
+    connection: &mut Connection,
+    request: &mut Request<Upload>,
+    encoder: Encoder,
+) -> io::Result<(Response<Framing>, Option<JoinHandle<io::Result<()>>>)> {
+    let stream = std::mem::replace(&mut connection.stream, Box::new(tokio::io::empty()));
+    let (head, body) = (std::mem::take(&mut connection.output), std::mem::take(request.body_mut()));
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let mut sending = Box::pin(async move {
+        match upload(&mut writer, head, body, encoder).await {
+            Ok(()) => Ok(Some(writer)),
+            Err(UploadError::Write) => Ok(None),
+            Err(UploadError::Body(error)) => Err(error),
+        }
+    });
+    let mut sent = None;
+    let mut response = {
+        let mut reading = std::pin::pin!(read_head(&mut reader, &mut connection.input, request.method()));
+        loop {
+            tokio::select! {
+                biased;
+                outcome = &mut sending, if sent.is_none() => sent = Some(outcome?),
+                response = &mut reading => break response?,
+            }
+        }
+    };
+    if sent.is_none() && response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        sent = Some(sending.as_mut().await?);
+    }
+    let rest = sent.is_none().then(|| tokio::spawn(async { sending.await.map(drop) }));
+    connection.stream = match sent.flatten() {
+        Some(writer) => reader.unsplit(writer),
+        None => {
+            response.body_mut().is_reusable &= rest.is_some();
+            Box::new(tokio::io::join(reader, tokio::io::sink()))
+        }
+    };
+    Ok((response, rest))
+}

@@ -1,0 +1,71 @@
+//! The proxy's threads. Each has its own single-threaded runtime, and a client connection stays on one of them together
+//! with the pod connections that it uses, so a request never wakes another thread.
+//!
+//! A thread starts with its first connection. A node without Ingress traffic has none.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
+
+pub const THREADS: usize = 2;
+
+thread_local! {
+    static CURRENT: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The calling thread's index, below [`THREADS`].
+pub fn current() -> usize {
+    CURRENT.get()
+}
+
+/// The threads stop when this is dropped.
+#[derive(Default)]
+pub struct Workers(Mutex<Vec<Worker>>);
+
+struct Worker {
+    runtime: Handle,
+    /// Each of its connections holds a clone.
+    load: Arc<()>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Workers {
+    /// Runs a connection's task on the thread that has the fewest.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() < THREADS && all.iter().all(|worker| Arc::strong_count(&worker.load) > 1) {
+            match Worker::start(all.len()) {
+                Ok(worker) => all.push(worker),
+                Err(error) => tracing::warn!(%error, "failed to start a proxy thread; using the existing ones"),
+            }
+        }
+        let worker = all.iter().min_by_key(|worker| Arc::strong_count(&worker.load));
+        let (runtime, load) =
+            (worker.map_or_else(Handle::current, |one| one.runtime.clone()), worker.map(|one| one.load.clone()));
+        drop(all);
+        // Boxed, because the block would hold the large future twice.
+        let task = Box::pin(task);
+        runtime.spawn(async move {
+            task.await;
+            drop(load);
+        });
+    }
+}
+
+impl Worker {
+    fn start(index: usize) -> io::Result<Worker> {
+        // The runtime is sent only to a thread that exists, because dropping it in a task would panic.
+        let ((send_runtime, runtime), (_stop, stopped)) = (oneshot::channel::<Runtime>(), oneshot::channel());
+        std::thread::Builder::new().name("ingress".into()).spawn(move || {
+            CURRENT.set(index);
+            runtime.blocking_recv().map(|runtime| runtime.block_on(stopped))
+        })?;
+        let runtime = Builder::new_current_thread().max_blocking_threads(8).enable_io().enable_time().build()?;
+        let handle = runtime.handle().clone();
+        let _ = send_runtime.send(runtime).map_err(Runtime::shutdown_background);
+        Ok(Worker { runtime: handle, load: Arc::default(), _stop })
+    }
+}
