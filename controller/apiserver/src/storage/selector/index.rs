@@ -18,6 +18,9 @@ pub struct SelectorQuery<'a> {
     pub fields: &'a FieldSelector,
 }
 
+/// Events are most of a busy cluster's objects, have a dozen selectable fields and are rarely listed, so their lists scan.
+const UNINDEXED: &str = "core/events/";
+
 /// Sorted by name, as in [`SelectorAttrs`].
 type Pairs = Box<[(Symbol, Symbol)]>;
 
@@ -190,9 +193,9 @@ fn pairs(entry: &Entry) -> Vec<(By, Symbol, Symbol)> {
 }
 
 impl SelectorIndex {
-    /// The index of a key's kind, or `None` if the key is not an object of a known kind.
+    /// The index of a key's kind, or `None` if the key is not an object of an indexed kind.
     fn of<'k>(&mut self, key: &'k str) -> Option<(&'k str, &mut KindIndex, &mut Interner)> {
-        let key_prefix = kind_of(key)?;
+        let key_prefix = kind_of(key).filter(|key_prefix| *key_prefix != UNINDEXED)?;
         if !self.kinds.contains_key(key_prefix) {
             self.kinds.insert(key_prefix.to_owned(), KindIndex::of(&self.registry, key_prefix)?);
         }
@@ -204,8 +207,11 @@ impl SelectorIndex {
         kind_of(scope).is_some_and(|key_prefix| is_same(&self.registry, registry, key_prefix))
     }
 
-    /// The keys of the objects that match, in order; None where some object of the kind is unreadable.
+    /// The keys of the objects that match, in order; None for an unindexed kind or one with an unreadable object.
     pub fn pick(&self, query: &SelectorQuery<'_>) -> Option<Vec<String>> {
+        if query.scope.starts_with(UNINDEXED) {
+            return None;
+        }
         let Some(kind_index) = kind_of(query.scope).and_then(|key_prefix| self.kinds.get(key_prefix)) else {
             return Some(Vec::new());
         };
