@@ -1,7 +1,7 @@
 //! Write batching for HTTP/2 client connections.
 //!
-//! The `h2` crate flushes after each DATA frame, which costs a TLS record and a TCP segment per response. Here the flush
-//! happens when the connection has nothing more to do, so responses that are ready together share one write.
+//! The `h2` crate flushes after each DATA frame, which costs a TLS record and a TCP segment per response. Here the
+//! flush happens when the connection has nothing more to do, so responses that are ready together share one write.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -28,7 +28,7 @@ use crate::pool::{ATTEMPTS_MAX, InFlightGuard, PodEndpoint};
 use crate::proxy::Proxy;
 use crate::routes::ListenPort;
 use crate::trust::{ClientCertificate, Verifier};
-use crate::{filters, tls};
+use crate::{filters, relay, tls};
 
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the request headers.
@@ -145,7 +145,8 @@ impl ConnectionHandler {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let (visits, mut draining) = (Activity::new(), self.proxy.draining.subscribe());
-        let (visited, shared) = (visits.clone(), Arc::new((self.proxy.clone(), origin)));
+        let context = Arc::new((self.proxy.clone(), origin));
+        let (visited, shared) = (visits.clone(), context.clone());
         let service = service_fn(move |request| {
             let (visit, shared) = (is_http2.then(|| visited.begin()), shared.clone());
             // Boxed once, to avoid copying the future at each step before it is spawned.
@@ -163,8 +164,10 @@ impl ConnectionHandler {
             })
         });
         if !is_http2 {
+            let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout);
+            let Some((stream, deadline)) = relayed.await? else { return Ok(()) };
             let mut builder = http1::Builder::new();
-            builder.timer(HeadTimer::new()).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
+            builder.timer(HeadTimer::new(deadline)).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
             let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
             return connection.await.map_err(io::Error::other);
         }

@@ -12,14 +12,20 @@ use hyper::rt::{Sleep, Timer};
 
 /// Supports one sleep at a time: a new one replaces the deadline of the last.
 #[derive(Clone)]
-pub struct HeadTimer(Arc<Mutex<Pin<Box<tokio::time::Sleep>>>>);
+pub struct HeadTimer(Arc<Mutex<State>>);
+
+struct State {
+    sleep: Pin<Box<tokio::time::Sleep>>,
+    is_first: bool,
+}
 
 impl HeadTimer {
-    pub fn new() -> HeadTimer {
-        HeadTimer(Arc::new(Mutex::new(Box::pin(tokio::time::sleep(Duration::ZERO)))))
+    /// The first sleep ends at `deadline`, because the wait for that head began before hyper had the connection.
+    pub fn new(deadline: tokio::time::Instant) -> HeadTimer {
+        HeadTimer(Arc::new(Mutex::new(State { sleep: Box::pin(tokio::time::sleep_until(deadline)), is_first: true })))
     }
 
-    fn shared(&self) -> MutexGuard<'_, Pin<Box<tokio::time::Sleep>>> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -30,7 +36,10 @@ impl Timer for HeadTimer {
     }
 
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-        self.shared().as_mut().reset(deadline.into());
+        let mut state = self.state();
+        if !std::mem::take(&mut state.is_first) {
+            state.sleep.as_mut().reset(deadline.into());
+        }
         Box::pin(self.clone())
     }
 }
@@ -41,6 +50,6 @@ impl Future for HeadTimer {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        self.shared().as_mut().poll(cx)
+        self.state().sleep.as_mut().poll(cx)
     }
 }

@@ -12,6 +12,9 @@ use crate::quota::Charge;
 use crate::routes::ListenPort;
 use crate::trust::ClientCertificate;
 
+/// The beginning of the content type of gRPC.
+pub const GRPC: &[u8] = b"application/grpc";
+
 /// Information about a client connection.
 #[derive(Debug)]
 pub struct ClientInfo {
@@ -25,6 +28,8 @@ pub struct ClientInfo {
     pub charge: Charge,
     /// Forwarding headers, identical for every request on the connection.
     forwarded: [(HeaderName, HeaderValue); 4],
+    /// The same as HTTP/1 header lines.
+    pub forwarded_lines: Vec<u8>,
 }
 
 impl ClientInfo {
@@ -37,6 +42,8 @@ impl ClientInfo {
             ("x-forwarded-for", address.clone()),
             ("x-real-ip", address),
         ];
+        let lines = forwarded.iter().flat_map(|(name, value)| [name.as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
+        let forwarded_lines = lines.flatten().copied().collect();
         let forwarded = forwarded.map(|(name, value)| (HeaderName::from_static(name), value));
         ClientInfo {
             client,
@@ -46,6 +53,7 @@ impl ClientInfo {
             client_cert: ClientCertificate::default(),
             charge: Charge::default(),
             forwarded,
+            forwarded_lines,
         }
     }
 }
@@ -54,29 +62,31 @@ pub fn scheme(entry: ListenPort) -> &'static str {
     if entry.transport == Transport::Tls { "https" } else { "http" }
 }
 
-/// Whether this is a forwarding header. Some servers treat `_` as `-`, so both spellings match.
-fn is_forwarding_header(name: &HeaderName) -> bool {
-    let letters = || name.as_str().bytes().map(|letter| if letter == b'_' { b'-' } else { letter });
-    letters().take(12).eq(*b"x-forwarded-") || letters().eq(*b"x-real-ip") || name == "forwarded"
+/// Whether a name in lower case is a forwarding header. Some servers treat `_` as `-`, so both spellings match.
+pub fn is_forwarding_header(name: &[u8]) -> bool {
+    let letters = || name.iter().map(|&letter| if letter == b'_' { b'-' } else { letter });
+    letters().take(12).eq(*b"x-forwarded-") || letters().eq(*b"x-real-ip") || name == b"forwarded"
+}
+
+/// `name` is in lower case.
+pub fn is_hop_by_hop(name: &[u8]) -> bool {
+    matches!(
+        name,
+        b"connection"
+            | b"te"
+            | b"transfer-encoding"
+            | b"upgrade"
+            | b"keep-alive"
+            | b"proxy-connection"
+            | b"http2-settings"
+    )
 }
 
 /// Removes hop-by-hop headers, those listed in `Connection`, and those matching `more`.
 fn strip(headers: &mut HeaderMap, more: impl Fn(&HeaderName) -> bool) {
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let named = values.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
-    let is_hop_by_hop = |name: &str| {
-        matches!(
-            name,
-            "connection"
-                | "te"
-                | "transfer-encoding"
-                | "upgrade"
-                | "keep-alive"
-                | "proxy-connection"
-                | "http2-settings"
-        )
-    };
-    let always = headers.keys().filter(|name| is_hop_by_hop(name.as_str()) || more(name)).cloned();
+    let always = headers.keys().filter(|name| is_hop_by_hop(name.as_str().as_bytes()) || more(name)).cloned();
     let all: Vec<HeaderName> = always.chain(named.filter_map(|name| name.parse().ok())).collect();
     for name in all {
         headers.remove(name);
@@ -103,7 +113,7 @@ pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) {
     let takes_trailers = headers.get(TE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"trailers"));
     // The proxy responds to `Expect` itself when the pod first reads the body.
-    strip(headers, |name| name == EXPECT || is_forwarding_header(name));
+    strip(headers, |name| name == EXPECT || is_forwarding_header(name.as_str().as_bytes()));
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }

@@ -22,7 +22,8 @@
 //! | `http1` | the HTTP/1.1 client for pods |
 //! | `pool` | connection pooling and load balancing |
 //! | `mirror`, `tee` | request and body mirroring |
-//! | `proxy` | proxying of one request |
+//! | `proxy`, `upstream` | proxying of one request, and its retries |
+//! | `relay`, `simple`, `rewound` | the fast path for simple HTTP/1.1 requests |
 //! | `limiter`, `activity` | connection limits and idle tracking |
 //! | `quota`, `tunnel` | per-namespace connection quota, and upgraded connections |
 //! | `proxy_protocol` | client addresses behind a load balancer |
@@ -63,9 +64,12 @@ mod pool;
 mod proxy;
 mod proxy_protocol;
 mod quota;
+mod relay;
 mod request_target;
 mod response;
+mod rewound;
 pub mod routes;
+mod simple;
 mod site;
 mod sockets;
 pub mod table;
@@ -75,6 +79,7 @@ mod trust;
 mod tunnel;
 mod udp;
 mod upload;
+mod upstream;
 mod variables;
 mod workers;
 

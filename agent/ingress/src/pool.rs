@@ -26,7 +26,7 @@ use crate::upload::{Upload, with_head_of};
 use crate::workers::{self, THREADS};
 
 /// Connect timeout. In-cluster pods accept immediately, so another pod is tried after this.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than the connect timeout, because the TLS handshake needs the pod's process, which may be busy.
 const BACKEND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 keep-alive ping interval.
@@ -84,6 +84,12 @@ impl SendError {
     pub fn into_reason(self) -> String {
         let (SendError::NotSent { reason } | SendError::Lost { reason }) = self;
         reason
+    }
+}
+
+impl From<std::io::Error> for SendError {
+    fn from(error: std::io::Error) -> SendError {
+        SendError::Lost { reason: error_chain(&error) }
     }
 }
 
@@ -191,16 +197,23 @@ impl PodEndpoint {
         if protocol == BackendProtocol::Http2 {
             return Box::pin(self.send_http2(request)).await;
         }
-        let idle = &self.idle[workers::current()];
-        let connection = match idle.take() {
-            Some(pooled) => pooled,
-            None => {
-                idle.watch();
-                let stream = Box::pin(self.dial_within(connect_timeout(request), Some("http/1.1"))).await;
-                Connection::new(stream.map_err(|reason| SendError::NotSent { reason })?)
-            }
-        };
-        exchange::send(connection, request, idle).await.map_err(|error| SendError::Lost { reason: error_chain(&error) })
+        let connection = self.http1_connection(connect_timeout(request)).await?;
+        Ok(exchange::send(connection, request, self.idle()).await?)
+    }
+
+    /// This thread's idle HTTP/1 connections.
+    pub fn idle(&self) -> &Arc<IdleConnections> {
+        &self.idle[workers::current()]
+    }
+
+    /// A pooled or new connection.
+    pub async fn http1_connection(&self, connect_timeout: Duration) -> Result<Box<Connection>, SendError> {
+        if let Some(pooled) = self.idle().take() {
+            return Ok(pooled);
+        }
+        self.idle().watch();
+        let stream = Box::pin(self.dial_within(connect_timeout, Some("http/1.1"))).await;
+        stream.map(Connection::new).map_err(|reason| SendError::NotSent { reason })
     }
 
     async fn send_http2(&self, request: &mut Request<Upload>) -> Result<Response<PodBody>, SendError> {

@@ -1,6 +1,5 @@
 //! HTTP reverse proxy: routes one request, applies filters and forwards it to a pod.
 
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,14 +23,15 @@ use crate::headers::{self, ClientInfo};
 use crate::http1::body::PodBody;
 use crate::ingresses::CHALLENGES;
 use crate::mirror::{self, Mirrors};
-use crate::pool::{ATTEMPTS_MAX, BackendConnector, InFlightGuard, Pool, SendError};
+use crate::pool::{InFlightGuard, Pool, SendError};
 use crate::quota::{Charge, Quota};
 use crate::request_target::{RequestTarget, bad_request};
 use crate::response::{LocalReply, ResponseBody};
 use crate::site::{RouteRule, Site};
-use crate::table::{Backend, BackendProtocol, Table};
+use crate::table::{BackendProtocol, Table};
 use crate::tunnel;
 use crate::upload::{Progress, Upload};
+use crate::upstream::{Attempts, Upstream, gateway_timeout};
 use crate::variables::Variables;
 use crate::workers::Workers;
 
@@ -53,12 +53,21 @@ pub struct Proxy {
     pub draining: watch::Sender<bool>,
 }
 
-/// Increments a counter when a request ends, also if it is cancelled.
-struct CountOnDrop<'p>(&'p AtomicU64);
+/// Counts a request when it is dropped, so also if the request is cancelled.
+pub struct ResponseCounter<'p> {
+    counts: &'p [AtomicU64; 6],
+    class: usize,
+}
 
-impl Drop for CountOnDrop<'_> {
+impl ResponseCounter<'_> {
+    pub fn finish(mut self, status: StatusCode) {
+        self.class = usize::from(status.as_u16() / 100).min(5);
+    }
+}
+
+impl Drop for ResponseCounter<'_> {
     fn drop(&mut self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.counts[self.class].fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -73,19 +82,11 @@ struct RouteDecision<'t> {
     changes: Option<&'t Changes<'t>>,
 }
 
-/// A Service's endpoints, with the protocol and TLS settings for this request.
-struct Upstream<'t> {
-    backend: &'t Backend,
-    app_protocol: BackendProtocol,
-    tls: BackendConnector<'t>,
-    /// The pod to try first.
-    preferred: Option<SocketAddr>,
-}
-
-impl Upstream<'_> {
-    fn candidates(&self, tried: &[SocketAddr]) -> &[SocketAddr] {
-        if self.preferred.is_some() && tried.is_empty() { self.preferred.as_slice() } else { &self.backend.endpoints }
-    }
+/// A rule that forwards requests unchanged to one HTTP/1 backend.
+pub struct PlainRoute<'t> {
+    pub service: &'t Target,
+    pub to: Upstream<'t>,
+    pub terms: &'t ProxyOptions,
 }
 
 impl<'t> RouteDecision<'t> {
@@ -141,17 +142,44 @@ impl Proxy {
             }
             Ok(response)
         };
-        let mut counted = CountOnDrop(&self.response_counts[0]);
+        let counter = self.count_response();
         let response = response_counts.await.unwrap_or_else(LocalReply::response);
         let status = response.status().as_u16();
-        counted.0 = &self.response_counts[usize::from(status / 100).min(5)];
-        drop(counted);
+        counter.finish(response.status());
         if let Some((started, method)) = started {
             let url = requested.map(|requested| format!("{}{}", requested.host, requested.path));
             let (port, took_ms) = (origin.entry.port, started.elapsed().as_millis() as u64);
             tracing::debug!(target: "access", client = %origin.client, port, %method, url, route, status, took_ms);
         }
         response
+    }
+
+    pub fn count_response(&self) -> ResponseCounter<'_> {
+        ResponseCounter { counts: &self.response_counts, class: 0 }
+    }
+
+    /// Routes a request for the fast path. `None` if [`Proxy::serve`] would do anything other than forward it, or would
+    /// choose among backends: a second choice there would skew their weights.
+    pub fn plain_route<'t>(
+        &self,
+        table: &'t Table,
+        origin: &ClientInfo,
+        requested: &RequestTarget,
+        request: &Request<()>,
+    ) -> Option<PlainRoute<'t>> {
+        if tracing::enabled!(target: "access", tracing::Level::DEBUG) || requested.path.path().starts_with(CHALLENGES) {
+            return None;
+        }
+        let decision = self.choose(table, origin, requested, request).ok()?;
+        let (rule, share, none) = (decision.choice, decision.share?, Filters::default());
+        let (service, terms) = (share.target.as_ref()?, &rule.action.terms);
+        let to = decision.upstream(service, share.tls.as_ref(), false).ok()?;
+        let is_plain = rule.annotated.is_none()
+            && rule.action.shares.len() == 1
+            && decision.filters().all(|filters| *filters == none)
+            && terms.whole_timeout.is_none()
+            && to.app_protocol == BackendProtocol::Http1;
+        is_plain.then_some(PlainRoute { service, to, terms })
     }
 
     async fn serve_annotated(
@@ -189,12 +217,12 @@ impl Proxy {
     }
 
     /// Selects the rule for a request.
-    fn choose<'t>(
+    fn choose<'t, B>(
         &self,
         table: &'t Table,
         origin: &ClientInfo,
         requested: &RequestTarget,
-        request: &Request<Incoming>,
+        request: &Request<B>,
     ) -> Result<RouteDecision<'t>, LocalReply> {
         let unknown = || {
             LocalReply::new(
@@ -257,9 +285,9 @@ impl Proxy {
                     return Err(LocalReply::new(status, "the route has no usable backend"));
                 };
                 let to = decision.upstream(target, tls.as_ref(), is_grpc)?;
-                self.forward(&to, decision, from, request).await.inspect_err(|LocalReply { status, message, .. }| {
-                    tracing::info!(service = %target, url = format!("{}{}", from.1.host, from.1.path), %status, "{message}");
-                })?
+                self.forward(&to, decision, from, request)
+                    .await
+                    .inspect_err(|reply| log_failure(target, from.1, reply))?
             }
         };
         for edits in decision.filters().filter_map(|filters| filters.response.as_ref()) {
@@ -329,33 +357,26 @@ impl Proxy {
         to: &Upstream<'_>,
         terms: &ProxyOptions,
     ) -> Result<(Response<PodBody>, InFlightGuard), LocalReply> {
-        let mut may_retry = is_retryable(request);
-        let (mut tried, mut last) = (Vec::new(), String::new());
-        while tried.len() < ATTEMPTS_MAX
-            && let Some(pod) = self.pool.next(to.candidates(&tried), &tried, to.tls)
-        {
-            let busy = InFlightGuard::new(pod);
+        let mut attempts = Attempts::new(is_retryable(request));
+        loop {
+            let busy = attempts.next_pod(&self.pool, to)?;
             let sent =
                 progress.with_idle_timeout(terms.answer_timeout, pin!(busy.pod.send(request, to.app_protocol))).await;
             match sent.ok_or_else(|| gateway_timeout(terms.answer_timeout))? {
                 Ok(response) => return Ok((response, busy)),
-                Err(SendError::NotSent { reason }) => {
-                    tracing::debug!(pod = %busy.pod.at, reason, "pod did not accept the request; trying another");
-                    tried.push(busy.pod.at);
-                    last = reason;
-                }
                 Err(SendError::Lost { .. }) if progress.is_too_long() => return Err(body_too_large(terms)),
-                // The pod may have closed an idle connection just as it was reused.
-                Err(SendError::Lost { .. }) if may_retry => may_retry = false,
-                Err(SendError::Lost { reason }) => return Err(bad_gateway(&reason)),
+                Err(error) => attempts.failed(busy.pod.at, error)?,
             }
         }
-        Err(bad_gateway(&last))
     }
 }
 
+pub fn log_failure(service: &Target, requested: &RequestTarget, LocalReply { status, message, .. }: &LocalReply) {
+    tracing::info!(%service, url = format!("{}{}", requested.host, requested.path), %status, "{message}");
+}
+
 fn is_grpc<B>(request: &Request<B>) -> bool {
-    request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(headers::GRPC))
 }
 
 fn redirect(to: &Redirect, choice: &RouteRule, (origin, requested): (&ClientInfo, &RequestTarget)) -> LocalReply {
@@ -363,18 +384,6 @@ fn redirect(to: &Redirect, choice: &RouteRule, (origin, requested): (&ClientInfo
     let location = filters::location(to, (headers::scheme(origin.entry), &requested.host, origin.entry.port), &path);
     let status = to.status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
     LocalReply::redirect(status, location)
-}
-
-fn gateway_timeout(limit: Duration) -> LocalReply {
-    LocalReply::new(
-        StatusCode::GATEWAY_TIMEOUT,
-        format!("the service did not respond within {} s", limit.as_secs_f64()),
-    )
-}
-
-fn bad_gateway(reason: &str) -> LocalReply {
-    tracing::debug!(reason, "request to backend failed");
-    LocalReply::new(StatusCode::BAD_GATEWAY, "no pod of the service responded")
 }
 
 fn body_too_large(terms: &ProxyOptions) -> LocalReply {

@@ -31,6 +31,14 @@ pub fn has_dot_segments(path: &str) -> bool {
 }
 
 impl RequestTarget {
+    pub fn path_of<B>(request: &Request<B>) -> Result<PathAndQuery, LocalReply> {
+        let path = request.uri().path_and_query().ok_or_else(|| bad_request("the request has no path"))?;
+        if has_dot_segments(path.path()) {
+            return Err(bad_request("the path has . or .. segments; request the resolved path"));
+        }
+        Ok(path.clone())
+    }
+
     pub fn from_request<B>(request: &Request<B>) -> Result<RequestTarget, LocalReply> {
         let authority = match request.uri().authority() {
             Some(authority) => authority.clone(),
@@ -39,10 +47,7 @@ impl RequestTarget {
                 Authority::try_from(host.as_bytes()).map_err(|_| bad_request("invalid Host header"))?
             }
         };
-        let path = request.uri().path_and_query().cloned().ok_or_else(|| bad_request("the request has no path"))?;
-        if has_dot_segments(path.path()) {
-            return Err(bad_request("the path has . or .. segments; request the resolved path"));
-        }
+        let path = RequestTarget::path_of(request)?;
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         let raw_host = authority.as_str().rsplit('@').next().unwrap_or_default();
         let raw_host = match request.headers().get(HOST).filter(|header| *header == raw_host) {

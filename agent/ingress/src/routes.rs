@@ -33,6 +33,7 @@ pub struct Routes {
     listeners: BTreeMap<Socket, (Transport, Sites)>,
     challenges: Vec<String>,
     authorities: BTreeMap<String, Arc<str>>,
+    matches_headers: bool,
 }
 
 impl Routes {
@@ -49,7 +50,8 @@ impl Routes {
         }
         routes.sort_by_key(|route| route.since);
         routes.into_iter().for_each(|route| merged.attach(route));
-        merged
+        let matches_headers = merged.sites().flat_map(Site::rules).any(RouteRule::matches_headers);
+        Routes { matches_headers, ..merged }
     }
 
     fn listen(&mut self, listener: &Listener) {
@@ -133,6 +135,11 @@ impl Routes {
         let backends = self.sites().flat_map(Site::rules).flat_map(|rule| rule.action.backends());
         let for_auth = self.annotated().filter_map(|(_, annotated)| annotated.auth_target.as_ref());
         backends.map(|(target, _)| target).chain(for_auth).collect()
+    }
+
+    /// Whether any rule has a condition on headers.
+    pub(crate) fn matches_headers(&self) -> bool {
+        self.matches_headers
     }
 
     pub fn has_ingresses(&self) -> bool {

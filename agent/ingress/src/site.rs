@@ -135,6 +135,10 @@ impl RouteRule {
         self.when.patterns.iter().filter(|(subject, _)| is_meant(subject)).count()
     }
 
+    pub fn matches_headers(&self) -> bool {
+        self.when.headers.len() + self.count(|of| matches!(of, Subject::Header(_))) > 0
+    }
+
     fn rank(&self) -> (bool, bool, usize, usize) {
         let Match { last, method, headers, query, .. } = &self.when;
         (

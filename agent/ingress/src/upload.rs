@@ -78,7 +78,7 @@ impl Upload {
 
     /// Wraps a body with a size limit.
     pub fn new(body: Incoming, bytes_max: u64) -> (Upload, Arc<Progress>) {
-        Upload::of(Source::Client(body), bytes_max)
+        Upload::of(if body.is_end_stream() { Source::None } else { Source::Client(body) }, bytes_max)
     }
 
     /// Creates a copy that receives all data read from now on. `budget` is the byte budget of all copies.

@@ -474,9 +474,12 @@ async fn idle_connection_that_the_pod_closes_is_dropped_at_once() {
 
 #[tokio::test]
 async fn only_safe_requests_are_repeated_after_a_reused_connection_closes() {
-    for (method, is_repeated) in [("GET", true), ("POST", false)] {
+    let general = "te: trailers\r\n";
+    for (method, more, is_repeated) in
+        [("GET", "", true), ("POST", "", false), ("GET", general, true), ("POST", general, false)]
+    {
         let (_world, pod, mut client) = scripted(json!({})).await;
-        let request = format!("{method} / HTTP/1.1\r\nhost: a.example\r\n\r\n");
+        let request = format!("{method} / HTTP/1.1\r\nhost: a.example\r\n{more}\r\n");
         let mut reused = forward(&mut client, &request, &pod).await;
         reused.write_all(NO_CONTENT).await.unwrap();
         assert_eq!(status(&mut client).await, "204");
@@ -571,4 +574,69 @@ async fn http2_streams_echo_large_bodies_through_http1() {
         });
     }
     soon(streams.join_all()).await;
+}
+
+/// The first line, the sorted header lines without the value of `date`, and the body with small chunks joined.
+fn normalized(message: &str) -> String {
+    let (head, mut body) = message.split_once("\r\n\r\n").unwrap();
+    let mut lines: Vec<_> = head.lines().map(|line| if line.starts_with("date: ") { "date" } else { line }).collect();
+    lines[1..].sort_unstable();
+    let mut data = String::new();
+    while let Some((size, rest)) = body.split_once("\r\n").filter(|_| head.contains("transfer-encoding: chunked")) {
+        let (chunk, rest) = rest.split_at(usize::from_str_radix(size, 16).unwrap());
+        data += if chunk.is_empty() { "<end>" } else { chunk };
+        body = rest.strip_prefix("\r\n").unwrap();
+    }
+    format!("{}||{data}{body}", lines.join("|"))
+}
+
+/// `Keep-Alive` is removed from a request, and takes it off the fast path.
+#[tokio::test]
+async fn fast_and_general_paths_send_the_same_messages() {
+    let forged = "X-Forwarded-For: 1|x_real_ip: 1|Forwarded: 1|A: 1|Cookie: c|a: 2|";
+    let large = format!("200 OK|content-length: 50000||{}", "x".repeat(50_000));
+    let (world, pod, _) = scripted(json!({})).await;
+    for (line, rest, response) in [
+        ("GET /a?b#c", &*format!("{forged}|"), "200 OK|Content-Length: 2, 2|Date: x|Set-Cookie: a|set-cookie: b||hi"),
+        ("PUT /", "Content-Length: 02||hi", "201 Custom|Connection: X-Hop|x-hop: 1|Keep-Alive: 1|content-length: 0||"),
+        ("POST /", "content-length: 0||", "100 Continue||HTTP/1.1 204 No Content|content-length: 0||"),
+        ("GET /", "|", "200 OK|transfer-encoding: chunked|content-length: 1|trailer: a||1;x|a|2|bc|0|a: 1||"),
+        ("GET /", "|", "200 OK|transfer-encoding: chunked||1|a|"),
+        ("GET /", "|", "200 OK|content-length: 9||short"),
+        ("GET /", "|", "200 OK||until the end"),
+        ("GET /", "|", "304 Not Modified|content-length: 5||"),
+        ("GET /", "|", &large),
+        ("HEAD /", "|", "200 OK|content-length: 5||"),
+        ("HEAD /", "|", "200 OK|transfer-encoding: chunked||"),
+        ("POST /", "|", "200 OK|content-length: 1|content-length: 2||hi"),
+    ] {
+        let mut seen = Vec::new();
+        for extra in ["", "keep-alive: 1|"] {
+            let mut client = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+            let request = format!("{line} HTTP/1.1|Host: A.example:80|connection: close|{extra}{rest}");
+            client.write_all(request.replace('|', "\r\n").as_bytes()).await.unwrap();
+            let (mut upstream, _) = soon(pod.accept()).await.unwrap();
+            let forwarded = soon(head(&mut upstream)).await.unwrap();
+            upstream.write_all(format!("HTTP/1.1 {response}").replace('|', "\r\n").as_bytes()).await.unwrap();
+            upstream.shutdown().await.unwrap();
+            let (body, received) = tokio::join!(end(&mut upstream), end(&mut client));
+            seen.push((normalized(&forwarded), body, normalized(&String::from_utf8(received).unwrap())));
+        }
+        assert_eq!(seen[0], seen[1], "{line} {response:.80}");
+    }
+}
+
+#[tokio::test]
+async fn pipelined_requests_keep_their_order_across_both_paths() {
+    let (_world, pod, mut client) = scripted(json!({})).await;
+    let requests = [("/1", ""), ("/2", ""), ("/3", "te: trailers\r\n"), ("/4", "")];
+    let all = requests.map(|(path, more)| format!("GET {path} HTTP/1.1\r\nhost: a.example\r\n{more}\r\n"));
+    client.write_all(all.concat().as_bytes()).await.unwrap();
+    let (mut upstream, _) = soon(pod.accept()).await.unwrap();
+    for (path, _) in requests {
+        assert!(soon(head(&mut upstream)).await.unwrap().starts_with(&format!("GET {path} ")));
+        upstream.write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{path}").as_bytes()).await.unwrap();
+        assert_eq!(status(&mut client).await, "200");
+        expect(&mut client, path).await;
+    }
 }

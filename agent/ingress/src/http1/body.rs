@@ -13,6 +13,9 @@ use super::connection::{Connection, IdleConnections};
 use super::decoder::Decoder;
 use super::response::Framing;
 
+/// Sends the rest of a request after the pod has responded.
+pub type UploadTask = JoinHandle<io::Result<()>>;
+
 pub enum PodBody {
     /// It arrived with the head.
     Complete(Bytes),
@@ -28,8 +31,7 @@ pub struct Download {
     connection: Option<Box<Connection>>,
     framing: Framing,
     idle: Arc<IdleConnections>,
-    /// Sends the rest of the request, if the pod responded early.
-    upload: Option<JoinHandle<io::Result<()>>>,
+    upload: Option<UploadTask>,
     error: Option<io::Error>,
 }
 
@@ -38,7 +40,7 @@ impl PodBody {
         mut connection: Box<Connection>,
         framing: Framing,
         idle: &Arc<IdleConnections>,
-        upload: Option<JoinHandle<io::Result<()>>>,
+        upload: Option<UploadTask>,
     ) -> PodBody {
         if upload.is_none() && framing.decoder == Decoder::Length(connection.input.bytes.len() as u64) {
             let data = connection.input.bytes.split().freeze();

@@ -36,7 +36,11 @@ pub struct Input {
 }
 
 impl Input {
-    /// Reads more. Returns 0 once the pod has closed the connection.
+    pub fn new() -> Input {
+        Input { bytes: BytesMut::new(), read_size: READ_BYTES_MIN }
+    }
+
+    /// Reads more. Returns 0 once the peer has closed the connection.
     pub fn poll_fill(&mut self, from: &mut (impl AsyncRead + Unpin), cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         // Small frames that wait for a slow client share a buffer, or each would retain its own.
         if !self.bytes.try_reclaim(self.read_size) && self.bytes.capacity() - self.bytes.len() < self.read_size / 4 {
@@ -52,8 +56,7 @@ impl Input {
 
 impl Connection {
     pub fn new(stream: Box<dyn Stream>) -> Box<Connection> {
-        let input = Input { bytes: BytesMut::new(), read_size: READ_BYTES_MIN };
-        Box::new(Connection { stream, input, output: Vec::new() })
+        Box::new(Connection { stream, input: Input::new(), output: Vec::new() })
     }
 
     /// Whether the pod has neither closed the connection nor sent anything. If so, `waker` is woken when it does. This

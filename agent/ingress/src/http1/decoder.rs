@@ -106,6 +106,8 @@ fn trailers(section: &[u8]) -> Option<HeaderMap> {
     let httparse::Status::Complete((length, fields)) = httparse::parse_headers(section, &mut fields).ok()? else {
         return None;
     };
-    let fields = Some(fields).filter(|_| length == section.len())?.iter();
-    fields.map(|field| HeaderName::try_from(field.name).ok().zip(HeaderValue::from_bytes(field.value).ok())).collect()
+    let convert = |field: &httparse::Header<'_>| {
+        HeaderName::try_from(field.name).ok().zip(HeaderValue::from_bytes(field.value).ok())
+    };
+    (length == section.len()).then(|| fields.iter().map(convert).collect())?
 }

@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWriteExt as _};
-use tokio::task::JoinHandle;
 
-use super::body::PodBody;
+use super::body::{PodBody, UploadTask};
 use super::connection::{Connection, IdleConnections, Input};
 use super::request::{Encoder, UploadError, encode_head, upload};
-use super::response::{self, Framing};
+use super::response::{self, Framing, Head, to_response};
 use crate::upload::Upload;
 
 /// Sends a request, of which only the body is consumed. The connection goes to `idle` after the response.
@@ -25,7 +24,7 @@ pub async fn send(
     let (response, upload) = if encoder == Encoder::Length(0) {
         connection.stream.write_all(&connection.output).await?;
         connection.stream.flush().await?;
-        (read_head(&mut connection.stream, &mut connection.input, request.method()).await?, None)
+        (read_head(&mut connection.stream, &mut connection.input, request.method(), to_response).await?, None)
     } else {
         Box::pin(send_with_body(&mut connection, request, encoder)).await?
     };
@@ -38,17 +37,18 @@ pub async fn send(
     }))
 }
 
-async fn read_head(
+pub async fn read_head<T>(
     from: &mut (impl AsyncRead + Unpin),
     input: &mut Input,
     method: &Method,
-) -> io::Result<Response<Framing>> {
+    mut convert: impl FnMut(&Head<'_>) -> io::Result<T>,
+) -> io::Result<T> {
     loop {
         let seen = input.bytes.len();
         if poll_fn(|cx| input.poll_fill(from, cx)).await? == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection closed before the response"));
         }
-        if let Some(response) = response::parse(&mut input.bytes, seen, method)? {
+        if let Some(response) = response::parse(&mut input.bytes, seen, method, &mut convert)? {
             return Ok(response);
         }
     }
@@ -60,7 +60,7 @@ async fn send_with_body(
     connection: &mut Connection,
     request: &mut Request<Upload>,
     encoder: Encoder,
-) -> io::Result<(Response<Framing>, Option<JoinHandle<io::Result<()>>>)> {
+) -> io::Result<(Response<Framing>, Option<UploadTask>)> {
     let stream = std::mem::replace(&mut connection.stream, Box::new(tokio::io::empty()));
     let (head, body) = (std::mem::take(&mut connection.output), std::mem::take(request.body_mut()));
     let (mut reader, mut writer) = tokio::io::split(stream);
@@ -73,7 +73,7 @@ async fn send_with_body(
     });
     let mut sent = None;
     let mut response = {
-        let mut reading = std::pin::pin!(read_head(&mut reader, &mut connection.input, request.method()));
+        let mut reading = std::pin::pin!(read_head(&mut reader, &mut connection.input, request.method(), to_response));
         loop {
             tokio::select! {
                 biased;

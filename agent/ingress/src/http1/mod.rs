@@ -3,9 +3,9 @@
 
 pub mod body;
 pub mod connection;
-mod decoder;
+pub mod decoder;
 pub mod exchange;
 mod request;
-mod response;
+pub mod response;
 #[cfg(test)]
 mod tests;

@@ -24,12 +24,22 @@ pub struct Framing {
     pub is_reusable: bool,
 }
 
+/// The head of a final response, in the read buffer.
+pub struct Head<'b> {
+    bytes: &'b [u8],
+    pub status: StatusCode,
+    pub reason: &'b str,
+    pub fields: &'b [httparse::Header<'b>],
+    /// The one valid `Content-Length`, unless `Transfer-Encoding` overrides it.
+    pub length: Option<u64>,
+    pub framing: Framing,
+}
+
 /// The headers that affect framing.
 #[derive(Default)]
 struct FramingHeaders {
     /// `Some(None)` if a value is invalid, or the values differ.
     length: Option<Option<u64>>,
-    length_count: usize,
     /// Whether the last transfer coding is `chunked`, if there is any.
     is_chunked: Option<bool>,
     has_close: bool,
@@ -40,78 +50,90 @@ pub fn list(value: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
     value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
-/// Takes the final head from `input`, skipping interim responses. `None` if more input is needed. The first `seen`
-/// bytes were already found incomplete, and are parsed again only once the head may have ended.
-pub fn parse(input: &mut BytesMut, seen: usize, method: &Method) -> io::Result<Option<Response<Framing>>> {
+/// Takes the final head from `input` and converts it, skipping interim responses. `None` if more input is needed. The
+/// first `seen` bytes were already found incomplete, and are parsed again only once the head may have ended.
+pub fn parse<T>(
+    input: &mut BytesMut,
+    seen: usize,
+    method: &Method,
+    convert: impl FnOnce(&Head<'_>) -> io::Result<T>,
+) -> io::Result<Option<T>> {
     let is_end = |bytes: &[u8]| matches!(bytes, [b'\n', b'\r', b'\n'] | [_, b'\n', b'\n']);
     if seen == 0 || input[seen.saturating_sub(2)..].windows(3).any(is_end) {
-        while let Some(response) = parse_one(input, method)? {
-            if !response.status().is_informational() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                return Ok(Some(response));
+        loop {
+            let (mut fields, mut parsed) =
+                ([const { MaybeUninit::uninit() }; FIELDS_MAX], httparse::Response::new(&mut []));
+            let outcome =
+                httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, input, &mut fields);
+            let httparse::Status::Complete(end) = outcome.map_err(invalid)? else { break };
+            let status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(invalid)?;
+            if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
+                input.advance(end);
+                continue;
             }
+            let found = FramingHeaders::of(parsed.headers);
+            let framing = found.framing(method, status, parsed.version == Some(1))?;
+            let (length, reason) =
+                (found.length.flatten().filter(|_| found.is_chunked.is_none()), parsed.reason.unwrap_or_default());
+            let converted =
+                convert(&Head { bytes: &input[..end], status, reason, fields: parsed.headers, length, framing })?;
+            input.advance(end);
+            return Ok(Some(converted));
         }
     }
     if input.len() > HEAD_BYTES_MAX { Err(invalid("the response headers are too long")) } else { Ok(None) }
 }
 
-fn parse_one(input: &mut BytesMut, method: &Method) -> io::Result<Option<Response<Framing>>> {
-    let (mut fields, mut parsed) = ([const { MaybeUninit::uninit() }; FIELDS_MAX], httparse::Response::new(&mut []));
-    let outcome = httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, input, &mut fields);
-    let httparse::Status::Complete(length) = outcome.map_err(invalid)? else { return Ok(None) };
-    let status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(invalid)?;
+pub fn to_response(head: &Head<'_>) -> io::Result<Response<Framing>> {
     // A copy, so that an HPACK table that holds one value does not retain the read buffer.
-    let head = Bytes::copy_from_slice(&input[..length]);
-    let mut headers = HeaderMap::with_capacity(parsed.headers.len() + SPARE_FIELDS);
-    let mut found = FramingHeaders::default();
-    for field in parsed.headers.iter() {
+    let copy = Bytes::copy_from_slice(head.bytes);
+    let (mut headers, mut length) = (HeaderMap::with_capacity(head.fields.len() + SPARE_FIELDS), head.length);
+    for field in head.fields {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(invalid)?;
-        if found.read(&name, field.value) {
-            let start = field.value.as_ptr().addr().saturating_sub(input.as_ptr().addr());
-            let value =
-                if field.value.is_empty() { Bytes::new() } else { head.slice(start..start + field.value.len()) };
-            headers.append(name, HeaderValue::from_maybe_shared(value).map_err(invalid)?);
-        }
-    }
-    let mut response = Response::new(found.framing(method, status, parsed.version == Some(1))?);
-    match found.length {
-        Some(Some(length)) if found.is_chunked.is_none() => {
-            if found.length_count > 1 {
-                headers.insert(CONTENT_LENGTH, length.into());
+        if name == CONTENT_LENGTH {
+            let Some(length) = length.take() else { continue };
+            if field.value.contains(&b',') {
+                headers.append(name, length.into());
+                continue;
             }
+        } else if name == TRANSFER_ENCODING || (name == CONNECTION && field.value.eq_ignore_ascii_case(b"keep-alive")) {
+            continue;
         }
-        Some(_) => drop(headers.remove(CONTENT_LENGTH)),
-        None => {}
+        let start = field.value.as_ptr().addr().saturating_sub(head.bytes.as_ptr().addr());
+        let value = if field.value.is_empty() { Bytes::new() } else { copy.slice(start..start + field.value.len()) };
+        headers.append(name, HeaderValue::from_maybe_shared(value).map_err(invalid)?);
     }
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
-    if let Some(reason) = parsed.reason.filter(|reason| Some(*reason) != status.canonical_reason()) {
-        response.extensions_mut().insert(ReasonPhrase::try_from(reason.as_bytes()).map_err(invalid)?);
+    let mut response = Response::new(head.framing);
+    (*response.status_mut(), *response.headers_mut()) = (head.status, headers);
+    if Some(head.reason) != head.status.canonical_reason() {
+        response.extensions_mut().insert(ReasonPhrase::try_from(head.reason.as_bytes()).map_err(invalid)?);
     }
-    input.advance(length);
-    Ok(Some(response))
+    Ok(response)
 }
 
 impl FramingHeaders {
-    /// Records a header. False if it has no further use.
-    fn read(&mut self, name: &HeaderName, value: &[u8]) -> bool {
-        if name == CONTENT_LENGTH {
-            for length in list(value).map(|digits| number(digits, 10)) {
-                self.length = Some(length.filter(|_| self.length.is_none_or(|earlier| earlier == length)));
-                self.length_count += 1;
+    fn of(fields: &[httparse::Header<'_>]) -> FramingHeaders {
+        let mut found = FramingHeaders::default();
+        for httparse::Header { name, value } in fields {
+            if name.eq_ignore_ascii_case("content-length") {
+                for length in list(value).map(|digits| number(digits, 10)) {
+                    found.length = Some(length.filter(|_| found.length.is_none_or(|earlier| earlier == length)));
+                }
+            } else if name.eq_ignore_ascii_case("transfer-encoding") {
+                found.is_chunked = list(value).next_back().map(|coding| coding.eq_ignore_ascii_case(b"chunked"));
+            } else if name.eq_ignore_ascii_case("connection") {
+                for option in list(value) {
+                    found.has_close |= option.eq_ignore_ascii_case(b"close");
+                    found.has_keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
+                }
             }
-        } else if name == TRANSFER_ENCODING {
-            self.is_chunked = list(value).next_back().map(|coding| coding.eq_ignore_ascii_case(b"chunked"));
-            return false;
-        } else if name == CONNECTION {
-            self.has_close |= list(value).any(|option| option.eq_ignore_ascii_case(b"close"));
-            self.has_keep_alive |= list(value).any(|option| option.eq_ignore_ascii_case(b"keep-alive"));
-            return !value.eq_ignore_ascii_case(b"keep-alive");
         }
-        true
+        found
     }
 
     fn framing(&self, method: &Method, status: StatusCode, is_http11: bool) -> io::Result<Framing> {
         let is_tunnel = status == StatusCode::SWITCHING_PROTOCOLS || (method == Method::CONNECT && status.is_success());
-        let is_empty = is_tunnel || method == Method::HEAD || matches!(status.as_u16(), 100..200 | 204 | 304);
+        let is_empty = is_tunnel || method == Method::HEAD || matches!(status.as_u16(), 204 | 304);
         let decoder = match (self.is_chunked, self.length) {
             _ if is_empty => Decoder::Length(0),
             (Some(_), _) if !is_http11 => return Err(invalid("Transfer-Encoding in an HTTP/1.0 response")),
