@@ -1,6 +1,6 @@
 //! A daemonless container runtime and image store for one Linux host.
 //!
-//! Each pod has a small helper process: this binary, re-executed as `skiff-pod` from a sealed memfd. The helper creates
+//! Each pod has a small helper process: `skiff-pod`, forked from a spawner that runs this binary. The helper creates
 //! the pod's namespaces, is the parent and subreaper of its containers, writes their logs, records their exit codes,
 //! and listens on a socket in the pod's directory. It outlives the process that started it, and [`Runtime::recover`]
 //! reconnects to it.
@@ -35,11 +35,12 @@ pub mod spec;
 mod sys;
 pub mod sysctl;
 pub mod text;
+mod trash;
 mod wire;
 
 pub use client::{AttachSession, ExecIo, ExecSession, Pod, PodGuard, RecoveredPod, Runtime, RuntimeConfig, Terminal};
 pub use error::{Error, Result};
-pub use helper::{helper_main, maybe_run_helper};
+pub use helper::maybe_run_helper;
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 pub use profile::{InvalidProfile, SeccompProfile};
 pub use spec::{
@@ -47,3 +48,4 @@ pub use spec::{
     PodState, Resources, Rlimit, Security, Stats, Tmpfs,
 };
 pub use sys::{EntryKind, boot_id, boottime_ms, clean, create_in_root, fd_path, open_in_root};
+pub use trash::Trash;

@@ -59,7 +59,7 @@ pub struct StartRequest {
     pub layers_dir: String,
     /// Layer directories, the top one first.
     pub layers: Vec<String>,
-    /// The container's own directory, with `upper`, `work` and `root` in it.
+    /// The container's own directory, with `upper` and `work` in it.
     pub dir: String,
     /// cgroup directories, already created and with limits set.
     pub cgroup: crate::cgroup::Cgroup,

@@ -272,6 +272,9 @@ impl Cgroup {
 
     /// Kills remaining processes and removes the cgroup and its children, waiting up to two seconds for them to exit.
     pub fn destroy(&self) -> Result<()> {
+        if self.dirs.iter().all(|(_, dir)| fs::remove_dir(dir).is_ok()) {
+            return Ok(());
+        }
         self.children().iter().try_for_each(Cgroup::destroy)?;
         let deadline = Instant::now() + Duration::from_secs(2);
         for (_, dir) in &self.dirs {

@@ -1,6 +1,7 @@
 //! Runtime client used by the agent: handles for the runtime, its pods and their I/O streams.
 
 mod connection;
+mod launcher;
 mod limiter;
 mod pod;
 mod qos_classes;

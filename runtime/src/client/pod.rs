@@ -5,12 +5,12 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
 use super::connection::Connection;
+use super::launcher::HelperProcess;
 use super::shared::{Inner, SPEC_FILE, kill_pod};
 use super::streams::{self, AttachSession, ExecIo, ExecSession};
 use crate::cgroup::Cgroup;
@@ -32,10 +32,23 @@ struct Shared {
     dir: PathBuf,
     config: HelperConfig,
     /// The helper, when it is our own child, so that it can be reaped.
-    child: Mutex<Option<Child>>,
+    child: Mutex<Option<HelperProcess>>,
     /// Protects the images of its containers and image volumes from garbage collection.
     pins: Mutex<BTreeMap<String, Vec<Pin>>>,
     state: watch::Sender<PodState>,
+}
+
+impl Shared {
+    /// Blocks until the helper has exited, if it is our child.
+    fn reap(&self) {
+        // The lock is held meanwhile, so that a second caller waits too.
+        let mut child = self.child.lock().unwrap_or_else(PoisonError::into_inner);
+        child.take().into_iter().for_each(HelperProcess::wait);
+    }
+
+    fn discard(&self, dir: &Path) -> Result<()> {
+        self.runtime.trash.discard(dir).context(on("remove", dir))
+    }
 }
 
 impl Pod {
@@ -43,7 +56,7 @@ impl Pod {
         runtime: Arc<Inner>,
         dir: PathBuf,
         config: HelperConfig,
-        child: Option<Child>,
+        child: Option<HelperProcess>,
         alive: bool,
     ) -> Pod {
         let (state, _) = watch::channel(PodState { gone: !alive, ..PodState::default() });
@@ -315,10 +328,10 @@ impl Pod {
             Err(error) => return Err(error),
         }
         self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
-        let (cgroup, dir) = (self.container_cgroup(id), self.container_dir(id));
+        let (shared, cgroup, dir) = (self.shared.clone(), self.container_cgroup(id), self.container_dir(id));
         blocking(move || {
             cgroup.destroy()?;
-            remove(&dir)
+            shared.discard(&dir)
         })
         .await
     }
@@ -372,38 +385,31 @@ impl Pod {
         self.shared.config.cgroup.stats()
     }
 
-    /// Kills every process of the pod and stops its helper; the directory remains.
-    pub async fn stop(&self) -> Result<()> {
-        match self.send_request(&Request::Stop, &[]).await {
-            Ok(mut connection) => match connection.reply().await {
-                Ok(_) | Err(Error::HelperGone { .. }) => {}
-                Err(error) => return Err(error),
-            },
-            Err(Error::HelperGone { .. }) => {}
-            Err(error) => return Err(error),
+    /// Returns whether the helper confirmed that all containers have exited. It then exits too.
+    async fn request_stop(&self) -> Result<bool> {
+        match async { self.send_request(&Request::Stop, &[]).await?.reply().await }.await {
+            Err(Error::HelperGone { .. }) => Ok(false),
+            reply => reply.map(|_| true),
         }
-        let shared = self.shared.clone();
-        blocking(move || match shared.child.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            Some(mut child) => child.wait().map(drop).context(|| "wait for the helper".into()),
-            None => {
-                kill_pod(&shared.dir, &shared.config);
-                Ok(())
-            }
-        })
-        .await
     }
 
     /// Stops the pod and removes everything except its logs.
     pub async fn delete(&self) -> Result<()> {
         let _permit = self.shared.runtime.limiter.acquire().await;
-        self.stop().await?;
+        let is_stopped = self.request_stop().await?;
         // Failing to lower the class's weight must not block the deletion.
         let _ = self.set_cpu_shares(0);
-        self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).clear();
         let shared = self.shared.clone();
         blocking(move || {
+            if !is_stopped {
+                kill_pod(&shared.dir, &shared.config);
+            }
+            // This overlaps with the helper's exit. Naming the containers saves listing every hierarchy.
+            let containers = std::mem::take(&mut *shared.pins.lock().unwrap_or_else(PoisonError::into_inner));
+            containers.keys().try_for_each(|id| shared.config.cgroup.child(id).destroy())?;
             shared.config.cgroup.destroy()?;
-            remove(&shared.dir)
+            shared.reap();
+            shared.discard(&shared.dir)
         })
         .await
     }
@@ -438,21 +444,11 @@ async fn watch_helper(pod: std::sync::Weak<Shared>) {
     }
     let Some(shared) = pod.upgrade() else { return };
     shared.state.send_modify(|state| state.gone = true);
-    // Reaps a helper that exited unexpectedly; `stop` has already taken the child otherwise.
-    let child = shared.child.lock().unwrap_or_else(PoisonError::into_inner).take();
-    if let Some(mut child) = child {
-        let _ = tokio::task::spawn_blocking(move || child.wait()).await;
-    }
+    // Reaps a helper that exited unexpectedly.
+    let _ = tokio::task::spawn_blocking(move || shared.reap()).await;
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| Error::Helper(format!("a runtime task failed: {error}")))?
-}
-
-fn remove(dir: &Path) -> Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(on("remove", dir)),
-        _ => Ok(()),
-    }
 }

@@ -3,30 +3,25 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
+use super::launcher::{HelperProcess, Launcher, program};
 use super::limiter::ConcurrencyLimiter;
 use super::pod::Pod;
 use super::qos_classes::QosClasses;
 use super::shared::{Inner, RuntimeConfig, SPEC_FILE, kill_pod, read_json};
 use crate::cgroup::Cgroup;
 use crate::error::{Context, Error, Result, check_name, on};
-use crate::helper::{CONFIG_FILE, HelperConfig, PROGRAM};
+use crate::helper::{CONFIG_FILE, HelperConfig};
 use crate::image::ImageStore;
 use crate::private;
 use crate::spec::{ContainerSpec, PodSpec};
 use crate::sys;
+use crate::trash::Trash;
 
-/// Time limit for a new helper to create its namespaces.
-const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Records the runtime's cgroups for a later sweep.
 const CGROUP_FILE: &str = "cgroup.json";
 /// Containers and images of one owner on one host. Cheap to clone.
@@ -66,8 +61,17 @@ impl Runtime {
         private::write(&record, &text).context(on("write", &record))?;
         cgroup.child("helpers").create()?;
         let images = ImageStore::open(&config.image_dir, &config.insecure_registries)?;
-        let (turns, classes, huge_pages) = (ConcurrencyLimiter::default(), QosClasses::default(), cgroup.huge_pages());
-        Ok(Runtime { inner: Arc::new(Inner { config, images, cgroup, limiter: turns, classes, huge_pages }) })
+        let inner = Inner {
+            trash: Trash::new(config.state_dir.join("trash")),
+            huge_pages: cgroup.huge_pages(),
+            launcher: Launcher::default(),
+            limiter: ConcurrencyLimiter::default(),
+            classes: QosClasses::default(),
+            config,
+            images,
+            cgroup,
+        };
+        Ok(Runtime { inner: Arc::new(inner) })
     }
 
     /// Allocatable huge pages as (page size, bytes), read when the runtime was opened. Empty without cgroup v2.
@@ -87,7 +91,12 @@ impl Runtime {
 
     /// Path of the in-memory copy of this program. A process that runs it does not keep the installed binary busy.
     pub fn program_copy() -> Result<PathBuf> {
-        Ok(sys::fd_path(program()?).into())
+        Ok(sys::fd_path(program().context(|| "copy this program for its helpers".into())?).into())
+    }
+
+    /// Deletes the files of removed pods and containers.
+    pub fn trash(&self) -> &Trash {
+        &self.inner.trash
     }
 
     /// The images on this host.
@@ -114,7 +123,7 @@ impl Runtime {
         Ok(Pod::new(self.inner.clone(), dir, config, Some(child), true))
     }
 
-    fn create_pod_blocking(&self, spec: PodSpec) -> Result<(HelperConfig, Child)> {
+    fn create_pod_blocking(&self, spec: PodSpec) -> Result<(HelperConfig, HelperProcess)> {
         let dir = self.pod_dir(&spec.id);
         match fs::DirBuilder::new().mode(0o700).create(&dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -145,35 +154,16 @@ impl Runtime {
         created.map(|child| (config, child))
     }
 
-    fn launch(&self, dir: &Path, config: &HelperConfig) -> Result<Child> {
+    fn launch(&self, dir: &Path, config: &HelperConfig) -> Result<HelperProcess> {
         // The record is written first, so that a successor can clean up if this process is killed.
         let file = dir.join(CONFIG_FILE);
         let text = serde_json::to_vec(config).map_err(io::Error::from).context(on("write", &file))?;
         private::write(&file, &text).context(on("write", &file))?;
-        config.cgroup.create()?;
-        config.cgroup.limit(&config.spec.resources)?;
-        config.cgroup.enable_controllers()?;
-        let log_path = dir.join("helper.log");
-        let log = fs::OpenOptions::new().create(true).append(true).open(&log_path).context(on("open", &log_path))?;
-        let log_too = log.try_clone().context(on("open", &log_path))?;
-        let (ours, theirs) = UnixStream::pair().context(|| "create a socket pair".into())?;
-        let program = program()?;
-        let mut child = Command::new(sys::fd_path(program))
-            .arg0(PROGRAM)
-            .arg(dir)
-            .current_dir("/")
-            .env_clear()
-            .stdin(Stdio::from(OwnedFd::from(theirs)))
-            .stdout(Stdio::from(log))
-            .stderr(Stdio::from(log_too))
-            .spawn()
-            .context(|| format!("start the helper of pod {}", config.spec.id))?;
-        let readiness = wait_ready(ours);
-        if readiness.is_err() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        readiness.map(|()| child)
+        self.inner.launcher.launch(dir, config, || {
+            config.cgroup.create()?;
+            config.cgroup.limit(&config.spec.resources)?;
+            config.cgroup.enable_controllers()
+        })
     }
 
     /// Recovers every pod in the state directory, alive or not. Containers of dead pods are killed immediately.
@@ -255,39 +245,6 @@ fn containers_in(pod_dir: &Path) -> BTreeMap<String, ContainerSpec> {
     let dirs = directories(&pod_dir.join("containers")).unwrap_or_default();
     let specs = dirs.iter().filter_map(|dir| read_json::<ContainerSpec>(&dir.join(SPEC_FILE)));
     specs.map(|spec| (spec.id.clone(), spec)).collect()
-}
-
-/// The sealed copy of this program that helpers run; created once per process.
-fn program() -> Result<&'static OwnedFd> {
-    static PROGRAM_FILE: OnceLock<OwnedFd> = OnceLock::new();
-    if let Some(file) = PROGRAM_FILE.get() {
-        return Ok(file);
-    }
-    let file = sys::sealed_self().context(|| "copy this program for its helpers".into())?;
-    Ok(PROGRAM_FILE.get_or_init(|| file))
-}
-
-/// Waits for the helper to report `R` (ready) or an error.
-fn wait_ready(channel: UnixStream) -> Result<()> {
-    channel.set_read_timeout(Some(READY_TIMEOUT)).context(|| "wait for the helper".into())?;
-    let mut text = Vec::new();
-    let mut chunk = [0u8; 1024];
-    let mut reader = &channel;
-    loop {
-        let count =
-            reader.read(&mut chunk).context(|| format!("wait for the helper (descriptor {})", channel.as_raw_fd()))?;
-        text.extend_from_slice(&chunk[..count]);
-        if text == b"R" {
-            return Ok(());
-        }
-        if count == 0 {
-            break;
-        }
-    }
-    match text.split_first() {
-        Some((b'E', reason)) => Err(Error::Helper(String::from_utf8_lossy(reason).into_owned())),
-        _ => Err(Error::Helper("the helper exited immediately; does main call maybe_run_helper first?".into())),
-    }
 }
 
 fn directories(dir: &Path) -> Result<Vec<PathBuf>> {

@@ -4,11 +4,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::launcher::Launcher;
 use super::limiter::ConcurrencyLimiter;
 use super::qos_classes::QosClasses;
 use crate::cgroup::Cgroup;
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
 use crate::image::ImageStore;
+use crate::trash::Trash;
 
 /// A container's specification in its directory.
 pub(super) const SPEC_FILE: &str = "spec.json";
@@ -30,6 +32,8 @@ pub(super) struct Inner {
     pub config: RuntimeConfig,
     pub images: ImageStore,
     pub cgroup: Cgroup,
+    pub launcher: Launcher,
+    pub trash: Trash,
     pub limiter: ConcurrencyLimiter,
     pub classes: QosClasses,
     pub huge_pages: Vec<(u64, u64)>,

@@ -1,10 +1,11 @@
 //! The per-pod helper (shim) process: parent and subreaper of the pod's containers.
 //!
-//! It is this binary under the name `skiff-pod`, run from a sealed memfd, so all helpers share their text pages and
+//! Named `skiff-pod`, it is forked from this binary in a sealed memfd, so all helpers share their text pages and
 //! upgrading the file on disk affects none. It is single-threaded, so a child may do anything between `clone` and
 //! `exec`. It outlives its parent: it has a separate session and cgroup, and depends on no pipe.
 
 mod attached;
+mod base_layer;
 mod channel;
 mod container;
 mod devices;
@@ -19,24 +20,26 @@ mod record;
 mod sandbox;
 mod seccomp;
 mod server;
+mod spawner;
 mod user_namespace;
 mod watchdog;
 
 use std::fs;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::error::{Context, Result, on};
 use crate::spec::PodSpec;
 use crate::{sys, sysctl};
-pub use record::{HelperConfig, HelperRecord, RECORD_FILE, SHM_DIR};
+pub use record::{HelperConfig, HelperRecord, RECORD_FILE};
+use record::{SHM_DIR, state_dir};
+use spawner::Spawned;
+pub use spawner::{SPAWNER, SpawnRequest};
 
-/// The `argv[0]` that makes the binary run as a helper.
-pub const PROGRAM: &str = "skiff-pod";
 /// The pod's specification and cgroups, written before the helper starts.
 pub const CONFIG_FILE: &str = "pod.json";
 
@@ -50,22 +53,19 @@ fn default_network_sysctls(spec: &PodSpec) -> [(&'static str, &'static str); 2] 
     [("ip_unprivileged_port_start", "0"), ("ping_group_range", groups)]
 }
 
-/// Runs as a pod's helper if the program was started as one; otherwise returns immediately. Call it first in `main`,
-/// before any thread exists.
+/// Runs as the spawner of pod helpers if the program was started as that; otherwise returns immediately. Call it first
+/// in `main`, before any thread exists.
 pub fn maybe_run_helper() {
-    let name = std::env::args_os().next().unwrap_or_default();
-    if Path::new(&name).file_name().is_some_and(|name| name == PROGRAM) {
-        helper_main();
+    if std::env::args_os().next().is_some_and(|name| name == SPAWNER) {
+        helper_main(spawner::serve());
     }
 }
 
-/// Entry point of the helper. `argv[1]` is the pod's directory; readiness or a startup error is reported on descriptor
-/// 0.
-pub fn helper_main() -> ! {
+/// Entry point of the helper. Readiness or a startup error is reported on descriptor 0.
+fn helper_main(spawned: Spawned) -> ! {
     // SAFETY: descriptor 0 was given to this process for this purpose, and nothing has taken it.
     let ready = unsafe { OwnedFd::from_raw_fd(0) };
-    let dir = PathBuf::from(std::env::args_os().nth(1).unwrap_or_default());
-    let code = match prepare(&dir) {
+    let code = match prepare(spawned) {
         Ok(server) => {
             report_startup(ready, "");
             server.run()
@@ -91,7 +91,7 @@ fn report_startup(ready: OwnedFd, error: &str) {
     std::mem::forget(channel);
 }
 
-fn prepare(dir: &Path) -> Result<server::Server> {
+fn prepare(Spawned { dir, is_in_cgroup, network }: Spawned) -> Result<server::Server> {
     let file = dir.join(CONFIG_FILE);
     let text = fs::read(&file).context(on("read", &file))?;
     let config: HelperConfig = serde_json::from_slice(&text).map_err(io::Error::from).context(on("read", &file))?;
@@ -106,7 +106,9 @@ fn prepare(dir: &Path) -> Result<server::Server> {
     nix::sys::prctl::set_child_subreaper(true).context(|| "become a subreaper".into())?;
     // Losing the helper loses the pod, so the OOM killer should pick other processes first, if the host permits.
     let _ = fs::write("/proc/self/oom_score_adj", "-998");
-    config.helper_cgroup.enter()?;
+    if !is_in_cgroup {
+        config.helper_cgroup.enter()?;
+    }
     set_open_files_limit().context(|| "set the limit of open files".into())?;
 
     let host_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the host's mount namespace".into())?.into();
@@ -116,22 +118,20 @@ fn prepare(dir: &Path) -> Result<server::Server> {
         .context(|| "detach the helper's mounts".into())?;
     let users = match &spec.user_ranges {
         Some(ranges) => Some(create_user_namespace(spec, ranges)?),
-        None => create_namespaces(spec).map(|()| None)?,
+        None => create_namespaces(spec, network).map(|()| None)?,
     };
     if !spec.host_ipc {
         let bytes = if spec.shm_bytes == 0 { 64 << 20 } else { spec.shm_bytes };
-        tmpfs(&dir.join(SHM_DIR), bytes, 0o1777, 0)?;
-        users
-            .iter()
-            .try_for_each(|users| users.chown_to_root(&dir.join(SHM_DIR)))
-            .context(on("change the owner of the shared memory in", dir))?;
+        let shm = state_dir(&dir).join(SHM_DIR);
+        tmpfs(&shm, bytes, 0o1777, 0)?;
+        users.iter().try_for_each(|users| users.chown_to_root(&shm)).context(on("change the owner of", &shm))?;
     }
     for volume in &spec.tmpfs {
         tmpfs(&volume.path, volume.size_bytes, volume.mode, volume.page_bytes)?;
     }
     spec.shared.iter().try_for_each(|dir| share(dir))?;
     let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
-    server::Server::new(dir, config, sandbox::Sandbox { host_mounts, pod_mounts, users })
+    server::Server::new(&dir, config, sandbox::Sandbox { host_mounts, pod_mounts, users })
 }
 
 /// Gives the helper, and through it every container and exec, the same limit however the agent was started.
@@ -149,16 +149,17 @@ fn create_user_namespace(spec: &PodSpec, ranges: &Path) -> Result<user_namespace
         let reason = "a pod with a user namespace cannot use the host's network, IPC or PID namespace".into();
         return Err(crate::Error::Invalid { what: "pod", value: spec.id.clone(), reason });
     }
-    user_namespace::UserNamespace::new(ranges, &spec.id, || create_namespaces(spec))
+    user_namespace::UserNamespace::new(ranges, &spec.id, || create_namespaces(spec, None))
         .context(on("create a user namespace with an id range from", ranges))
 }
 
-/// Creates and configures the network, IPC and UTS namespaces.
-fn create_namespaces(spec: &PodSpec) -> Result<()> {
+/// Creates and configures the network, IPC and UTS namespaces. `network` is one that was created ahead.
+fn create_namespaces(spec: &PodSpec, network: Option<fs::File>) -> Result<()> {
     let mut flags = CloneFlags::CLONE_NEWUTS;
-    flags.set(CloneFlags::CLONE_NEWNET, !spec.host_network);
+    flags.set(CloneFlags::CLONE_NEWNET, !spec.host_network && network.is_none());
     flags.set(CloneFlags::CLONE_NEWIPC, !spec.host_ipc);
-    unshare(flags).context(|| format!("create the namespaces of pod {}", spec.id))?;
+    let entered = network.map_or(Ok(()), |network| setns(network, CloneFlags::CLONE_NEWNET));
+    entered.and_then(|()| unshare(flags)).context(|| format!("create the namespaces of pod {}", spec.id))?;
     if !spec.host_network {
         loopback_up().context(|| "bring up the pod's loopback interface".into())?;
         // Best effort: on a kernel without one of them, unprivileged programs can only do slightly less.

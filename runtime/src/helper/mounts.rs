@@ -15,6 +15,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
 
+use super::base_layer;
+use super::record::{SHM_DIR, state_dir};
 use super::sandbox::Sandbox;
 use super::user_namespace::{UserNamespace, as_root_of};
 use crate::cgroup::Cgroup;
@@ -67,12 +69,16 @@ pub fn enter_root(
     let security = &request.spec.security;
     let nodev = if filtered || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
     let dir = Path::new(&request.dir);
-    let root_path = dir.join("root");
+    // The overlay hides only its own work directory, and needs no other mount point.
+    let root_path = dir.join("work");
     let users = sandbox.users.as_ref();
     if let Some(users) = users {
         idmap_layers(request, users).map_err(|error| format!("mount the image: {error}"))?;
     }
-    overlay(request, &root_path, nodev)?;
+    // That layer is not ID-mapped, and would not be part of a built image. It only saves time, so errors are ignored.
+    let base = (users.is_none() && request.spec.layers.is_empty() && request.layers.len() < 128)
+        .then(|| base_layer::open(&state_dir(pod_dir).join("mount-points"), &request.spec.mounts).ok());
+    overlay(request, base.flatten(), &root_path, nodev)?;
     let root = Root::open(&root_path)?;
     root.check_kernel_mount_points()?;
     as_root_of(users, || request.image_volumes.iter().try_for_each(|path| root.keep_writable(path)))?;
@@ -115,10 +121,11 @@ fn idmap_layers(request: &StartRequest, users: &UserNamespace) -> io::Result<()>
     users.chown_to_root(&own.join("upper"))
 }
 
-fn overlay(request: &StartRequest, root: &Path, flags: MsFlags) -> Result<(), String> {
+fn overlay(request: &StartRequest, base: Option<fs::File>, root: &Path, flags: MsFlags) -> Result<(), String> {
     let own = Path::new(&request.dir);
     let plain = !request.spec.layers.is_empty();
-    mount_layers(request, &request.layers, own, plain, root, flags).map_err(|error| {
+    let layers: Vec<String> = request.layers.iter().cloned().chain(base.as_ref().map(sys::fd_path)).collect();
+    mount_layers(request, &layers, own, plain, root, flags).map_err(|error| {
         let hint = "the data directory must be on a file system that supports an overlayfs upper layer (ext4, xfs, btrfs, tmpfs)";
         format!("mount the image's {} layers: {error} ({hint})", request.layers.len())
     })
@@ -134,7 +141,6 @@ fn mount_layers(
     flags: MsFlags,
 ) -> io::Result<()> {
     create_upper_dirs(own)?;
-    fs::create_dir_all(root)?;
     Overlay { layers_dir: Path::new(&request.layers_dir), layers, own: Some(own), plain }.mount(root, flags)
 }
 
@@ -144,7 +150,7 @@ fn mount_volume_layers(request: &StartRequest, number: usize, volume: &Mount) ->
         return Ok(volume.clone());
     }
     let own = Path::new(&request.dir).join("volumes").join(number.to_string());
-    let source = own.join("root");
+    let source = own.join("work");
     mount_layers(request, &volume.layers, &own, false, &source, MsFlags::MS_NODEV)
         .map_err(|error| format!("mount the {} layers for {}: {error}", volume.layers.len(), volume.target))?;
     Ok(Mount { source, ..volume.clone() })
@@ -181,7 +187,7 @@ fn mount_kernel_filesystems(
     if pod.host_ipc {
         root.bind(Path::new("/dev/shm"), "/dev/shm", EntryKind::Dir, shm_attributes)?;
     } else {
-        root.bind(&pod_dir.join(super::SHM_DIR), "/dev/shm", EntryKind::Dir, shm_attributes)?;
+        root.bind(&state_dir(pod_dir).join(SHM_DIR), "/dev/shm", EntryKind::Dir, shm_attributes)?;
     }
     root.filesystem("mqueue", "/dev/mqueue", restricted, "")?;
     let sys_flags = if privileged { restricted } else { restricted | MsFlags::MS_RDONLY };

@@ -5,12 +5,18 @@ use crate::cgroup::Cgroup;
 use crate::spec::PodSpec;
 use crate::sys;
 use serde::{Deserialize, Serialize};
+use std::path::Path;
 
 /// The helper's process identity, written by the helper.
 pub const RECORD_FILE: &str = "helper.json";
 
-/// The pod's `/dev/shm`, mounted in the helper's namespace only.
+/// The mount point of a pod's `/dev/shm`, in the state directory. Each helper mounts its own there, in its namespace.
 pub const SHM_DIR: &str = "shm";
+
+/// The runtime's state directory, given a pod's.
+pub fn state_dir(pod_dir: &Path) -> &Path {
+    pod_dir.ancestors().nth(2).unwrap_or(pod_dir)
+}
 
 /// A helper's configuration file.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -113,12 +113,17 @@ impl SeccompProfile {
                 section.extend(range.into_iter().chain([verdict(libc::SECCOMP_RET_ALLOW)]));
             }
             section.extend([jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]);
-            for (name, denial) in denials {
-                let (Some(number), body) = (numbers.get(name), denial.body()) else { continue };
-                section.push(jump(BPF_JEQ, *number, 0, body.len() as u8));
-                section.extend(body);
+            let mut forbidden = Vec::new();
+            for (number, denial) in denials.iter().filter_map(|(name, denial)| Some((*numbers.get(name)?, denial))) {
+                if matches!(denial, Denial::Always(libc::EPERM)) {
+                    forbidden.push(number);
+                } else {
+                    let body = denial.body();
+                    section.push(jump(BPF_JEQ, number, 0, body.len() as u8));
+                    section.extend(body);
+                }
             }
-            section.push(verdict(libc::SECCOMP_RET_ALLOW));
+            section.extend(allow_except(forbidden));
             program.extend([jump(BPF_JEQ, arch, 1, 0), jump(libc::BPF_JA, section.len() as u32, 0, 0)]);
             program.extend(section);
         }
@@ -134,6 +139,23 @@ impl SeccompProfile {
         let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, self.flags, &program) };
         crate::sys::check(result).map(drop)
     }
+}
+
+/// Returns `EPERM` for these calls, of which there are fewer than 255, and allows all others. The kernel spends
+/// microseconds on each instruction at every start, so the calls share one verdict, and consecutive ones a range test.
+fn allow_except(mut numbers: Vec<u32>) -> Vec<Instruction> {
+    numbers.sort_unstable();
+    // Built backwards, so that each test knows its distance to the last instruction.
+    let mut reversed = vec![failure(libc::EPERM), verdict(libc::SECCOMP_RET_ALLOW)];
+    for run in numbers.chunk_by(|one, next| one + 1 == *next).rev() {
+        let to_denial = reversed.len() as u8 - 1;
+        match *run {
+            [first, .., last] => reversed.extend([jump(BPF_JGT, last, 0, to_denial), jump(BPF_JGE, first, 0, 1)]),
+            _ => reversed.push(jump(BPF_JEQ, run[0], to_denial, 0)),
+        }
+    }
+    reversed.reverse();
+    reversed
 }
 
 /// When the default filter denies a call. Conditions are on the low 32 bits of the first argument, and deny with
@@ -311,6 +333,26 @@ mod tests {
         check("LT", |it| it < VALUE);
         check("LE", |it| it <= VALUE);
         check("MASKED_EQ", |it| it & VALUE == 4 << 32 | 5);
+    }
+
+    #[test]
+    fn range_tests_deny_exactly_the_listed_calls() {
+        let denied = [9, 0, 2, 3, 5, 6, 7, 12];
+        let program = allow_except(denied.to_vec());
+        for number in 0..15 {
+            let mut at = 0;
+            while let Instruction(code, yes, no, value) = program[at]
+                && code != BPF_RET as u16
+            {
+                let holds = match u32::from(code) & !BPF_JMP {
+                    BPF_JEQ => number == value,
+                    BPF_JGE => number >= value,
+                    _ => number > value,
+                };
+                at += 1 + usize::from(if holds { yes } else { no });
+            }
+            assert_eq!(program[at] == failure(libc::EPERM), denied.contains(&number), "{number}");
+        }
     }
 
     #[test]

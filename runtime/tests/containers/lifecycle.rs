@@ -16,6 +16,7 @@ pub const TESTS: &[Test] = &[
     ("lifecycle::attach_feeds_and_copies", attach_feeds_and_copies),
     ("lifecycle::out_of_memory", out_of_memory),
     ("lifecycle::survives_its_owner", survives_its_owner),
+    ("lifecycle::spawner_is_replaced", spawner_is_replaced),
     ("lifecycle::helper_death_kills_pod", helper_death_kills_pod),
     ("lifecycle::lease_expiry_kills_pod", lease_expiry_kills_pod),
     ("lifecycle::lease_expires_while_helper_is_stopped", lease_expires_while_helper_is_stopped),
@@ -259,6 +260,36 @@ fn helper_death_kills_pod() -> Result<(), Failed> {
         // The new parent may not have reaped it yet; a zombie has an empty command line.
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         ensure_that("its process is gone", command.is_empty())
+    })
+}
+
+/// A pod does not depend on the spawner, and never gets the network namespace of another.
+fn spawner_is_replaced() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
+        let mut pods = vec![fixture.pod("first").await?, fixture.pod("second").await?];
+        let is_spawner = |pid: &i32| {
+            std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|its| its.starts_with(b"skiff-spawner\0"))
+        };
+        let spawner = fixture.runtime.helper_cgroup().pids().into_iter().find(is_spawner).ok_or("no spawner")?;
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(spawner), Signal::SIGKILL)?;
+        pods.push(fixture.pod("third").await?);
+        let on_host = PodSpec { id: "host".into(), host_network: true, ..PodSpec::default() };
+        pods.extend([fixture.runtime.create_pod(on_host).await?, fixture.pod("a-fourth-with-a-longer-name").await?]);
+        let mut networks = Vec::new();
+        for pod in &pods {
+            let command = std::fs::read_to_string(format!("/proc/{}/cmdline", pod.helper_pid()?))?;
+            equal(command.trim_end_matches('\0'), &format!("skiff-pod\0{}", pod.dir().display()))?;
+            let script = format!("ls /dev/shm; touch /dev/shm/{}", pod.spec().id);
+            let (state, log) = fixture.run(pod, fixture.container(&pod.spec().id, &script)).await?;
+            equal((state.exit_code, log.as_str()), (0, ""))?;
+            networks.push(std::fs::read_link(pod.netns_path()?)?);
+        }
+        equal(&networks[3], &std::fs::read_link("/proc/self/ns/net")?)?;
+        equal(networks.iter().collect::<std::collections::BTreeSet<_>>().len(), pods.len())?;
+        for pod in pods {
+            pod.delete().await?;
+        }
+        Ok(())
     })
 }
 

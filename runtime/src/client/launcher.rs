@@ -1,0 +1,149 @@
+//! Starts pod helpers through the runtime's spawner process, which it starts on first use and replaces when needed.
+
+use std::fs;
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::error::{Context, Error, Result, on};
+use crate::helper::{HelperConfig, SPAWNER, SpawnRequest};
+use crate::{sys, wire};
+
+/// Time limit for a new helper to create its namespaces.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
+/// A pod id is a file name.
+const POD_ID_BYTES_MAX: usize = 255;
+
+#[derive(Default)]
+pub(super) struct Launcher(Mutex<Option<Spawner>>);
+
+/// A spawner process. Dropping it kills and reaps it.
+struct Spawner {
+    process: Child,
+    socket: UnixStream,
+}
+
+/// A helper that is a child of this process, and not reaped yet.
+pub(super) struct HelperProcess(Pid);
+
+impl Launcher {
+    /// Starts the helper of the pod in `dir` and waits until it is ready. `meanwhile` runs while the helper sets up.
+    pub fn launch(
+        &self,
+        dir: &Path,
+        config: &HelperConfig,
+        meanwhile: impl FnOnce() -> Result<()>,
+    ) -> Result<HelperProcess> {
+        let context = || format!("start the helper of pod {}", config.spec.id);
+        let log_path = dir.join("helper.log");
+        let log = fs::OpenOptions::new().create(true).append(true).open(&log_path).context(on("open", &log_path))?;
+        let pending = self.request(dir, config, &log);
+        let prepared = meanwhile();
+        let forked = pending.and_then(|pending| self.forked(pending)).or_else(|error| match error.kind() {
+            // The spawner has died without forking.
+            io::ErrorKind::UnexpectedEof => self.forked(self.request(dir, config, &log)?),
+            _ => Err(error),
+        });
+        let (helper, status) = forked.context(context)?;
+        match (prepared.and_then(|()| wait_ready(&status)), helper) {
+            (Ok(()), Some(helper)) => Ok(helper),
+            (outcome, helper) => {
+                helper.into_iter().for_each(HelperProcess::kill);
+                Err(outcome.err().unwrap_or_else(|| Error::Helper("the helper did not report its PID".into())))
+            }
+        }
+    }
+
+    fn spawner(&self) -> MutexGuard<'_, Option<Spawner>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends a request. Returns the spawner's PID and the helper's status channel, which closes if the request is lost.
+    fn request(&self, dir: &Path, config: &HelperConfig, log: &fs::File) -> io::Result<(u32, UnixStream)> {
+        let needs_network = !config.spec.host_network && config.spec.user_ranges.is_none();
+        let frame = wire::encode(&SpawnRequest { dir: dir.to_owned(), needs_network })?;
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_read_timeout(Some(READY_TIMEOUT))?;
+        let mut current = self.spawner();
+        let spawner = current.take().map_or_else(|| Spawner::start(dir, config), Ok)?;
+        let pid = spawner.process.id();
+        let sent = wire::send(spawner.socket.as_raw_fd(), &frame, &[theirs.as_raw_fd(), log.as_raw_fd()]);
+        *current = sent.is_ok_and(|count| count == frame.len()).then_some(spawner);
+        Ok((pid, ours))
+    }
+
+    /// Waits for the helper's PID. A spawner that has exited or hangs is dropped.
+    fn forked(&self, (spawner, mut status): (u32, UnixStream)) -> io::Result<(Option<HelperProcess>, UnixStream)> {
+        let mut pid = [0; 4];
+        let read = status.read_exact(&mut pid);
+        read.inspect_err(|_| drop(self.spawner().take_if(|current| current.process.id() == spawner)))?;
+        let pid = i32::from_ne_bytes(pid);
+        Ok(((pid > 0).then(|| HelperProcess(Pid::from_raw(pid))), status))
+    }
+}
+
+impl Spawner {
+    fn start(pod_dir: &Path, config: &HelperConfig) -> io::Result<Spawner> {
+        let (socket, theirs) = UnixStream::pair()?;
+        socket.set_write_timeout(Some(READY_TIMEOUT))?;
+        let process = Command::new(sys::fd_path(program()?))
+            .arg0(SPAWNER)
+            .arg(serde_json::to_string(&config.helper_cgroup)?)
+            .arg(" ".repeat(pod_dir.as_os_str().len() + POD_ID_BYTES_MAX))
+            .current_dir("/")
+            .env_clear()
+            .stdin(OwnedFd::from(theirs))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        Ok(Spawner { process, socket })
+    }
+}
+
+impl Drop for Spawner {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+impl HelperProcess {
+    /// Blocks until it has exited.
+    pub fn wait(self) {
+        while nix::sys::wait::waitpid(self.0, None) == Err(nix::Error::EINTR) {}
+    }
+
+    fn kill(self) {
+        let _ = kill(self.0, Signal::SIGKILL);
+        self.wait();
+    }
+}
+
+/// The sealed copy of this program that helpers run; created once per process.
+pub(super) fn program() -> io::Result<&'static OwnedFd> {
+    static PROGRAM_FILE: OnceLock<OwnedFd> = OnceLock::new();
+    if let Some(file) = PROGRAM_FILE.get() {
+        return Ok(file);
+    }
+    let file = sys::sealed_self()?;
+    Ok(PROGRAM_FILE.get_or_init(|| file))
+}
+
+/// Waits for the helper to report `R` (ready) or an error.
+fn wait_ready(mut status: &UnixStream) -> Result<()> {
+    let mut kind = Vec::new();
+    (&mut status).take(1).read_to_end(&mut kind).context(|| "wait for the helper".into())?;
+    match kind.as_slice() {
+        b"R" => Ok(()),
+        b"E" => Err(Error::Helper(io::read_to_string(status).context(|| "read the helper's error".into())?)),
+        _ => Err(Error::Helper("the helper exited before it was ready".into())),
+    }
+}
