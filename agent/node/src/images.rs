@@ -106,8 +106,11 @@ impl ImageSource for ClusterImages {
 /// Whether the name was imported or built again since this node got the image `id`. Without a server's response, the
 /// image here is used.
 async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
-    let lookups =
-        link.servers().into_iter().filter_map(|addr| link.channel(&addr).ok()).map(|channel| lookup(channel, image));
+    let lookups = link
+        .servers()
+        .into_iter()
+        .filter_map(|addr| link.shared_channel(&addr).ok())
+        .map(|channel| lookup(channel, image));
     let mut lookups: FuturesUnordered<_> = lookups.collect();
     let first = async {
         while let Some(response) = lookups.next().await {

@@ -46,6 +46,9 @@ impl PodManager {
         reports: mpsc::Sender<Report>,
     ) -> anyhow::Result<PodManager> {
         skiff_runtime::private::dir(&config.root_dir)?;
+        if let Err(error) = deps.runtime.trash().start() {
+            tracing::warn!("cannot delete pods' files in the background, so removing pods is slower: {error}");
+        }
         if let Err(error) = config.var_log.create() {
             tracing::warn!("cannot create /var/log/pods and /var/log/containers, which log collectors read: {error}");
         }
@@ -93,8 +96,8 @@ impl PodManager {
 
 struct ManagedPod {
     input: watch::Sender<PodInput>,
-    /// The objects that the pod's spec references.
-    reads: Arc<PodReferences>,
+    /// The objects that the pod's spec references; `None` for an adopted pod until it is listed.
+    reads: Option<Arc<PodReferences>>,
     /// The last seen versions of those objects.
     objects: Vec<ReferencedObject>,
 }
@@ -173,7 +176,7 @@ impl Manager {
             let (input, receiver) =
                 watch::channel(PodInput { pod: Arc::new(record.pod.clone()), ..PodInput::default() });
             let objects = Vec::new();
-            self.pods.insert(uid.clone(), ManagedPod { input, reads: Arc::default(), objects });
+            self.pods.insert(uid.clone(), ManagedPod { input, reads: None, objects });
             let actor = PodActor::adopt(self.ctx.clone(), self.directory.clone(), receiver, record, sandbox);
             self.spawn(uid, actor);
         }
@@ -284,13 +287,15 @@ impl Manager {
                 continue;
             }
             let managed = self.pods.get_mut(&uid);
-            let same = managed.as_ref().filter(|managed| Arc::ptr_eq(&managed.input.borrow().pod, pod));
-            let reads = same.map_or_else(|| Arc::new(reads::of_pod(&skiff_json::json!(**pod))), |k| k.reads.clone());
+            let has_same_spec = |known: &Arc<Pod>| Arc::ptr_eq(known, pod) || known.spec == pod.spec;
+            let same = managed.as_ref().filter(|managed| has_same_spec(&managed.input.borrow().pod));
+            let reads = same.and_then(|managed| managed.reads.clone());
+            let reads = reads.unwrap_or_else(|| Arc::new(reads::of_pod(&skiff_json::json!(**pod))));
             let objects = objects(pod, &reads, state);
             let lacks_volumes = objects.contains(&ReferencedObject::Volume(None));
             match managed {
                 Some(managed) => {
-                    managed.reads = reads;
+                    managed.reads = Some(reads);
                     let touched = managed.objects != objects;
                     managed.objects = objects;
                     managed.input.send_if_modified(|input| {
@@ -305,7 +310,7 @@ impl Manager {
                 None => {
                     let (input, receiver) =
                         watch::channel(PodInput { pod: pod.clone(), removed: false, lacks_volumes, objects: 0 });
-                    self.pods.insert(uid.clone(), ManagedPod { input, reads, objects });
+                    self.pods.insert(uid.clone(), ManagedPod { input, reads: Some(reads), objects });
                     let actor = PodActor::new(self.ctx.clone(), self.directory.clone(), receiver);
                     self.spawn(uid, actor);
                 }

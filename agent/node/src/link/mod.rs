@@ -56,6 +56,8 @@ struct Inner {
     gateway: Arc<Gateway>,
     /// The address of the last session that worked.
     current: Mutex<String>,
+    /// The connections on which servers currently send calls, by address.
+    connected: Mutex<BTreeMap<String, Channel>>,
     machine: Machine,
     state: Mutex<NodeState>,
     corrections: Mutex<StatusCorrections>,
@@ -120,6 +122,7 @@ impl Link {
             servers: watch::Sender::new(enrolled.servers),
             gateway: Arc::new(Gateway::new(enrolled.given)),
             current: Mutex::default(),
+            connected: Mutex::default(),
             machine,
             state: Mutex::default(),
             corrections: Mutex::default(),
@@ -256,6 +259,12 @@ impl Link {
             let gateway = gateway.clone();
             async move { gateway.dial(server, tls).await }
         }))
+    }
+
+    /// A channel for a short request: an open connection if there is one, which saves a TLS handshake.
+    pub fn shared_channel(&self, addr: &str) -> anyhow::Result<Channel> {
+        let open = lock(&self.inner.connected).get(addr).cloned();
+        open.map_or_else(|| self.channel(addr), Ok)
     }
 
     /// Takes the receiver of server calls, each with the channel for its response. Succeeds only once.
@@ -483,6 +492,7 @@ impl Link {
         loop {
             let now = servers.borrow_and_update().clone();
             held.retain(|addr, _| now.contains(addr));
+            lock(&self.inner.connected).retain(|addr, _| now.contains(addr));
             for addr in now {
                 held.entry(addr.clone()).or_insert_with(|| {
                     let mut tasks = tokio::task::JoinSet::new();
@@ -506,6 +516,7 @@ impl Link {
                 && let Ok(calls) = grpc::client(channel.clone()).calls(pb::Hello::default()).await
             {
                 let mut calls = calls.into_inner();
+                lock(&self.inner.connected).insert(addr.clone(), channel.clone());
                 // Streams on the old connection stay open after a reconnect.
                 while let Ok(Some(call)) =
                     tokio::select! { call = calls.message() => call, _ = redial.changed() => Ok(None) }
@@ -514,6 +525,7 @@ impl Link {
                         return;
                     }
                 }
+                lock(&self.inner.connected).remove(&addr);
             }
             tokio::time::sleep(RETRY).await;
         }

@@ -92,6 +92,8 @@ impl PodActor {
             live: BTreeMap::new(),
             reported: PodStatus::default(),
             has_reported: false,
+            report_ms: None,
+            tokens: None,
             saved: None,
             allocation,
             occupant,
@@ -203,7 +205,7 @@ impl PodActor {
                 return;
             }
             let retry_ms = [self.resize_retry_ms, self.replace_ms].into_iter().filter(|at_ms| *at_ms > now);
-            let wake_ms = plan.wake_ms.into_iter().chain(retry_ms).fold(self.renew_ms, u64::min);
+            let wake_ms = plan.wake_ms.into_iter().chain(retry_ms).chain(self.report_ms).fold(self.renew_ms, u64::min);
             let resize_is_pending = self.observed.resize.pending.is_some();
             tokio::select! {
                 changed = self.input.changed() => match changed {
@@ -364,6 +366,7 @@ impl PodActor {
         self.observed.sandbox = Sandbox::Creating;
         let (ctx, pod, paths, sender) =
             (self.ctx.clone(), self.allocated_pod(), self.paths.clone(), self.sender.clone());
+        self.tokens = Some(prepare::request_tokens(&ctx, &pod));
         let lease_holder = lease::request(&pod).map(|_| ctx.lease_holder(&pod));
         tokio::spawn(async move {
             if let Some(lease_holder) = lease_holder
@@ -413,7 +416,7 @@ impl PodActor {
                 tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
             }
             if let Some(dir) = unused {
-                let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
+                let _ = tokio::task::spawn_blocking(move || ctx.deps.runtime.trash().discard(&dir)).await;
             }
             let _ = sender.send(Event::TornDown).await;
         });
@@ -440,10 +443,11 @@ impl PodActor {
             return;
         }
         self.refreshing = true;
+        let tokens = self.tokens.take();
         let (ctx, pod, paths, ip, sender) =
             (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.ip(), self.sender.clone());
         tokio::spawn(async move {
-            let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, first);
+            let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, first, tokens);
             let result = catch_panic("files", &identity(&pod).uid, work).await.flatten();
             let _ = sender.send(Event::Files { first, result }).await;
         });

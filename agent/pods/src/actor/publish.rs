@@ -1,11 +1,13 @@
 //! Publishes a pod's status, on-disk record and stream endpoints, and reports its removal.
 
+use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
 use super::PodActor;
 use crate::desired::Report;
+use crate::life::lease;
 use crate::life::observed::{Sandbox, Stage, container_id, public_id};
 use crate::life::record::PodRecord;
 use crate::life::restart::restarts;
@@ -16,6 +18,9 @@ use crate::spec::translate::identity;
 use crate::steps::start::{link_log, place_logs};
 use crate::storage::exposed;
 use crate::streams::directory::{ContainerSnapshot, PodSnapshot};
+
+/// The longest time for which a passing status is held back.
+const HOLD_MS: u64 = 1_000;
 
 impl PodActor {
     /// Publishes, saves and reports any changes.
@@ -42,11 +47,18 @@ impl PodActor {
         if changed || self.saved.as_ref() != Some(&self.observed) {
             self.save(status.clone());
         }
+        if changed {
+            // A fenced pod's status takes part in its lease.
+            let is_passing = lease::request(self.pod()).is_none()
+                && is_passing(self.pod(), &self.observed.sandbox, &self.reported, &status)
+                && (self.has_reported || self.report_ms.is_some() || self.reported.phase.is_none());
+            self.report_ms = is_passing.then(|| self.report_ms.unwrap_or(now + HOLD_MS));
+            (self.reported, self.has_reported) = (status, false);
+        }
         // A restarted agent reports every status once, because the control plane may have changed it meanwhile.
-        if changed || !self.has_reported {
-            self.has_reported = true;
-            let id = identity(self.pod());
-            self.reported = status.clone();
+        if !self.has_reported && self.report_ms.is_none_or(|due_ms| due_ms <= now) {
+            (self.has_reported, self.report_ms) = (true, None);
+            let (id, status) = (identity(self.pod()), self.reported.clone());
             let report =
                 Report::PodStatus { namespace: id.namespace, name: id.name, uid: id.uid, status: Box::new(status) };
             let _ = self.ctx.reports.send(report).await;
@@ -120,9 +132,10 @@ impl PodActor {
         let (ctx, paths) = (self.ctx.clone(), self.paths.clone());
         let removed = tokio::task::spawn_blocking(move || {
             exposed::remove(&ctx.deps.mounts.dir, &paths.dir);
-            let (files, logs) = (std::fs::remove_dir_all(&paths.dir), ctx.config.var_log.remove(&paths.logs));
+            let discard = |dir: &Path| ctx.deps.runtime.trash().discard(dir);
+            let (files, logs) = (discard(&paths.dir), ctx.config.var_log.remove(&paths.logs, discard));
             for (dir, removed) in [(&paths.dir, files), (&paths.logs, logs)] {
-                if let Some(error) = removed.err().filter(|error| error.kind() != std::io::ErrorKind::NotFound) {
+                if let Err(error) = removed {
                     tracing::error!(dir = %dir.display(), "failed to remove pod files: {error}");
                 }
             }
@@ -131,6 +144,18 @@ impl PodActor {
         self.observed.cleaned = true;
         let _ = self.ctx.reports.send(Report::PodGone { namespace: id.namespace, name: id.name, uid: id.uid }).await;
     }
+}
+
+/// Whether a status is usually replaced within milliseconds, and no controller waits for it: the first one, before the
+/// pod has an address, or one that only acknowledges the generation of a deletion. Each report costs a durable write.
+fn is_passing(pod: &Pod, sandbox: &Sandbox, before: &PodStatus, status: &PodStatus) -> bool {
+    let without_generation = |status: &PodStatus| {
+        let mut status = PodStatus { observed_generation: None, ..status.clone() };
+        status.conditions.iter_mut().flatten().for_each(|condition| condition.observed_generation = None);
+        status
+    };
+    (before.phase.is_none() && *sandbox == Sandbox::Creating && status.phase.as_deref() == Some("Pending"))
+        || (pod.metadata.deletion_timestamp.is_some() && without_generation(before) == without_generation(status))
 }
 
 /// Keeps the ID `skiff://UID/NAME-ATTEMPT` of a container that an older release started, because clients take a new ID
@@ -144,5 +169,28 @@ fn keep_old_ids(status: &mut PodStatus, reported: &PodStatus) {
         if let Some(same) = all.find(|container| container.container_id == new) {
             same.container_id = Some(old.clone());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::life::status::time;
+
+    #[test]
+    fn holds_back_only_statuses_that_nothing_waits_for() {
+        let status = |phase: &str, generation| PodStatus {
+            phase: Some(phase.into()),
+            observed_generation: Some(generation),
+            ..PodStatus::default()
+        };
+        let (mut pod, ready, none) = (Pod::default(), Sandbox::Ready { ip: None }, PodStatus::default());
+        assert!(is_passing(&pod, &Sandbox::Creating, &none, &status("Pending", 1)));
+        assert!(!is_passing(&pod, &ready, &none, &status("Pending", 1)));
+        assert!(!is_passing(&pod, &Sandbox::Creating, &status("Running", 1), &status("Pending", 1)));
+        assert!(!is_passing(&pod, &ready, &status("Running", 1), &status("Running", 2)));
+        pod.metadata.deletion_timestamp = Some(time(0));
+        assert!(is_passing(&pod, &ready, &status("Running", 1), &status("Running", 2)));
+        assert!(!is_passing(&pod, &ready, &status("Running", 1), &status("Failed", 2)));
     }
 }

@@ -81,8 +81,12 @@ pub struct PodActor {
     pub(super) pressure_state: watch::Receiver<PressureState>,
     pub(super) live: BTreeMap<String, ContainerTasks>,
     pub(super) reported: PodStatus,
-    /// Whether the status has been reported since the agent started.
+    /// Whether this agent has sent that status.
     pub(super) has_reported: bool,
+    /// Set while that status is held back, because the next one will probably replace it: the time at which it is due.
+    pub(super) report_ms: Option<u64>,
+    /// The request for the pod's first tokens, which runs while its sandbox is created.
+    pub(super) tokens: Option<prepare::TokenTask>,
     pub(super) saved: Option<ObservedPod>,
     /// The node resources allocated to the pod.
     pub(super) allocation: PodAllocation,

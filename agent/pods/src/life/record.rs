@@ -1,7 +1,8 @@
 //! A pod's on-disk record, which survives agent restarts: its object, observed state and last status.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -29,17 +30,36 @@ impl PodRecord {
     /// records what ran.
     pub fn save(&self, dir: &Path) -> io::Result<()> {
         private::dir(dir)?;
-        let fresh = dir.join("record.json.new");
-        private::write(&fresh, &skiff_json::to_vec(self)?)?;
-        // ext4 flushes a file that is renamed over another, which would delay the next save.
-        match renameat2(AT_FDCWD, &fresh, AT_FDCWD, &dir.join(FILE), RenameFlags::RENAME_EXCHANGE) {
-            Ok(()) => fs::remove_file(fresh),
-            Err(_) => fs::rename(fresh, dir.join(FILE)),
-        }
+        // Two files take turns, because creating and deleting one for each save costs several times more. Neither is
+        // truncated or renamed over the other, which would make ext4 flush it. JSON allows the padding.
+        let spare = dir.join("record.json.new");
+        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&spare)?;
+        let mut text = skiff_json::to_vec(self)?;
+        text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
+        file.write_all(&text)?;
+        renameat2(AT_FDCWD, &spare, AT_FDCWD, &dir.join(FILE), RenameFlags::RENAME_EXCHANGE)
+            .or_else(|_| fs::rename(spare, dir.join(FILE)))
     }
 
     /// The record in a pod's directory, if there is a readable one.
     pub fn load(dir: &Path) -> Option<PodRecord> {
         skiff_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_record_replaces_a_longer_one() {
+        let dir = std::env::temp_dir().join(format!("skiff-record-{}", std::process::id()));
+        for length in [9000, 5000, 10, 0, 20] {
+            let status = PodStatus { message: Some("x".repeat(length)), ..PodStatus::default() };
+            let record = PodRecord { pod: Pod::default(), observed: ObservedPod::default(), status };
+            record.save(&dir).unwrap();
+            assert_eq!(PodRecord::load(&dir), Some(record));
+        }
+        fs::remove_dir_all(dir).unwrap();
     }
 }

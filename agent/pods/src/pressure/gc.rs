@@ -81,7 +81,7 @@ fn named_images(pod: &Pod) -> Vec<String> {
 pub fn remove_logs(config: &PodsConfig, directory: &PodDirectory) {
     for (_, pod) in directory.all().into_iter().filter(|(_, pod)| pod.is_terminating && pod.is_torn_down) {
         let logs = PodPaths::new(&config.root_dir, &config.log_dir, &identity(&pod.object)).logs;
-        if fs::exists(&logs).unwrap_or(false) && config.var_log.remove(&logs).is_ok() {
+        if fs::exists(&logs).unwrap_or(false) && config.var_log.remove(&logs, |dir| fs::remove_dir_all(dir)).is_ok() {
             tracing::info!(logs = %logs.display(), "low disk space: removed the logs of a terminated pod");
         }
     }

@@ -158,6 +158,7 @@ impl PressureMonitor {
     }
 
     async fn remove_images(&self, is_enough: impl Fn(&SignalReadings) -> bool + Send + 'static) -> GcOutcome {
+        self.ctx.deps.runtime.trash().emptied().await;
         let (images, ctx, observe) = (self.ctx.deps.runtime.images().clone(), self.ctx.clone(), self.observer());
         let work = move || gc::remove_images(&images, &|| ctx.now(), &|| is_enough(&observe()));
         tokio::task::spawn_blocking(work).await.unwrap_or(GcOutcome::NothingLeft)
@@ -190,6 +191,8 @@ impl PressureMonitor {
 
     /// Removes unused logs and images. Returns true if the caller should wait for a pull to finish.
     async fn collect_garbage(&mut self, shortage: &Shortage, with_images: bool, now: u64) -> bool {
+        // The files of a pod that was just evicted may still take up space.
+        self.ctx.deps.runtime.trash().emptied().await;
         let signal = shortage.signal;
         let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
         let _ = tokio::task::spawn_blocking(move || gc::remove_logs(&ctx.config, &directory)).await;

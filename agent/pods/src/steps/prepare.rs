@@ -10,6 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_api::handlers::HANDLERS;
 use skiff_runtime::{Pod as RuntimePod, private};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::{Context, now_ms};
 use crate::desired::DesiredState;
@@ -120,19 +121,18 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, runtime_pod: Option<RuntimePod>
     mounts::tear_down(ctx, pod).await
 }
 
-/// Writes the pod's projected volumes and `/etc` files. Returns the time of the next token renewal, or `u64::MAX`.
-/// `first` means that no container has run in this sandbox yet.
-pub async fn files(
-    ctx: &Arc<Context>,
-    pod: &Arc<Pod>,
-    runtime_pod: &RuntimePod,
-    ip: Option<&PodIps>,
-    paths: &PodPaths,
-    first: bool,
-) -> Result<u64, String> {
-    // A restarted agent finds its pods before it receives the objects that they reference. The channel closes when the
-    // agent stops.
-    let _ = ctx.desired.clone().wait_for(|state| state.synced || is_static(pod)).await;
+/// A pod's tokens by audience and lifetime, and the time of their next renewal.
+type Tokens = (BTreeMap<(String, i64), String>, u64);
+/// A request for a pod's tokens that is in flight.
+pub type TokenTask = AbortOnDropHandle<Result<Tokens, String>>;
+
+/// Requests the pod's tokens ahead of [`files`].
+pub fn request_tokens(ctx: &Arc<Context>, pod: &Arc<Pod>) -> TokenTask {
+    let (ctx, pod) = (ctx.clone(), pod.clone());
+    AbortOnDropHandle::new(tokio::spawn(async move { tokens(&ctx, &pod).await }))
+}
+
+async fn tokens(ctx: &Context, pod: &Pod) -> Result<Tokens, String> {
     let mut tokens = BTreeMap::new();
     let mut renew_ms = u64::MAX;
     for request in projection::token_requests(pod) {
@@ -150,6 +150,31 @@ pub async fn files(
         tokens.insert(key, token);
         renew_ms = renew_ms.min(now_ms().saturating_add(life_ms / TOKEN_RENEW_FRACTION.1 * TOKEN_RENEW_FRACTION.0));
     }
+    Ok((tokens, renew_ms))
+}
+
+/// Writes the pod's projected volumes and `/etc` files. Returns the time of the next token renewal, or `u64::MAX`.
+/// `first` means that no container has run in this sandbox yet. If the `early` request has failed, it is repeated.
+pub async fn files(
+    ctx: &Arc<Context>,
+    pod: &Arc<Pod>,
+    runtime_pod: &RuntimePod,
+    ip: Option<&PodIps>,
+    paths: &PodPaths,
+    first: bool,
+    early: Option<TokenTask>,
+) -> Result<u64, String> {
+    // A restarted agent finds its pods before it receives the objects that they reference. The channel closes when the
+    // agent stops.
+    let _ = ctx.desired.clone().wait_for(|state| state.synced || is_static(pod)).await;
+    let early = match early {
+        Some(task) => task.await.ok().and_then(Result::ok).filter(|(_, renew_ms)| *renew_ms > now_ms()),
+        None => None,
+    };
+    let (tokens, renew_ms) = match early {
+        Some(tokens) => tokens,
+        None => tokens(ctx, pod).await?,
+    };
     let texts = small_files(ctx, pod, ip);
     let sized = sizes::enforce(ctx, pod, first);
     let (pod, runtime_pod, paths, ctx) = (pod.clone(), runtime_pod.clone(), paths.clone(), ctx.clone());

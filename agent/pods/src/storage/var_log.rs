@@ -107,7 +107,12 @@ impl VarLog {
 
     /// Removes the links of a pod whose files are gone.
     pub fn remove_dead_links(&self, own: &Path) {
-        for link in fs::read_dir(self.dir().join("containers")).into_iter().flatten().flatten() {
+        // A link's name starts with its pod's, which saves reading the links of all other pods.
+        let name = own.file_name().unwrap_or_default().to_string_lossy();
+        let mut prefix = format!("{}_", name.split('_').nth(1).unwrap_or_default());
+        prefix.truncate(STEM_BYTES_MAX);
+        let links = fs::read_dir(self.dir().join("containers")).into_iter().flatten().flatten();
+        for link in links.filter(|link| link.file_name().as_encoded_bytes().starts_with(prefix.as_bytes())) {
             let Ok(target) = link.path().read_link() else { continue };
             let Some(pod) = target.ancestors().nth(2).filter(|pod| pod.file_name() == own.file_name()) else {
                 continue;
@@ -118,9 +123,9 @@ impl VarLog {
         }
     }
 
-    /// Removes a pod's logs with their links.
-    pub fn remove(&self, own: &Path) -> io::Result<()> {
-        let remove = |path: &Path| match fs::remove_dir_all(path) {
+    /// Removes a pod's logs with their links. `remove_all` acts like [`fs::remove_dir_all`].
+    pub fn remove(&self, own: &Path, remove_all: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+        let remove = |path: &Path| match remove_all(path) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
             other => other,
         };
@@ -161,7 +166,7 @@ mod tests {
         }
         assert!(own.is_symlink() && !dir.join("log/pods/shop_web_uid").is_symlink());
         assert_eq!(fs::read_to_string(dir.join("log/containers/web_shop_main-abc.log")).unwrap(), "old");
-        var_log.remove(&own).unwrap();
+        var_log.remove(&own, |dir| fs::remove_dir_all(dir)).unwrap();
         let count = |name: &str| fs::read_dir(dir.join(name)).unwrap().count();
         assert_eq!((count("logs"), count("log/pods"), count("log/containers"), foreign.is_symlink()), (0, 0, 1, true));
         fs::remove_dir_all(dir).unwrap();
