@@ -374,6 +374,8 @@ fn header_for(index: u32) -> [u8; IFINFO_LENGTH] {
 
 fn put_end(message: &mut Message, end: &VethEnd<'_>, mtu: u32) {
     message.text(libc::IFLA_IFNAME, end.name).number(libc::IFLA_MTU, mtu);
+    // By default the kernel creates a queue for each CPU, then disables all but one and waits for an RCU grace period.
+    message.number(libc::IFLA_NUM_TX_QUEUES, 1).number(libc::IFLA_NUM_RX_QUEUES, 1);
     if let Some(mac) = end.mac {
         message.attr(libc::IFLA_ADDRESS, &mac);
     }

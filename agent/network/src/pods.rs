@@ -87,7 +87,13 @@ pub fn connect(rt: &mut Rt, spec: &VethSpec<'_>) -> Result<u32> {
     let gone = || Error::new(format!("find the new device {name}"), std::io::Error::from(std::io::ErrorKind::NotFound));
     let index = rt.link(&name)?.ok_or_else(gone)?.index;
     let finish = (|| {
-        netns::inside_file(spec.node, || disable_accept_ra(&name))??;
+        netns::inside_file(spec.node, || {
+            if spec.ips.iter().all(IpAddr::is_ipv4) {
+                // No link-local address: removing one makes the kernel scan the whole conntrack table.
+                let _ = netns::set_parameter(&format!("net/ipv6/conf/{name}/addr_gen_mode"), "1");
+            }
+            disable_accept_ra(&name)
+        })??;
         bring_up(rt, index, spec.ips)?;
         spec.options.ingress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))?;
         netns::inside_file(spec.pod, || configure_inside(spec))?
