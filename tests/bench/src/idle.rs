@@ -1,30 +1,41 @@
-//! Idle benchmark: memory (PSS) and CPU time of each process of an idle cluster.
+//! Idle benchmark: memory (PSS) and CPU time of each server and agent of an idle cluster. An agent's figures
+//! include its data plane process.
 
 use super::cluster;
 use super::samples::ResultTable;
 use anyhow::Context as _;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub async fn measure(rest: Duration, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("idle", 1, 2).await?;
-    let mut processes = Vec::new();
-    for node in cluster.host.status()?.nodes {
-        let pid = cluster.host.outer_pid(node.pid.with_context(|| format!("{} is not running", node.name))?)?;
-        processes.push((node.name, pid));
-    }
     tell!("    idling for {} s", rest.as_secs());
     tokio::time::sleep(rest / 2).await;
-    let begun = Instant::now();
-    let before: Vec<_> = processes.iter().map(|(_, pid)| cpu_time(*pid)).collect::<Result<_, _>>()?;
+    let total_cpu_time = |pids: &[i32]| pids.iter().copied().map(cpu_time).sum::<anyhow::Result<Duration>>();
+    let mut nodes = Vec::new();
+    for node in cluster.host.status()?.nodes {
+        let mut pids = data_planes(&cluster.dir.join(&node.name))?;
+        pids.push(cluster.host.outer_pid(node.pid.with_context(|| format!("{} is not running", node.name))?)?);
+        nodes.push((node.name, Instant::now(), total_cpu_time(&pids)?, pids));
+    }
     tokio::time::sleep(rest - rest / 2).await;
-    for ((name, pid), before) in processes.iter().zip(before) {
-        let used = cpu_time(*pid)?.saturating_sub(before);
-        let share = 100.0 * used.as_secs_f64() / begun.elapsed().as_secs_f64();
+    for (name, begun, before, pids) in nodes {
+        let share = 100.0 * total_cpu_time(&pids)?.saturating_sub(before).div_duration_f64(begun.elapsed());
         let what = if name.starts_with('s') { "idle server" } else { "idle agent" };
-        let measured = format!("{:.1} MB, {share:.2} %", pss_kib(*pid)? as f64 * 1024.0 / 1e6);
-        table.once(&format!("{what} {name}: PSS, share of a core"), measured);
+        let memory_mb = pids.into_iter().map(pss_kib).sum::<anyhow::Result<u64>>()? as f64 * 1024.0 / 1e6;
+        table.once(&format!("{what} {name}: PSS, share of a core"), format!("{memory_mb:.1} MB, {share:.2} %"));
+        table.figure(&format!("{name}_mb"), memory_mb);
     }
     cluster.host.shutdown()
+}
+
+/// Returns the data plane processes of the node with this data directory.
+fn data_planes(dir: &Path) -> anyhow::Result<Vec<i32>> {
+    let command = format!("skiff-dataplane\0{}/", dir.display());
+    let is_one =
+        |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|its| its.starts_with(&command));
+    let pids = std::fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    Ok(pids.filter(is_one).collect())
 }
 
 /// Returns the process's proportional set size in KiB.

@@ -8,6 +8,7 @@
 #[macro_use(tell)]
 extern crate skiff_cli;
 
+mod agents;
 mod api;
 mod backup;
 mod containers;
@@ -45,12 +46,12 @@ struct BenchArgs {
     /// Seconds that a cluster idles before it is measured (api, definitions, idle, scale)
     #[arg(long, default_value_t = 60)]
     rest_s: u64,
-    /// Number of fake nodes (scale: default 5000) or of Node objects (api: default 0)
+    /// Number of fake nodes (scale: default 5000), agents (agents: default 10) or Node objects (api: default 0)
     #[arg(long)]
     nodes: Option<usize>,
-    /// Total number of pods across Deployments (scale)
-    #[arg(long, default_value_t = 100_000)]
-    pods: usize,
+    /// Total number of pods across Deployments (scale: default 100000; agents: default 1000)
+    #[arg(long)]
+    pods: Option<usize>,
     /// Kubeconfig of an existing Kubernetes API server to measure (api)
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
@@ -69,6 +70,9 @@ struct BenchArgs {
     /// OCI runtime to compare against in the same run; may be repeated (containers)
     #[arg(long, value_name = "PROGRAM")]
     beside: Vec<PathBuf>,
+    /// Append the main figures to this file, as one line with a JSON object of numbers
+    #[arg(long, value_name = "PATH")]
+    json: Option<PathBuf>,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +97,8 @@ enum Benchmark {
     Containers,
     /// One node with many pods: churn, overhead, exec and PVCs; needs /bin/busybox
     Pods,
+    /// A Deployment of 1,000 pods on ten real agents; needs /bin/busybox
+    Agents,
     /// One server with thousands of fake nodes and their pods
     Scale,
     /// A million requests during rollouts, drains and leader failures; takes nine minutes
@@ -102,6 +108,12 @@ enum Benchmark {
 fn main() -> anyhow::Result<ExitCode> {
     // The container benchmark starts its pod helpers from this binary.
     skiff_runtime::maybe_run_helper();
+    // A local cluster starts its supervisor from this binary too.
+    if let [command, spec] = &std::env::args_os().skip(1).collect::<Vec<_>>()[..]
+        && command == "local-supervisor"
+    {
+        return skiff_local::supervisor_main(spec.as_ref()).map(|()| ExitCode::SUCCESS);
+    }
     skiff_identity::install_crypto();
     let args = <BenchArgs as clap::Parser>::parse();
     let skiff = args.skiff.clone().unwrap_or(std::env::current_exe()?.with_file_name("skiff"));
@@ -119,8 +131,12 @@ async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         measured = measure(&what, &args, &mut table) => measured,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
+    fixture::remove_untied();
     table.print();
     measured?;
+    if let Some(path) = &args.json {
+        table.append_figures(path)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -133,6 +149,7 @@ async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) 
             Benchmark::Containers => containers::measure(runs(200), &args.beside, table).await?,
             Benchmark::Backup => backup::measure(runs(5), table).await?,
             Benchmark::Pods => pods::measure(runs(1000), table).await?,
+            Benchmark::Agents => agents::measure(args.nodes.unwrap_or(10), args.pods.unwrap_or(1000), table).await?,
             Benchmark::Traffic => traffic::measure(runs(1_000_000), table).await?,
             Benchmark::Leader => leader::measure(runs(100), table).await?,
             Benchmark::Node => node::measure(runs(20), table).await?,
@@ -152,8 +169,8 @@ async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) 
                 definitions::measure(runs(1000), Duration::from_secs(args.rest_s), table).await?;
             }
             Benchmark::Scale => {
-                let (nodes, &BenchArgs { pods, beat_ms, rest_s, .. }) = (args.nodes.unwrap_or(5000), args);
-                let (beat, rest) = (Duration::from_millis(beat_ms), Duration::from_secs(rest_s));
+                let (nodes, pods) = (args.nodes.unwrap_or(5000), args.pods.unwrap_or(100_000));
+                let (beat, rest) = (Duration::from_millis(args.beat_ms), Duration::from_secs(args.rest_s));
                 scale::measure(scale::ScaleParams { nodes, pods, beat, rest }, table).await?;
             }
         }

@@ -1,5 +1,9 @@
 //! Benchmark samples, percentiles and the result table.
 
+use anyhow::Context as _;
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::Path;
 use std::time::Duration;
 
 /// Samples in measurement order; times are in milliseconds.
@@ -24,11 +28,25 @@ impl Samples {
 #[derive(Default)]
 pub struct ResultTable {
     lines: Vec<[String; 5]>,
+    figures: BTreeMap<String, f64>,
 }
 
 impl ResultTable {
-    /// Adds a row of percentiles.
+    /// Records a number for scripts, without a row.
+    pub fn figure(&mut self, name: &str, value: f64) {
+        self.figures.insert(name.into(), value);
+    }
+
+    /// Appends the figures to a file, as one line of JSON.
+    pub fn append_figures(&self, path: &Path) -> anyhow::Result<()> {
+        let line = skiff_json::to_string(&self.figures)?;
+        let file = std::fs::File::options().create(true).append(true).open(path);
+        file.and_then(|mut file| writeln!(file, "{line}")).with_context(|| format!("writing {}", path.display()))
+    }
+
+    /// Adds a row of percentiles, and its median in milliseconds as a figure.
     pub fn times(&mut self, what: &str, samples: &Samples) {
+        self.figure(what, samples.percentile(0.5));
         let ms = |share: f64| match samples.percentile(share) {
             ms @ ..20.0 => format!("{ms:.1} ms"),
             ms => format!("{ms:.0} ms"),

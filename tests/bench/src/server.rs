@@ -1,6 +1,7 @@
 //! Starts the Skiff server under benchmark as a separate process with on-disk data, and measures its CPU and memory
 //! usage.
 
+use super::fixture::IS_OLD_RELEASE;
 use super::idle::{cpu_time, pss_kib};
 use anyhow::{Context as _, bail};
 use skiff_client::Api;
@@ -58,18 +59,8 @@ impl BenchServer {
         let log = std::fs::File::create(&log_path).with_context(|| format!("creating {}", log_path.display()))?;
         let own = skiff_daemon::process::binary().context("finding this binary")?;
         let mut command = Command::new(own);
-        command
-            .args([
-                "server",
-                "--config=/dev/null",
-                "--no-agent",
-                "--name",
-                "s1",
-                "--advertise",
-                "127.0.0.1",
-                "--data-dir",
-            ])
-            .arg(dir);
+        command.arg("server").args((!*IS_OLD_RELEASE).then_some("--config=/dev/null"));
+        command.args(["--no-agent", "--name", "s1", "--advertise", "127.0.0.1", "--data-dir"]).arg(dir);
         command.args(["--listen", &SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()]);
         command.args(["--peer-port", &peer_port.to_string(), "--cluster-cidr", CLUSTER_CIDR]);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);

@@ -66,6 +66,10 @@ impl StepMeter<'_> {
             _ => format!("{rate:.0} a second, {cost:.3} ms of server CPU each, {:.0} MB", used.memory_mb),
         };
         self.table.once(what, result);
+        self.table.figure(what, rate);
+        if !self.pids.is_empty() {
+            self.table.figure(&format!("{what}: CPU"), cost);
+        }
         self.before = used;
         Ok(())
     }

@@ -83,12 +83,20 @@ pub async fn measure(size: ScaleParams, table: &mut ResultTable) -> anyhow::Resu
     tell!("    the server is process {}", server.pid());
     let mut run = ScaleRun::begin(size, server)?;
     run.nodes(table).await?;
+    let without_pods = run.since;
     run.pods(table).await?;
+    let with_pods = run.since;
     run.rest(table).await?;
     run.probes(table).await?;
     run.endpoints(table).await?;
     run.restart(table).await?;
-    run.end(table).await
+    run.end(table).await?;
+    let (pods, pods_mb) = (size.pods as f64, with_pods.memory_mb - without_pods.memory_mb);
+    table.figure("pod_cpu_ms", (with_pods.cpu_time - without_pods.cpu_time).as_secs_f64() * 1000.0 / pods);
+    table.figure("pod_kb", pods_mb * 1000.0 / pods);
+    table.figure("memory_gb", with_pods.memory_mb / 1000.0);
+    table.figure("held_percent", 100.0 * (run.since.memory_mb - without_pods.memory_mb) / pods_mb);
+    Ok(())
 }
 
 struct ScaleRun {
@@ -199,6 +207,7 @@ impl ScaleRun {
         self.until("all pods are Ready", || async { Ok(Self::sums(api).await?.ready >= pods as u64) }).await?;
         let ready = begun.elapsed();
         let rate = |took: Duration| pods as f64 / took.as_secs_f64();
+        table.figure("pods_per_s", rate(ready));
         table.once(
             &format!("{pods} pods of {} Deployments created, bound and delivered to nodes", shares.len()),
             format!("{:.2} s, {:.0}/s", bound.as_secs_f64(), rate(bound)),
