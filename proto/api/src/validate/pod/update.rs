@@ -16,8 +16,9 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     metadata::revalidate(errs, new, metadata::subdomain);
     annotations::update(errs, new, old);
     let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
-    // Any error in an unchanged spec is one that the stored pod has too, and those are not reported.
-    if new_spec == old_spec && meta::annotation(new, annotations::MIRROR).is_none() {
+    // The stored pod has every error of an unchanged spec too, so none is reported. `ratchet` finds those errors by
+    // passing the stored pod as both versions.
+    if new_spec == old_spec && !std::ptr::eq(new, old) && meta::annotation(new, annotations::MIRROR).is_none() {
         return annotations::values(errs, new, &Path::new("metadata.annotations"));
     }
     common_rules(errs, new);
