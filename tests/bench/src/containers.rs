@@ -1,6 +1,9 @@
 //! Container lifecycle benchmark: runs `true` from creation to removal with Skiff's runtime, interleaved with other OCI
 //! runtimes.
 //!
+//! As in the agent, a container's files are deleted in the background. The next measurement waits for that, and the
+//! rows "back to back" include it, with the kernel's own deferred work.
+//!
 //! The other runtimes do less work: they use an existing root directory instead of an overlay, and no seccomp filter.
 
 use super::folder;
@@ -10,7 +13,7 @@ use skiff_json::Value;
 use skiff_runtime::{ContainerSpec, ImageBuilder, ImageStore, Pod, PodSpec, Runtime, RuntimeConfig};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub const IMAGE: &str = "bench.local/busybox:1";
 pub const BUSYBOX: &str = "/bin/busybox";
@@ -38,12 +41,20 @@ pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -
         cgroup_parent: name.clone(),
         insecure_registries: Vec::new(),
     })?;
+    runtime.trash().start()?;
     image(runtime.images())?;
     if let Some(other) = others.first() {
         bundle(other, &dir.0)?;
     }
     let pod = |id: &str| runtime.create_pod(PodSpec { id: id.into(), ..PodSpec::default() });
     let lasting = pod("lasting").await?;
+    let in_new_pod = async |n: usize| {
+        let id = format!("c{n}");
+        let own = pod(&id).await?;
+        run(&own, &id).await?;
+        anyhow::Ok(own.delete().await?)
+    };
+    let by_other = |other: &Path, n: usize| call(other, &dir.0, &["run", &format!("{name}-{n}")]);
     let (mut within, mut alone, mut theirs) =
         (Samples::default(), Samples::default(), vec![Samples::default(); others.len()]);
     for n in 0..runs {
@@ -51,23 +62,58 @@ pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -
         run(&lasting, &id).await?;
         lasting.remove_container(&id).await?;
         within.add(begun.elapsed());
+        runtime.trash().emptied().await;
         let begun = Instant::now();
-        let own = pod(&id).await?;
-        run(&own, &id).await?;
-        own.delete().await?;
+        in_new_pod(n).await?;
         alone.add(begun.elapsed());
+        runtime.trash().emptied().await;
         for (other, samples) in others.iter().zip(&mut theirs) {
             let begun = Instant::now();
-            call(other, &dir.0, &["run", &format!("{name}-{n}")])?;
+            by_other(other, n)?;
             samples.add(begun.elapsed());
         }
     }
+    let name_of = |other: &Path| other.file_name().unwrap_or_default().display().to_string();
     table.times("container: create, start, exit, delete", &within);
     table.times("... in a new pod (helper, namespaces)", &alone);
     for (other, samples) in others.iter().zip(&theirs) {
-        table.times(&format!("... by {}, with namespaces", other.file_name().unwrap_or_default().display()), samples);
+        table.times(&format!("... by {}, with namespaces", name_of(other)), samples);
+    }
+    let meter = Meter::start()?;
+    for n in 0..runs {
+        in_new_pod(n).await?;
+    }
+    runtime.trash().emptied().await;
+    meter.report(table, "back to back, by Skiff", "container", runs)?;
+    for other in others {
+        let meter = Meter::start()?;
+        (0..runs).try_for_each(|n| by_other(other, n))?;
+        let name = name_of(other);
+        meter.report(table, &format!("back to back, by {name}"), &format!("{name}_container"), runs)?;
     }
     Ok(lasting.delete().await?)
+}
+
+/// Measures elapsed time, and the CPU time of the whole machine.
+pub struct Meter(Instant, Duration);
+
+impl Meter {
+    pub fn start() -> anyhow::Result<Meter> {
+        // proc_stat(5): user, nice, system, idle, iowait, irq and softirq, in hundredths of a second.
+        let stat = std::fs::read_to_string("/proc/stat")?;
+        let ticks: Vec<u64> = stat.split_whitespace().skip(1).take(7).map(str::parse).collect::<Result<_, _>>()?;
+        let busy: u64 = ticks.iter().take(3).chain(ticks.iter().skip(5)).sum();
+        Ok(Meter(Instant::now(), Duration::from_millis(busy * 10)))
+    }
+
+    /// Adds a row with both times since the start for each of `count` operations, and the figure `NAME_cpu_ms`.
+    pub fn report(self, table: &mut ResultTable, what: &str, name: &str, count: usize) -> anyhow::Result<()> {
+        let (now, ms) = (Meter::start()?, |all: Duration| all.as_secs_f64() * 1000.0 / count as f64);
+        let (elapsed_ms, cpu_ms) = (ms(now.0 - self.0), ms(now.1.saturating_sub(self.1)));
+        table.once(&format!("{what}: time, CPU of the machine"), format!("{elapsed_ms:.1} ms, {cpu_ms:.1} ms"));
+        table.figure(&format!("{name}_cpu_ms"), cpu_ms);
+        Ok(())
+    }
 }
 
 async fn run(pod: &Pod, id: &str) -> anyhow::Result<()> {

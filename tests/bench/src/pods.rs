@@ -1,7 +1,7 @@
 //! Pod density benchmark on one node: churn rate, idle overhead, exec latency and PVC lifecycle.
 
 use super::cluster;
-use super::containers::{BUSYBOX, IMAGE, image};
+use super::containers::{BUSYBOX, IMAGE, Meter, image};
 use super::idle::{cpu_time, pss_kib};
 use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, bail, ensure};
@@ -42,7 +42,7 @@ pub async fn measure(most: usize, table: &mut ResultTable) -> anyhow::Result<()>
     table.times("exec of `true`, on a new connection", &execs(api, some).await?);
     remove(api, PODS).await?;
 
-    let begun = Instant::now();
+    let (begun, meter) = (Instant::now(), Meter::start()?);
     for _ in 0..5 {
         run(api, 0..some, pod).await?;
         remove(api, PODS).await?;
@@ -52,6 +52,8 @@ pub async fn measure(most: usize, table: &mut ResultTable) -> anyhow::Result<()>
         &format!("pods created, Running with network, and deleted: 5 times {some}"),
         format!("{rate:.0} a second"),
     );
+    table.figure("churn_per_s", rate);
+    meter.report(table, "... for each", "churn", 5 * some)?;
     table
         .once(&format!("{some} PVCs created, bound, mounted and deleted"), format!("{:.1?}", claims(api, some).await?));
 

@@ -2,6 +2,7 @@
 //! on nodes that have the image.
 
 use super::cluster;
+use super::containers::Meter;
 use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, bail};
 use http_body_util::BodyExt as _;
@@ -36,6 +37,7 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
     }
     let mut acknowledged = Samples::default();
     let mut stages: [Samples; STAGES.len()] = Default::default();
+    let meter = Meter::start()?;
     for n in 0..runs {
         let started = start(api, &format!("pod-{n}"), None).await?;
         acknowledged.add(started.acknowledged);
@@ -43,6 +45,7 @@ pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()>
             samples.add(took);
         }
     }
+    meter.report(table, "pod: started and deleted", "start", runs)?;
     table.times("pod: POST acknowledged", &acknowledged);
     for ((name, _), samples) in STAGES.iter().zip(&stages) {
         table.times(&format!("pod: POST sent to {name}"), samples);
