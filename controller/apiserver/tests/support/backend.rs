@@ -13,6 +13,7 @@ use futures_util::stream;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use skiff_identity::{Ca, Subject};
+use skiff_json::{Map, json};
 use std::convert::Infallible;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
