@@ -1,5 +1,5 @@
-//! Caches the fields that a create owns. They depend only on the object's outline, which is its keys and the keys of its
-//! list items, and the pods of one template and most events have the same.
+//! Caches the fields that a create owns. They depend only on the object's outline, which is its keys and the keys of
+//! its list items, and the pods of one template and most events have the same.
 
 use super::compare::is_same_number;
 use super::path::SchemaRef;

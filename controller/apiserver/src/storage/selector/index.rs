@@ -18,7 +18,7 @@ pub struct SelectorQuery<'a> {
     pub fields: &'a FieldSelector,
 }
 
-/// Events are most of a busy cluster's objects, have a dozen selectable fields and are rarely listed, so their lists scan.
+/// Events are numerous, have a dozen selectable fields and are rarely listed, so their lists scan.
 const UNINDEXED: &str = "core/events/";
 
 /// Sorted by name, as in [`SelectorAttrs`].
