@@ -98,7 +98,7 @@ macro_rules! comparisons {
 }
 
 comparisons! {
-    str, &str, String => |value, text| value.as_str() == Some(&text[..]);
+    str, &str, String => |value, text| value.as_str() == Some(AsRef::<str>::as_ref(text));
     bool => |value, flag| value.as_bool() == Some(*flag);
     f64 => |value, number| value.as_f64() == Some(*number);
     i32, i64, u8, u16, u32, u64, usize => |value, number| value.as_number() == Some(&Number::from(*number));

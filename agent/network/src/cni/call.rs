@@ -71,7 +71,7 @@ mod tests {
             let said = call(program.as_ref(), &[], &input.into(), Duration::from_millis(within_ms)).await;
             assert!(format!("{said:?}").contains(expect), "{said:?}");
         };
-        check("cat", "well", 60_000, r#"Ok(String("well"))"#).await;
+        check("cat", "well", 60_000, r#"Ok("well")"#).await;
         check("sh", "$(sleep 100)", 50, "was killed").await;
         check("sh", "nonsense", 60_000, "127").await;
         check("yes", "", 60_000, "Err(").await;
