@@ -19,7 +19,6 @@ mod node_api;
 pub mod peers;
 mod publisher;
 mod renewals;
-mod report_order;
 mod service;
 mod session;
 pub mod traffic;
