@@ -64,9 +64,16 @@ pub fn removed() -> anyhow::Result<()> {
     let unknown = local.expect_failure(&["member", "rm", "s9"])?;
     ensure!(unknown.contains("no server \"s9\"; there are s1, s2, s3"), "{unknown}");
 
-    local.run(&["member", "rm", "s3"])?;
+    // The server exits once it is removed, and must respond first.
+    let server = format!("{}:6443", cluster.host.address("s3")?);
+    let admin = std::fs::read_to_string(local.dir.join("kubeconfig"))?;
+    let admin = admin.replace(&format!("127.0.0.1:{}", cluster.host.port()), &server);
+    let remove = async move || Api::from_text(&admin, Path::new("kubeconfig"))?.remove_member("s3").await;
+    let left = cluster.host.run_in("s1", move || block_on(remove()))??;
+    ensure!(left.len() == 2 && left.iter().all(|member| others.contains(&member.name.as_str())), "{left:?}");
     block_on(until("both servers that are left know it", || async {
-        let left = local.run(&["member", "ls"])?;
+        // The request may reach the removed server while it exits.
+        let left = local.run(&["member", "ls"]).unwrap_or_default();
         Ok(!left.contains("s3") && others.iter().all(|s| left.contains(s)))
     }))?;
     for other in others {

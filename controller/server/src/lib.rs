@@ -117,6 +117,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         () = shared.recovery.notified() => true,
         served = serve => served.map(|()| false)?,
     };
+    drop(shared.exit.write().await);
     shared.store.stop().await;
     if is_recovering {
         backup::restored::recover_and_restart(&options).await?;
@@ -204,6 +205,7 @@ async fn start_member(
         traffic: Arc::new(skiff_fleet::traffic::Traffic::new(jiff::Timestamp::now().as_millisecond())),
         elections,
         recovery: Default::default(),
+        exit: Default::default(),
     })
 }
 

@@ -38,6 +38,8 @@ pub(crate) struct ServerState {
     pub elections: crate::elections::Elections,
     /// Notified when `skiff recover` asks this server to continue alone.
     pub recovery: tokio::sync::Notify,
+    /// The server does not exit while a read guard is held.
+    pub exit: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl ServerState {

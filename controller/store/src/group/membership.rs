@@ -3,7 +3,7 @@
 
 use crate::command::{CommandKind, member_from_pb, member_to_pb};
 use crate::error::{Error, MemberCode};
-use crate::peers::keys::removed;
+use crate::peers::keys::{REMOVED, removed};
 use crate::peers::transport;
 use crate::serving::store::{REQUEST_TIMEOUT, Store};
 use crate::types::*;
@@ -47,7 +47,8 @@ impl Store {
         self.shared().read_machine().members.get(&id).cloned()
     }
 
-    /// Changes the membership through the leader. The change is visible on this member on return.
+    /// Changes the membership through the leader. The change is visible on this member on return, unless it removes
+    /// this member, which then receives no more entries.
     pub async fn change_members(&self, change: MemberChange) -> Result<(), Error> {
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         let mut leadership = self.leadership();
@@ -59,6 +60,7 @@ impl Store {
                 Some(id) => self.forward_change(id, &change).await,
             };
             match done {
+                Err(_) if self.is_own_removal(&change) && self.stopped_for_removal() => return Ok(()),
                 Err(Error::NoLeader | Error::NotLeader) if tokio::time::Instant::now() < deadline => {
                     let _ = tokio::time::timeout(POLL_INTERVAL, leadership.changed()).await;
                 }
@@ -67,9 +69,18 @@ impl Store {
         }
     }
 
+    fn is_own_removal(&self, change: &MemberChange) -> bool {
+        matches!(change, MemberChange::Remove(id) if *id == self.id())
+    }
+
+    fn stopped_for_removal(&self) -> bool {
+        self.failure().borrow().as_ref().is_some_and(|reason| reason.starts_with(REMOVED))
+    }
+
     async fn forward_change(&self, leader: MemberId, change: &MemberChange) -> Result<(), Error> {
         use pb::change_request::Change;
         let channel = self.transport().channel_to(leader).ok_or(Error::NoLeader)?;
+        let is_own_removal = self.is_own_removal(change);
         let change = match change {
             MemberChange::Add(member) => Change::Add(member_to_pb(member)),
             MemberChange::Remove(id) => Change::Remove(*id),
@@ -85,7 +96,7 @@ impl Store {
         if !response.code.is_empty() {
             return Err(member_error(0, MemberCode::from_name(&response.code), response.problem));
         }
-        self.wait_index(response.index).await
+        if is_own_removal { Ok(()) } else { self.wait_index(response.index).await }
     }
 
     /// Handles a change forwarded by another member.
