@@ -19,6 +19,7 @@ mod node_api;
 pub mod peers;
 mod publisher;
 mod renewals;
+mod report_order;
 mod service;
 mod session;
 pub mod traffic;

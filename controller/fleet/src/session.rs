@@ -2,6 +2,9 @@
 
 use crate::node_api::{NodeApi, NodeApiError, Welcome};
 use crate::publisher::Publisher;
+use crate::report_order;
+use futures_util::StreamExt as _;
+use futures_util::future::try_join_all;
 use skiff_proto::capabilities::CHUNKED_OBJECTS;
 use skiff_proto::fleet as pb;
 use skiff_proto::object_updates;
@@ -18,6 +21,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new node waits for its pod CIDR.
 const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(15);
+/// The most reports of one node that are applied concurrently.
+const REPORTS_AT_ONCE: usize = 64;
 
 type ToAgent = mpsc::Sender<Result<pb::ToAgent, Status>>;
 
@@ -165,15 +170,35 @@ async fn progress_due(reached: &mut watch::Receiver<u64>, sent_revision: u64, se
     true
 }
 
-/// Applies the agent's reports in order. The agent repeats a rejected report with its next status.
+/// Applies the agent's reports. Those of different pods that have arrived together are written concurrently, so that
+/// they share a sync of the store's log.
 async fn receive_reports(
     api: &dyn NodeApi,
     node: &str,
-    mut from_agent: Streaming<pb::FromAgent>,
+    from_agent: Streaming<pb::FromAgent>,
     to_agent: &ToAgent,
 ) -> Result<(), Status> {
-    while let Some(message) = from_agent.message().await? {
-        let Some(message) = message.message else { continue };
+    let mut batches = from_agent.ready_chunks(REPORTS_AT_ONCE);
+    while let Some(batch) = batches.next().await {
+        // What arrived before the stream failed still counts.
+        let failure = batch.iter().find_map(|report| report.as_ref().err().cloned());
+        let reports = batch.into_iter().map_while(Result::ok).filter_map(|report| report.message);
+        for stage in report_order::stages(reports.collect()) {
+            try_join_all(stage.into_iter().map(|reports| apply_in_order(api, node, reports, to_agent))).await?;
+        }
+        failure.map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+/// The agent repeats a rejected report with its next status.
+async fn apply_in_order(
+    api: &dyn NodeApi,
+    node: &str,
+    reports: Vec<pb::from_agent::Message>,
+    to_agent: &ToAgent,
+) -> Result<(), Status> {
+    for message in reports {
         match apply_report(api, node.to_owned(), message).await {
             Ok(Some(response)) => send(to_agent, response).await?,
             Ok(None) => {}
