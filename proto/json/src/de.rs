@@ -1,5 +1,6 @@
 //! Serde's reading side: a value from any format, and any type from a value.
 
+use crate::name::Name;
 use crate::tree::{Map, Value};
 use serde::de::value::{BorrowedStrDeserializer, MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{self, DeserializeOwned, Error as _, IntoDeserializer, MapAccess, SeqAccess, Visitor};
@@ -78,7 +79,33 @@ impl<'de> Visitor<'de> for AnyMap {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Map, A::Error> {
-        std::iter::from_fn(|| members.next_entry().transpose()).collect()
+        let mut map = Map::new();
+        while let Some(name) = members.next_key_seed(AnyName)? {
+            map.insert_name(name, members.next_value()?);
+        }
+        Ok(map)
+    }
+}
+
+struct AnyName;
+
+impl<'de> de::DeserializeSeed<'de> for AnyName {
+    type Value = Name;
+
+    fn deserialize<D: Deserializer<'de>>(self, decoder: D) -> Result<Name, D::Error> {
+        decoder.deserialize_string(self)
+    }
+}
+
+impl Visitor<'_> for AnyName {
+    type Value = Name;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Name, E> {
+        Ok(Name::new(text))
     }
 }
 

@@ -11,6 +11,7 @@ mod convert;
 mod de;
 mod literal;
 mod members;
+mod name;
 mod scan;
 mod ser;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The `json!` macro, which builds a value from JSON syntax with embedded expressions.
 
-/// Builds a [`Value`](crate::Value). A key is any expression that converts into a `String`, and a value is `null`, an
+/// Builds a [`Value`](crate::Value). A key is an expression of a string type, and a value is `null`, an
 /// array, an object, or any expression that can be serialized.
 #[macro_export]
 macro_rules! json {
@@ -36,11 +36,11 @@ macro_rules! json_items {
 macro_rules! json_members {
     ($map:ident []) => {};
     ($map:ident [$($key:tt)*] $last:tt : $value:tt $(, $($rest:tt)*)?) => {
-        $map.insert(($($key)* $last).into(), $crate::json!($value));
+        $map.set($($key)* $last, $crate::json!($value));
         $crate::json_members!($map [] $($($rest)*)?);
     };
     ($map:ident [$($key:tt)*] $last:tt : $value:expr $(, $($rest:tt)*)?) => {
-        $map.insert(($($key)* $last).into(), $crate::json!($value));
+        $map.set($($key)* $last, $crate::json!($value));
         $crate::json_members!($map [] $($($rest)*)?);
     };
     ($map:ident [$($key:tt)*] $next:tt $($rest:tt)+) => {

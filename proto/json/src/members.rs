@@ -1,5 +1,6 @@
 //! String-keyed members in insertion order. Few are searched linearly, and many through a hash index.
 
+use crate::name::Name;
 use hashbrown::HashTable;
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -8,7 +9,7 @@ const LINEAR_MAX: usize = 32;
 
 #[derive(Clone)]
 pub(crate) struct Members<V> {
-    list: Vec<(String, V)>,
+    list: Vec<(Name, V)>,
     index: Option<Box<Positions>>,
 }
 
@@ -20,7 +21,7 @@ struct Positions {
 }
 
 impl Positions {
-    fn add<V>(&mut self, list: &[(String, V)], at: usize) {
+    fn add<V>(&mut self, list: &[(Name, V)], at: usize) {
         let hash = |at: &usize| self.hasher.hash_one(list[*at].0.as_str());
         self.table.insert_unique(hash(&at), at, hash);
     }
@@ -37,28 +38,28 @@ impl<V> Members<V> {
         Members { list: Vec::with_capacity(capacity), index: None }
     }
 
-    pub fn list(&self) -> &[(String, V)] {
+    pub fn list(&self) -> &[(Name, V)] {
         &self.list
     }
 
     /// The caller must not change a key.
-    pub fn list_mut(&mut self) -> &mut [(String, V)] {
+    pub fn list_mut(&mut self) -> &mut [(Name, V)] {
         &mut self.list
     }
 
-    pub fn into_list(self) -> Vec<(String, V)> {
+    pub fn into_list(self) -> Vec<(Name, V)> {
         self.list
     }
 
     pub fn position(&self, key: &str) -> Option<usize> {
         match &self.index {
-            None => self.list.iter().position(|(name, _)| name == key),
-            Some(index) => index.table.find(index.hasher.hash_one(key), |at| self.list[*at].0 == key).copied(),
+            None => self.list.iter().position(|(name, _)| **name == key),
+            Some(index) => index.table.find(index.hasher.hash_one(key), |at| *self.list[*at].0 == key).copied(),
         }
     }
 
     /// Appends a member whose key is absent, and returns its position.
-    pub fn push(&mut self, key: String, value: V) -> usize {
+    pub fn push(&mut self, key: Name, value: V) -> usize {
         let at = self.list.len();
         self.list.push((key, value));
         match &mut self.index {
@@ -69,7 +70,7 @@ impl<V> Members<V> {
         at
     }
 
-    pub fn insert(&mut self, key: String, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: Name, value: V) -> Option<V> {
         if let Some(at) = self.position(&key) {
             return Some(std::mem::replace(&mut self.list[at].1, value));
         }

@@ -21,6 +21,8 @@ struct Extent {
     end: u32,
     /// The first object that begins after `end`.
     next: u32,
+    /// The number of members.
+    len: u32,
 }
 
 impl Document {
@@ -36,6 +38,10 @@ impl Document {
     pub fn text_of(&self, object: u32) -> &str {
         let Extent { start, end, .. } = self.objects[object as usize];
         &self.text[start as usize..end as usize]
+    }
+
+    pub fn len_of(&self, object: u32) -> usize {
+        self.objects[object as usize].len as usize
     }
 
     pub fn root(&self) -> Tokens<'_> {
@@ -81,7 +87,7 @@ impl Scanner<'_> {
     }
 
     fn object(&mut self, start: usize, depth: usize) -> Option<usize> {
-        let (slot, mut at) = (self.objects.len(), start);
+        let (slot, mut at, mut len) = (self.objects.len(), start, 1);
         self.objects.push(Extent::default());
         loop {
             (self.byte(at + 1)? == b'"').then_some(())?;
@@ -89,12 +95,12 @@ impl Scanner<'_> {
             (self.byte(at)? == b':').then_some(())?;
             at = self.value(at + 1, depth + 1)?;
             match self.byte(at)? {
-                b',' => {}
+                b',' => len += 1,
                 b'}' => break,
                 _ => return None,
             }
         }
-        self.objects[slot] = Extent { start: start as u32, end: at as u32 + 1, next: self.objects.len() as u32 };
+        self.objects[slot] = Extent { start: start as u32, end: at as u32 + 1, next: self.objects.len() as u32, len };
         Some(at + 1)
     }
 

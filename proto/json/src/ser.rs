@@ -1,5 +1,6 @@
 //! Serde's writing side: a value to any format, and any type to a value.
 
+use crate::name::Name;
 use crate::tree::{Map, Value};
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::{Error, Number, Result};
@@ -166,7 +167,7 @@ sequences!(SerializeTupleStruct: serialize_field, SerializeTupleVariant: seriali
 
 struct Fields {
     variant: Option<&'static str>,
-    fields: Vec<(String, Value)>,
+    fields: Vec<(Name, Value)>,
 }
 
 impl ser::SerializeMap for Fields {
@@ -179,7 +180,7 @@ impl ser::SerializeMap for Fields {
             scalar @ (Value::Number(_) | Value::Bool(_)) => scalar.to_string(),
             _ => return Err(Error::custom("the key of a JSON object must be a string")),
         };
-        self.fields.push((key, Value::Null));
+        self.fields.push((Name::new(key), Value::Null));
         Ok(())
     }
 
@@ -190,7 +191,7 @@ impl ser::SerializeMap for Fields {
     }
 
     fn end(self) -> Result<Value> {
-        Ok(in_variant(self.variant, Value::Object(Map::from_iter(self.fields))))
+        Ok(in_variant(self.variant, Value::Object(Map::from_names(self.fields.into_iter()))))
     }
 }
 
@@ -201,7 +202,7 @@ macro_rules! structs {
             type Error = Error;
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &'static str, value: &T) -> Result<()> {
-                self.fields.push((key.to_owned(), value.serialize(Builder)?));
+                self.fields.push((Name::new(key), value.serialize(Builder)?));
                 Ok(())
             }
 

@@ -1,6 +1,7 @@
 //! `Value` and `Map`: a JSON tree whose objects are shared until they change, and parsed when they are read.
 
 use crate::members::Members;
+use crate::name::Name;
 use crate::scan::{Document, Token, Tokens};
 use serde_json::Number;
 use std::hash::{Hash, Hasher};
@@ -37,11 +38,12 @@ impl Node {
     #[inline]
     fn members(&self) -> &Members<Value> {
         self.members.get_or_init(|| {
-            let mut members = Members::with_capacity(4);
-            let Some((document, object)) = &self.source else { return members };
+            let Some((document, object)) = &self.source else { return Members::with_capacity(4) };
+            // One more for the resourceVersion, which is added to every stored object's metadata.
+            let mut members = Members::with_capacity(document.len_of(*object) + 1);
             let mut tokens = document.inside(*object);
             while let Token::Text(key) = tokens.read() {
-                members.insert(key.into_owned(), read(document, &mut tokens).unwrap_or_default());
+                members.insert(Name::new(key), read(document, &mut tokens).unwrap_or_default());
             }
             members
         })
@@ -74,7 +76,7 @@ fn read(document: &Arc<Document>, tokens: &mut Tokens<'_>) -> Option<Value> {
     })
 }
 
-type Member = (String, Value);
+type Member = (Name, Value);
 pub type Iter<'m> = std::iter::Map<std::slice::Iter<'m, Member>, fn(&Member) -> (&String, &Value)>;
 pub type IterMut<'m> = std::iter::Map<std::slice::IterMut<'m, Member>, fn(&mut Member) -> (&String, &mut Value)>;
 
@@ -85,6 +87,12 @@ impl Map {
 
     pub fn with_capacity(capacity: usize) -> Map {
         Map::of(Members::with_capacity(capacity))
+    }
+
+    pub(crate) fn from_names(members: impl Iterator<Item = Member>) -> Map {
+        let mut all = Members::with_capacity(members.size_hint().0);
+        members.for_each(|(key, value)| drop(all.insert(key, value)));
+        if all.list().is_empty() { Map::new() } else { Map::of(all) }
     }
 
     fn of(members: Members<Value>) -> Map {
@@ -161,7 +169,16 @@ impl Map {
 
     /// Replaces a member in place, or appends it.
     pub fn insert(&mut self, key: String, value: Value) -> Option<Value> {
-        self.members_mut().insert(key, value)
+        self.set(key, value)
+    }
+
+    /// Like [`Map::insert`], without allocating a borrowed field name.
+    pub fn set(&mut self, key: impl AsRef<str> + Into<String>, value: Value) -> Option<Value> {
+        self.insert_name(Name::new(key), value)
+    }
+
+    pub(crate) fn insert_name(&mut self, name: Name, value: Value) -> Option<Value> {
+        self.members_mut().insert(name, value)
     }
 
     pub fn entry<K: AsRef<str> + Into<String>>(&mut self, key: K) -> Entry<'_, K> {
@@ -199,16 +216,16 @@ impl Map {
 
     #[inline]
     pub fn iter(&self) -> Iter<'_> {
-        self.list().iter().map(|(key, value)| (key, value))
+        self.list().iter().map(|(key, value)| (&**key, value))
     }
 
     pub fn iter_mut(&mut self) -> IterMut<'_> {
         let list = if self.is_empty() { &mut [] } else { self.members_mut().list_mut() };
-        list.iter_mut().map(|(key, value)| (key, value))
+        list.iter_mut().map(|(key, value)| (&**key, value))
     }
 
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &String> + ExactSizeIterator + Clone {
-        self.list().iter().map(|(key, _)| key)
+        self.list().iter().map(|(key, _)| &**key)
     }
 
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &Value> + ExactSizeIterator + Clone {
@@ -237,7 +254,7 @@ impl<'m, K: AsRef<str> + Into<String>> Entry<'m, K> {
 
     pub fn or_insert_with(self, make: impl FnOnce() -> Value) -> &'m mut Value {
         let members = self.map.members_mut();
-        let at = members.position(self.key.as_ref()).unwrap_or_else(|| members.push(self.key.into(), make()));
+        let at = members.position(self.key.as_ref()).unwrap_or_else(|| members.push(Name::new(self.key), make()));
         &mut members.list_mut()[at].1
     }
 }
@@ -248,9 +265,9 @@ impl PartialEq for Map {
             return true;
         }
         // Two versions of an object usually have their members in the same order.
-        let is_in_other = |((key, value), (other_key, other_value)): (&Member, &Member)| match key == other_key {
+        let is_in_other = |((key, value), (other_key, other_value)): (&Member, &Member)| match **key == **other_key {
             true => value == other_value,
-            false => other.get(key) == Some(value),
+            false => other.get(&**key) == Some(value),
         };
         self.len() == other.len() && self.list().iter().zip(other.list()).all(is_in_other)
     }
@@ -260,35 +277,32 @@ impl Eq for Map {}
 
 impl Hash for Map {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let mut members: Vec<&Member> = self.list().iter().collect();
-        members.sort_unstable_by_key(|(key, _)| key);
+        let mut members: Vec<_> = self.iter().collect();
+        members.sort_unstable_by_key(|(key, _)| *key);
         members.hash(state);
     }
 }
 
-impl Extend<Member> for Map {
-    fn extend<I: IntoIterator<Item = Member>>(&mut self, members: I) {
+impl Extend<(String, Value)> for Map {
+    fn extend<I: IntoIterator<Item = (String, Value)>>(&mut self, members: I) {
         members.into_iter().for_each(|(key, value)| drop(self.insert(key, value)));
     }
 }
 
-impl FromIterator<Member> for Map {
-    fn from_iter<I: IntoIterator<Item = Member>>(members: I) -> Map {
-        let members = members.into_iter();
-        let mut all = Members::with_capacity(members.size_hint().0);
-        members.for_each(|(key, value)| drop(all.insert(key, value)));
-        if all.list().is_empty() { Map::new() } else { Map::of(all) }
+impl FromIterator<(String, Value)> for Map {
+    fn from_iter<I: IntoIterator<Item = (String, Value)>>(members: I) -> Map {
+        Map::from_names(members.into_iter().map(|(key, value)| (Name::new(key), value)))
     }
 }
 
 impl IntoIterator for Map {
-    type Item = Member;
-    type IntoIter = std::vec::IntoIter<Member>;
+    type Item = (String, Value);
+    type IntoIter = std::iter::Map<std::vec::IntoIter<Member>, fn(Member) -> (String, Value)>;
 
     fn into_iter(mut self) -> Self::IntoIter {
         let none = Members::with_capacity(0);
         let members = if self.is_empty() { none } else { std::mem::replace(self.members_mut(), none) };
-        members.into_list().into_iter()
+        members.into_list().into_iter().map(|(key, value)| (key.into(), value))
     }
 }
 

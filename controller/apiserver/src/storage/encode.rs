@@ -63,7 +63,7 @@ impl Stored {
         if self.revision != 0
             && let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut)
         {
-            metadata.insert("resourceVersion".into(), Value::from(self.revision.to_string()));
+            metadata.set("resourceVersion", Value::from(self.revision.to_string()));
         }
         value
     }
