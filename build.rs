@@ -14,6 +14,10 @@ fn main() {
     if !std::env::var("CARGO_CFG_TARGET_FEATURE").is_ok_and(|features| features.contains("crt-static")) {
         println!("cargo:rustc-link-arg-bins=-no-pie");
     }
+    // See src/empty_memcmp.rs.
+    if std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64") {
+        println!("cargo:rustc-link-arg-bins=-Wl,--wrap=memcmp,--wrap=bcmp");
+    }
 }
 
 /// The abbreviated commit, or `None` for a source archive.
