@@ -25,13 +25,13 @@ pub trait Index: Default + Send + Sync + 'static {
     /// Whether the index depends on the objects' kinds, and must reload those of a changed kind.
     const BY_KIND: bool = false;
 
-    /// The key prefixes whose kind differs in `_kinds`.
+    /// The key prefixes whose objects must be loaded: their kind differs in `_kinds`, or a reader asked for them.
     fn outdated(&self, _kinds: &Registry) -> Vec<String> {
         Vec::new()
     }
 
-    /// Switches to a new registry, and drops the [`Index::outdated`] entries so that they can be reloaded.
-    fn set_kinds(&mut self, _kinds: &Arc<Registry>) {}
+    /// Switches to a new registry, and drops the entries of `_outdated`, whose objects are applied next.
+    fn set_kinds(&mut self, _kinds: &Arc<Registry>, _outdated: &[String]) {}
 
     /// Applies a change. `key` is relative to the prefix, and `None` is a deletion.
     fn apply(&mut self, key: &str, object: Option<&[u8]>);
@@ -53,6 +53,8 @@ struct Inner<I> {
     reached: watch::Sender<Revision>,
     /// Wakes the task to apply queued events.
     nudge: Notify,
+    /// Wakes the task to load what [`Index::outdated`] names.
+    reload: Notify,
     /// The number of full lists.
     loads: AtomicU64,
 }
@@ -73,7 +75,8 @@ impl<I: Index> Default for WatchCache<I> {
     fn default() -> Self {
         let snapshot = RwLock::new(Snapshot { index: I::default(), revision: 0 });
         let reached = watch::Sender::new(0);
-        WatchCache { inner: Arc::new(Inner { snapshot, reached, nudge: Notify::new(), loads: AtomicU64::new(0) }) }
+        let (nudge, reload) = (Notify::new(), Notify::new());
+        WatchCache { inner: Arc::new(Inner { snapshot, reached, nudge, reload, loads: AtomicU64::new(0) }) }
     }
 }
 
@@ -87,6 +90,16 @@ impl<I: Index> WatchCache<I> {
     pub fn with_revision<T>(&self, read_index: impl FnOnce(&I, Revision) -> T) -> T {
         let snapshot = self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner);
         read_index(&snapshot.index, snapshot.revision)
+    }
+
+    /// Has the task load what [`Index::outdated`] names, for as long as `is_missing` holds.
+    pub async fn reload_while(&self, is_missing: impl Fn(&I) -> bool) {
+        let mut changes = self.reached();
+        while self.with(&is_missing) {
+            self.inner.reload.notify_one();
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
+        }
     }
 
     /// Whether the objects have been loaded once.
@@ -141,7 +154,11 @@ impl<I: Index> WatchCache<I> {
                     let batch = tokio::select! {
                         batch = watcher.next() => batch,
                         () = self.inner.nudge.notified() => Ok(WatchBatch::default()),
-                        Ok(()) = kinds.changed(), if I::BY_KIND => match self.set_kinds(&store, &prefix).await {
+                        Ok(()) = kinds.changed(), if I::BY_KIND => {
+                            self.inner.reload.notify_one();
+                            continue;
+                        }
+                        () = self.inner.reload.notified() => match self.set_kinds(&store, &prefix).await {
                             Ok(()) => Ok(WatchBatch::default()),
                             Err(error) => {
                                 tracing::debug!("failed to reload changed kinds: {error:#}; relisting");
@@ -174,7 +191,7 @@ impl<I: Index> WatchCache<I> {
         let watcher =
             store.store().watch(from).await.map_err(|error| anyhow::anyhow!("watching {prefix}: {error:?}"))?;
         let mut fresh = I::default();
-        fresh.set_kinds(&store.kinds().now());
+        fresh.set_kinds(&store.kinds().now(), &[]);
         for kv in &existing.kvs {
             if let Some(key) = below(prefix, &kv.key) {
                 put(&mut fresh, store, key, kv)?;
@@ -186,23 +203,26 @@ impl<I: Index> WatchCache<I> {
         Ok(watcher)
     }
 
-    /// Reloads the objects of changed kinds at the index's revision.
+    /// Loads the outdated objects at the index's revision.
     async fn set_kinds(&self, store: &ObjectStore, prefix: &str) -> anyhow::Result<()> {
         let kinds = store.kinds().now();
         let (outdated, revision) = self.with_revision(|index, revision| (index.outdated(&kinds), revision));
         let mut objects = Vec::new();
-        for place in outdated {
+        for place in &outdated {
             let range = keys::range(&format!("{prefix}{place}"));
             let request = RangeRequest { range, revision, serializable: true, ..Default::default() };
             objects.extend(store.store().range(request).await?.kvs);
         }
         let mut snapshot = self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner);
-        snapshot.index.set_kinds(&kinds);
+        snapshot.index.set_kinds(&kinds, &outdated);
         for kv in &objects {
             if let Some(key) = below(prefix, &kv.key) {
                 put(&mut snapshot.index, store, key, kv)?;
             }
         }
+        drop(snapshot);
+        // Wakes `reload_while`.
+        self.inner.reached.send_modify(|_| {});
         Ok(())
     }
 

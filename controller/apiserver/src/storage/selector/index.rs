@@ -1,4 +1,6 @@
-//! Inverted index of all objects by label and selectable field, at one revision.
+//! Inverted index of objects by label and selectable field, at one revision.
+//!
+//! A kind is indexed from its first list with a selector on, so that writes of other kinds cost nothing here.
 
 use super::attrs::{SelectorAttrs, find};
 use super::interner::{Interner, Symbol};
@@ -8,7 +10,7 @@ use skiff_api::kinds::{self, Kind, Registry};
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The scope and selectors of a list.
 pub struct SelectorQuery<'a> {
@@ -52,13 +54,9 @@ pub struct SelectorIndex {
     registry: Arc<Registry>,
     /// By `group/resource/`.
     kinds: HashMap<String, KindIndex>,
+    /// The kinds that lists have asked for, by the same prefix.
+    wanted: Mutex<BTreeSet<String>>,
     interner: Interner,
-}
-
-/// The key prefix of a kind, such as `core/pods/`.
-fn key_prefix(kind: &Kind) -> String {
-    let (group, plural) = kind.store_resource();
-    format!("{}/{plural}/", if group.is_empty() { "core" } else { group })
 }
 
 /// The stored kind of a key prefix.
@@ -84,7 +82,8 @@ fn kind_of(key: &str) -> Option<&str> {
 
 impl Default for SelectorIndex {
     fn default() -> SelectorIndex {
-        SelectorIndex { registry: kinds::builtin().clone(), kinds: HashMap::new(), interner: Interner::default() }
+        let (registry, interner) = (kinds::builtin().clone(), Interner::default());
+        SelectorIndex { registry, kinds: HashMap::new(), wanted: Mutex::default(), interner }
     }
 }
 
@@ -92,22 +91,27 @@ impl Index for SelectorIndex {
     const BY_KIND: bool = true;
 
     fn outdated(&self, registry: &Registry) -> Vec<String> {
-        let prefixes: BTreeSet<String> =
-            self.registry.served().iter().chain(registry.served()).map(|k| key_prefix(k)).collect();
-        prefixes.into_iter().filter(|place| !is_same(&self.registry, registry, place)).collect()
+        let wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_current =
+            |prefix: &&String| self.kinds.contains_key(*prefix) && is_same(&self.registry, registry, prefix);
+        wanted.iter().filter(|prefix| !is_current(prefix)).cloned().collect()
     }
 
-    fn set_kinds(&mut self, registry: &Arc<Registry>) {
-        for key_prefix in self.outdated(registry) {
-            let keys = self.kinds.get(&key_prefix).map(|of| of.entries.keys().cloned().collect::<Vec<_>>());
+    fn set_kinds(&mut self, registry: &Arc<Registry>, outdated: &[String]) {
+        for key_prefix in outdated {
+            let keys = self.kinds.get(key_prefix).map(|of| of.entries.keys().cloned().collect::<Vec<_>>());
             keys.into_iter().flatten().for_each(|key| self.apply(&key, None));
-            self.kinds.remove(&key_prefix);
+            self.kinds.remove(key_prefix);
+            match KindIndex::of(registry, key_prefix) {
+                Some(empty) => drop(self.kinds.insert(key_prefix.clone(), empty)),
+                None => drop(self.wanted.get_mut().unwrap_or_else(PoisonError::into_inner).remove(key_prefix)),
+            }
         }
         self.registry = registry.clone();
     }
 
     fn apply(&mut self, key: &str, object: Option<&[u8]>) {
-        let Some((key_prefix, kind_index, interner)) = self.of(key) else { return };
+        let Some((kind_index, interner)) = self.of(key) else { return };
         kind_index.unreadable.remove(key);
         let entry = object.map(|json| {
             let marks = SelectorAttrs::of(&kind_index.kind, json);
@@ -117,14 +121,11 @@ impl Index for SelectorIndex {
             Entry { labels: intern_pairs(&marks.labels), fields: intern_pairs(&marks.fields) }
         });
         kind_index.set(key, entry, interner);
-        if kind_index.entries.is_empty() && kind_index.unreadable.is_empty() {
-            self.kinds.remove(key_prefix);
-        }
     }
 
     fn unreadable(&mut self, key: &str) -> bool {
         self.apply(key, None);
-        if let Some((_, kind_index, _)) = self.of(key) {
+        if let Some((kind_index, _)) = self.of(key) {
             kind_index.unreadable.insert(key.into());
         }
         true
@@ -194,12 +195,18 @@ fn pairs(entry: &Entry) -> Vec<(By, Symbol, Symbol)> {
 
 impl SelectorIndex {
     /// The index of a key's kind, or `None` if the key is not an object of an indexed kind.
-    fn of<'k>(&mut self, key: &'k str) -> Option<(&'k str, &mut KindIndex, &mut Interner)> {
-        let key_prefix = kind_of(key).filter(|key_prefix| *key_prefix != UNINDEXED)?;
-        if !self.kinds.contains_key(key_prefix) {
-            self.kinds.insert(key_prefix.to_owned(), KindIndex::of(&self.registry, key_prefix)?);
-        }
-        Some((key_prefix, self.kinds.get_mut(key_prefix)?, &mut self.interner))
+    fn of(&mut self, key: &str) -> Option<(&mut KindIndex, &mut Interner)> {
+        Some((self.kinds.get_mut(kind_of(key)?)?, &mut self.interner))
+    }
+
+    /// Asks for the kind of a scope to be indexed, and returns whether that remains to be done.
+    pub fn request(&self, registry: &Registry, scope: &str) -> bool {
+        let is_missing = |key_prefix: &&str| {
+            !self.kinds.contains_key(*key_prefix) && *key_prefix != UNINDEXED && kind_at(registry, key_prefix).is_some()
+        };
+        let Some(key_prefix) = kind_of(scope).filter(is_missing) else { return false };
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).insert(key_prefix.to_owned());
+        true
     }
 
     /// Whether a scope was indexed with this registry's kind. Another kind may have other selectable fields.
@@ -209,12 +216,7 @@ impl SelectorIndex {
 
     /// The keys of the objects that match, in order; None for an unindexed kind or one with an unreadable object.
     pub fn pick(&self, query: &SelectorQuery<'_>) -> Option<Vec<String>> {
-        if query.scope.starts_with(UNINDEXED) {
-            return None;
-        }
-        let Some(kind_index) = kind_of(query.scope).and_then(|key_prefix| self.kinds.get(key_prefix)) else {
-            return Some(Vec::new());
-        };
+        let kind_index = self.kinds.get(kind_of(query.scope)?)?;
         if !kind_index.unreadable.is_empty() {
             return None;
         }
@@ -239,14 +241,25 @@ mod tests {
     use super::*;
     use skiff_json::{Value, json};
 
+    fn index_of(scopes: &[&str]) -> SelectorIndex {
+        let mut index = SelectorIndex::default();
+        assert!(scopes.iter().all(|scope| index.request(kinds::builtin(), scope)));
+        let outdated = index.outdated(kinds::builtin());
+        index.set_kinds(kinds::builtin(), &outdated);
+        index
+    }
+
     /// An index with a reference copy of the objects.
-    #[derive(Default)]
     struct Checked {
         index: SelectorIndex,
         objects: BTreeMap<String, Value>,
     }
 
     impl Checked {
+        fn new() -> Checked {
+            Checked { index: index_of(&["core/pods/", "core/services/"]), objects: BTreeMap::new() }
+        }
+
         fn put(&mut self, key: &str, object: Value) {
             self.index.apply(key, Some(object.to_string().as_bytes()));
             self.objects.insert(key.into(), object);
@@ -277,7 +290,7 @@ mod tests {
 
     #[test]
     fn index_matches_full_scan() {
-        let mut all = Checked::default();
+        let mut all = Checked::new();
         let mut lots = 7_u64;
         let mut draw = |below: u64| {
             lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -321,13 +334,14 @@ mod tests {
         for key in all.objects.keys().cloned().collect::<Vec<_>>() {
             all.remove(&key);
         }
-        assert!(all.index.kinds.is_empty(), "deleted objects leave nothing in the index");
+        let is_empty = |kind: &KindIndex| kind.entries.is_empty() && kind.with.is_empty();
+        assert!(all.index.kinds.values().all(is_empty), "deleted objects leave nothing in the index");
         assert_eq!(all.index.interner.len(), 0);
     }
 
     #[test]
     fn separates_kinds_and_ignores_other_keys() {
-        let mut all = Checked::default();
+        let mut all = Checked::new();
         all.put("core/pods/a/p", pod(json!({"app": "web"}), "n1", ""));
         all.index.apply("core/services/a/p", Some(br#"{"metadata":{"labels":{"app":"web"}}}"#));
         all.index.apply("core/nothing/a/p", Some(b"{}"));
@@ -339,7 +353,7 @@ mod tests {
     fn unreadable_object_forces_full_scan() {
         let (labels, fields) = (LabelSelector::parse("app=web").unwrap(), FieldSelector::default());
         let query = |scope| SelectorQuery { scope, labels: &labels, fields: &fields };
-        let mut index = SelectorIndex::default();
+        let mut index = index_of(&["core/secrets/", "core/pods/"]);
         let pod = pod(json!({"app": "web"}), "n1", "").to_string();
         for key in ["core/secrets/a/s", "core/pods/a/p"] {
             index.apply(key, Some(pod.as_bytes()));

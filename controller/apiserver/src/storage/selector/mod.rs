@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   stored bytes -> SelectorAttrs (labels and selectable fields, one pass)
-//!                    |-> index: all objects at the latest revision; a list reads only the matching keys
+//!                    |-> index: objects at the latest revision; a list reads only the matching keys
 //!                    `-> memoized on each event, shared by all watches
 //! ```
 
@@ -26,7 +26,7 @@ use std::time::Duration;
 /// How long a list waits for the index before it falls back to a full scan.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The selector index of all objects, updated by a store watch.
+/// The selector index, updated by a store watch.
 #[derive(Clone, Default)]
 pub struct SelectorCache(WatchCache<SelectorIndex>);
 
@@ -45,6 +45,7 @@ impl SelectorCache {
         fresh: Consistency,
     ) -> Option<(Vec<String>, Revision)> {
         let reached = async {
+            self.0.reload_while(|index| index.request(&store.kinds().now(), query.scope)).await;
             match fresh {
                 Consistency::Linearizable => self.0.catch_up(store).await,
                 Consistency::Local => self.0.catch_up_local(store).await,
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
     use skiff_api::Kind;
     use skiff_api::selector::{FieldSelector, LabelSelector};
-    use skiff_store::Store;
+    use skiff_store::{Op, Store, Txn};
 
     #[tokio::test]
     async fn index_is_used_only_with_matching_kinds() {
@@ -77,19 +78,28 @@ mod tests {
             let picked = cache.pick(&store, kinds, &query, Consistency::Local).await;
             picked.map(|(keys, _)| keys.len())
         };
-        let before = store.kinds().now();
-        assert_eq!(pick(&before).await, Some(0));
-        // A request whose kinds the index has not seen yet falls back to a scan.
-        let early = Arc::new(before.with(Kind::new("boats.example.com", "v1", "Boat")));
-        assert_eq!(pick(&early).await, None);
-        store.kinds().change(|kinds| kinds.with(Kind::new("boats.example.com", "v1", "Boat")));
-        let after = store.kinds().now();
-        let made_anew = async {
-            while pick(&after).await.is_none() {
-                tokio::task::yield_now().await
-            }
+        let indexed = async || {
+            let kinds = store.kinds().now();
+            let wait = async {
+                while pick(&kinds).await.is_none() {
+                    tokio::task::yield_now().await
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(10), wait).await.expect("the index is built");
+            kinds
         };
-        tokio::time::timeout(Duration::from_secs(10), made_anew).await.expect("the index is rebuilt");
+        let boat = || Kind::new("boats.example.com", "v1", "Boat");
+        let builtin = store.kinds().now();
+        let key = format!("{}{}default/one", keys::ROOT, query.scope);
+        let put = Op::put(key.into_bytes(), br#"{"metadata":{"labels":{"a":"b"}}}"#.to_vec());
+        store.txn(Txn { success: vec![put], ..Txn::default() }).await.expect("it is stored");
+        store.kinds().change(|kinds| kinds.with(boat()));
+        let before = store.kinds().now();
+        assert_eq!(pick(&before).await, Some(1), "the first list builds the index");
+        // A request whose kinds the index has not seen yet falls back to a scan.
+        assert_eq!(pick(&Arc::new(builtin.with(boat()))).await, None);
+        store.kinds().change(|_| builtin.with(boat()));
+        assert_eq!(pick(&indexed().await).await, Some(1));
         assert_eq!(pick(&before).await, None, "a reader of the old data proceeds without the index");
         following.abort();
     }
