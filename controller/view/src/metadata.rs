@@ -24,7 +24,7 @@ pub(crate) struct Metadata {
     pub finalizers: Vec<String>,
     #[serde(deserialize_with = "time")]
     pub creation_timestamp: Option<Timestamp>,
-    /// Only its presence matters: it means that the object is being deleted.
+    /// Its presence means that the object is being deleted, even if it is not a valid time.
     pub deletion_timestamp: Option<String>,
     pub deletion_grace_period_seconds: Option<i64>,
 }

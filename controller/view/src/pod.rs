@@ -27,6 +27,7 @@ pub struct Pod {
     pub labels: Arc<Labels>,
     pub generation: Option<i64>,
     pub created: Option<Timestamp>,
+    pub deleted: Option<Timestamp>,
     pub deletion_grace_seconds: Option<i64>,
     /// From the annotation `controller.kubernetes.io/pod-deletion-cost`.
     pub deletion_cost: i64,
@@ -252,6 +253,7 @@ impl Row for Pod {
             labels: shared.labels.intern(rest.labels),
             generation: rest.generation,
             created: rest.creation_timestamp,
+            deleted: rest.deletion_timestamp.as_deref().and_then(skiff_types::meta::parse_time),
             deletion_grace_seconds: rest.deletion_grace_period_seconds,
             deletion_cost: rest.annotations.get(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
             node: some(spec.node_name.take()).map(|node| shared.strings.intern(node)),

@@ -128,10 +128,15 @@ pub async fn delete_one(
     let namespace = call.key_namespace().to_string();
     let key = keys::object(&kind, &namespace, name);
     let mut options = options.clone();
-    let mut marked = None;
+    let (mut marked, mut just_marked) = (None, None);
     for _ in 0..ATTEMPTS_MAX {
-        let found = state.must_read(&kind, &namespace, name, Consistency::Linearizable).await;
-        let found = found.map(|current| (current.decode(), current));
+        let found = match just_marked.take() {
+            Some(known) => Ok(known),
+            None => {
+                let current = state.must_read(&kind, &namespace, name, Consistency::Linearizable).await;
+                current.map(|current| (current.decode(), current))
+            }
+        };
         let found = found.and_then(|(object, current)| {
             check_preconditions(&kind, name, &object, &options).map(|()| (object, current))
         });
@@ -149,16 +154,16 @@ pub async fn delete_one(
         let mut write = Write { key: key.clone(), expected: current.revision, fence: call.fence, ..Default::default() };
         let removed = matches!(step, Step::Remove(_));
         let is_finishing = matches!(&step, Step::Mark(new) if is_finished(&kind, new)) && !options.dry_run;
-        let bytes = match step {
+        let (bytes, mut new) = match step {
             Step::Stay => return Ok(Reply::ok(&kind, current)),
             Step::Mark(new) => {
                 let bytes = encode(&new);
                 write.value = Some(bytes.clone());
-                bytes
+                (bytes, new)
             }
             Step::Remove(last) => {
                 write.claims = allocation::release(&kind, &object);
-                encode(&last)
+                (encode(&last), last)
             }
         };
         match commit_step(state, write, bytes, options.dry_run).await? {
@@ -172,7 +177,8 @@ pub async fn delete_one(
                 options.uid = Some(meta::uid(&object).to_owned());
                 options.resource_version = None;
                 checks = if checks == DeleteAdmission::Full { DeleteAdmission::RulesOnly } else { checks };
-                marked = Some(stored);
+                meta::set(&mut new, "resourceVersion", stored.revision.to_string());
+                (just_marked, marked) = (Some((new, stored.clone())), Some(stored));
             }
             Committed::Done(stored) => return Ok(Reply::ok(&kind, stored)),
             Committed::Raced => {}

@@ -12,7 +12,7 @@ use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::nodes::is_ready;
 use crate::{Controller, Reads, pods};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use skiff_api::fencing::LAPSED_MS;
 use skiff_view::{Change, Key, Lease, Pod, View};
@@ -33,6 +33,9 @@ const LEASE_EXPIRY: SignedDuration = SignedDuration::from_millis(LAPSED_MS as i6
 
 /// If no deletion follows a `DisruptionTarget` condition within this time, it was rejected.
 const DISRUPTION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
+
+/// The API server removes an unscheduled pod right after it marks it. Timestamps have whole seconds.
+const DELETION_TIME: SignedDuration = SignedDuration::from_secs(2);
 
 /// The disruption reason for a pod whose Node is gone.
 const NO_NODE: &str = "DeletionByPodGC";
@@ -67,8 +70,7 @@ impl Controller for OrphanedPods {
         let Some(pod) = c.view.pods.get(key) else { return plan };
         let node = pod.node.as_deref().map(|name| c.view.nodes.get(&Key::new("", name)));
         match node {
-            // The server crashed in the middle of the deletion, and no node will finish it.
-            None if pod.is_deleting() && pod.identity.finalizers.is_empty() => plan.push(force_delete(key, pod)),
+            None if pod.is_deleting() && pod.identity.finalizers.is_empty() => unscheduled(c, key, pod, &mut plan),
             Some(None) => orphaned(c, key, pod, &mut plan),
             Some(Some(node)) if pod.is_deleting() && is_out_of_service(node) => fail_and_delete(key, pod, &mut plan),
             _ => clear_stale_disruption(c, pod, &mut plan),
@@ -81,6 +83,15 @@ impl Controller for OrphanedPods {
 fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     !is_ready(node) && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
+}
+
+/// Finishes a deletion that a server began before it crashed, and that no node will finish.
+fn unscheduled(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
+    let is_recent = |at: &Timestamp| c.now.duration_since(*at).abs() < DELETION_TIME;
+    match pod.deleted.filter(is_recent) {
+        Some(at) => plan.requeue_at(after(at, DELETION_TIME)),
+        None => plan.push(force_delete(key, pod)),
+    }
 }
 
 /// Handles a pod whose Node is gone.

@@ -47,7 +47,9 @@ fn deletes_pod_of_deleted_node() {
         with(pod("", OLD), json!({"metadata": {"deletionTimestamp": OLD, "finalizers": finalizers}}))
     };
     is("unscheduled and terminating", World::of([marked(json!([]))]), &["delete pods d/p 0s"]);
-    is("and held", World::of([marked(json!(["example.com/hold"]))]), &[]);
+    let just_now = with(pod("", OLD), json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}));
+    is("and being removed by the API server", World::of([just_now]), &["again +1s"]);
+    is("or held", World::of([marked(json!(["example.com/hold"]))]), &[]);
 }
 
 /// A Node is deleted while its machine keeps running.
