@@ -2,7 +2,7 @@
 //! affected agents.
 
 use crate::heartbeats::Heartbeats;
-use crate::interest::{Interest, Mark, ObjectLoader, Update, UpdateContext, WakeSet};
+use crate::interest::{Interest, Mark, NoUpdate, ObjectLoader, Update, UpdateContext, WakeSet};
 use skiff_view::{Change, Changes, SharedView, View};
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -24,28 +24,18 @@ const ACK_SCAN_INTERVAL: Duration = Duration::from_millis(5);
 const BROADCAST_COST_PER_SESSION: Duration = Duration::from_micros(40);
 
 /// The per-node state to send, and its subscribers. Clones share the same state.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Publisher {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     interest: RwLock<Interest>,
+    load_object: Arc<ObjectLoader>,
     everyone: watch::Sender<Mark>,
     /// Sessions that are open, by node.
     nodes: Mutex<HashMap<String, watch::Sender<Mark>>>,
     revision: watch::Sender<u64>,
-}
-
-impl Default for Inner {
-    fn default() -> Self {
-        Inner {
-            interest: RwLock::default(),
-            everyone: watch::Sender::new(0),
-            nodes: Mutex::default(),
-            revision: watch::Sender::new(0),
-        }
-    }
 }
 
 /// Changes that are not applied yet.
@@ -131,13 +121,20 @@ impl Subscription {
 }
 
 impl Publisher {
+    /// `load_object` returns full objects.
+    pub fn new(load_object: Arc<ObjectLoader>) -> Publisher {
+        let (everyone, revision) = (watch::Sender::new(0), watch::Sender::new(0));
+        let inner = Inner { interest: RwLock::default(), load_object, everyone, nodes: Mutex::default(), revision };
+        Publisher { inner: Arc::new(inner) }
+    }
+
     fn nodes(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<Mark>>> {
         self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The update for a node since a mark. Returns `None` if the node does not exist.
-    pub fn since(&self, node: &str, mark: Option<Mark>) -> Option<Update> {
-        self.inner.interest.read().unwrap_or_else(PoisonError::into_inner).since(node, mark)
+    /// The update for a node since a mark.
+    pub fn since(&self, node: &str, mark: Option<Mark>) -> Result<Update, NoUpdate> {
+        self.inner.interest.read().unwrap_or_else(PoisonError::into_inner).since(node, mark, &*self.inner.load_object)
     }
 
     /// Subscribes to a node's changes.
@@ -175,14 +172,8 @@ impl Publisher {
         }
     }
 
-    /// Keeps the interest in sync with the view until the view ends. `load_object` returns full objects.
-    pub async fn run(
-        self,
-        view: SharedView,
-        load_object: Arc<ObjectLoader>,
-        mut news: broadcast::Receiver<Changes>,
-        heartbeats: Arc<Heartbeats>,
-    ) {
+    /// Keeps the interest in sync with the view until the view ends.
+    pub async fn run(self, view: SharedView, mut news: broadcast::Receiver<Changes>, heartbeats: Arc<Heartbeats>) {
         let mut revision = view.revision.clone();
         let mut acknowledgements = heartbeats.acknowledgements();
         if revision.wait_for(|reached| *reached > 0).await.is_err() {
@@ -193,7 +184,7 @@ impl Publisher {
         loop {
             acknowledgements.borrow_and_update();
             let Some(now) = moment(&view, &mut revision, &mut news, &mut pending).await else { return };
-            let (woken, waits) = self.apply_changes(&now, &*load_object, &heartbeats, std::mem::take(&mut pending));
+            let (woken, waits) = self.apply_changes(&now, &heartbeats, std::mem::take(&mut pending));
             self.wake(&woken, &mut limiter);
             self.inner.revision.send_replace(now.revision);
             tokio::select! {
@@ -206,20 +197,14 @@ impl Publisher {
     }
 
     /// Applies changes. Returns the nodes to wake, and whether anything waits for acknowledgements.
-    fn apply_changes(
-        &self,
-        view: &View,
-        load_object: &ObjectLoader,
-        heartbeats: &Heartbeats,
-        pending: PendingChanges,
-    ) -> (Vec<WakeSet>, bool) {
+    fn apply_changes(&self, view: &View, heartbeats: &Heartbeats, pending: PendingChanges) -> (Vec<WakeSet>, bool) {
         let now = Instant::now();
         // This scans all nodes, so it is only computed when a deletion needs it.
         let least = OnceCell::new();
         let known = || view.nodes.iter().map(|(key, _)| key.name.as_str());
         let acknowledged = |revision| *least.get_or_init(|| heartbeats.least_applied(known(), now)) >= revision;
         let reached = view.revision;
-        let moment = UpdateContext { view, full: load_object, now, acknowledged: &acknowledged };
+        let moment = UpdateContext { view, full: &*self.inner.load_object, now, acknowledged: &acknowledged };
         let mut interest = self.inner.interest.write().unwrap_or_else(PoisonError::into_inner);
         let mut woken = Vec::new();
         if pending.everything {

@@ -1,5 +1,6 @@
 //! One agent's session: streams its node's objects down, and applies its status reports.
 
+use crate::interest::NoUpdate;
 use crate::node_api::{NodeApi, NodeApiError, Welcome};
 use crate::publisher::Publisher;
 use crate::report_order;
@@ -135,8 +136,12 @@ async fn send_updates(
             let now = welcome(pod_cidr, &welcomes.borrow_and_update());
             send(to_agent, pb::to_agent::Message::Welcome(now)).await?;
         }
-        let Some(update) = fleet_publisher.since(node, mark) else {
-            return Err(Status::unauthenticated(removed(node)));
+        let update = match fleet_publisher.since(node, mark) {
+            Ok(update) => update,
+            Err(NoUpdate::Removed) => return Err(Status::unauthenticated(removed(node))),
+            // The pod's next version wakes this session.
+            Err(NoUpdate::Outdated) if subscription.changed().await => continue,
+            Err(NoUpdate::Outdated) => return Err(stopping(())),
         };
         mark = Some(update.mark);
         if update.full
@@ -272,13 +277,9 @@ mod tests {
             };
             skiff_view::follow(futures_util::stream::iter(batch), publisher.clone(), guard).await;
         };
-        let fleet_publisher = Publisher::default();
-        let keeping = fleet_publisher.clone().run(
-            view,
-            Arc::new(|_| Some(b"{}".to_vec())),
-            news.subscribe(),
-            Arc::new(Heartbeats::new(FailureDetector::default())),
-        );
+        let fleet_publisher = Publisher::new(Arc::new(|_| Some(b"{}".to_vec())));
+        let keeping =
+            fleet_publisher.clone().run(view, news.subscribe(), Arc::new(Heartbeats::new(FailureDetector::default())));
         let keeping = tokio::spawn(keeping);
         feed(vec![FeedEvent::Reset, object("nodes", "n1", 4), FeedEvent::Reached(4)]).await;
         catch_up(&fleet_publisher, 4).await.unwrap();

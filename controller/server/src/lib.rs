@@ -298,11 +298,10 @@ async fn start_api(
     let api = ApiServer::new(config, shared.objects.clone(), Arc::new(nodes::AgentConnector::new(calls.clone())))?;
     let desk = ca::RotationHandler { store: shared.objects.clone(), view: view.clone(), beats: beats.clone() };
     let for_nodes = Arc::new(node_api::NodeClients::new(shared.clone(), api.clone(), desk));
-    let board = Publisher::default();
+    let board = Publisher::new(object_loader(shared));
     let reached = Arc::new(board.reached(view.clone(), beats.clone()));
-    let (registry, of, all, from, heartbeats) =
-        (board.clone(), view.clone(), object_loader(shared), changes.clone(), beats.clone());
-    let keeping = move || registry.clone().run(of.clone(), all.clone(), from.subscribe(), heartbeats.clone());
+    let (registry, of, from, heartbeats) = (board.clone(), view.clone(), changes.clone(), beats.clone());
+    let keeping = move || registry.clone().run(of.clone(), from.subscribe(), heartbeats.clone());
     tokio::spawn(supervise::forever("fleet", keeping));
     let (sender, welcome) = tokio::sync::watch::channel(welcome::now(shared));
     let (sender, about) = (Arc::new(sender), shared.clone());

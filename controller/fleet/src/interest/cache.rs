@@ -3,6 +3,7 @@
 //! A reader remembers its position (a [`Mark`]) and gets each changed object once, so a slow reader costs no more than
 //! a fast one. Tombstones are bounded; a reader that falls further behind needs a full snapshot.
 
+use super::encode::is_placeholder;
 use skiff_proto::fleet::Object;
 use skiff_proto::object_updates::Encoded;
 use std::collections::{BTreeMap, VecDeque};
@@ -59,7 +60,9 @@ impl ObjectCache {
     /// Stores an object, or removes it with `None`. Returns false if nothing changed.
     pub fn set(&mut self, mark: Mark, key: CacheKey, object: Option<Arc<Encoded>>) -> bool {
         let same = match (self.get(&key), &object) {
-            (Some(old), Some(new)) => old.uid == new.uid && old.json == new.json,
+            (Some(old), Some(new)) => {
+                old.uid == new.uid && old.json == new.json && (old.revision == new.revision || !is_placeholder(new))
+            }
             (None, None) => true,
             _ => false,
         };

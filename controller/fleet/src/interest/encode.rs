@@ -1,5 +1,6 @@
 //! Encodes objects for agents, once for all of them. Other nodes are reduced to their networking fields.
 
+use super::ObjectLoader;
 use crate::peers::WIREGUARD_KEY_BYTES;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
@@ -11,7 +12,7 @@ use skiff_proto::object_updates::Encoded;
 use skiff_routing::annotations::{FULL_SPEC, Settings};
 use skiff_routing::restrictions::Restriction;
 use skiff_types::keys::WIREGUARD_KEY;
-use skiff_view::{Identity, Key, without_metadata_fields};
+use skiff_view::{Identity, Key, Resource, without_metadata_fields};
 use std::sync::Arc;
 
 /// The annotation with the hash of a node's key, by which nodes authenticate each other.
@@ -21,6 +22,33 @@ const KEY_HASH: &str = "skiff.dev/node-key-hash";
 pub fn full_object(resource: &'static str, identity: &Identity, json: &[u8], but: &[&str]) -> Arc<Encoded> {
     // Stored values are always objects.
     encoded(resource, identity, without_metadata_fields(json, &[&["managedFields"], but].concat()).unwrap_or_default())
+}
+
+/// The JSON of a [`placeholder`]. An empty one would be a deletion.
+const PLACEHOLDER: &[u8] = b"{}";
+
+/// Stands for a version of a pod, which is read from the store when it is sent. Only one node gets a pod, so a cached
+/// copy would save little work and double the memory that pods take.
+pub fn placeholder(pod: &Identity) -> Arc<Encoded> {
+    encoded("pods", pod, Bytes::from_static(PLACEHOLDER))
+}
+
+pub fn is_placeholder(object: &Object) -> bool {
+    object.resource == "pods" && object.json == PLACEHOLDER
+}
+
+/// The pod that a placeholder stands for, or `None` if the store no longer has that version.
+pub fn resolve(placeholder: &Object, load: &ObjectLoader) -> Option<Arc<Encoded>> {
+    let identity = Identity {
+        resource: Arc::new(Resource::new("", "v1", "pods")),
+        key: Arc::new(Key::new(&placeholder.namespace, &placeholder.name)),
+        uid: placeholder.uid.clone(),
+        resource_version: placeholder.revision.to_string(),
+        owners: Arc::default(),
+        finalizers: Vec::new(),
+        deleting: false,
+    };
+    Some(full_object("pods", &identity, &load(&identity)?, &[]))
 }
 
 /// A volume, keyed by its bound PVC's name, which is how pods refer to it.

@@ -58,6 +58,15 @@ pub struct Update {
     pub mark: Mark,
 }
 
+/// Why a node cannot be sent an update.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NoUpdate {
+    /// The node does not exist.
+    Removed,
+    /// The store has replaced and compacted the version of a pod. A later call succeeds, once that change is applied.
+    Outdated,
+}
+
 /// The objects specific to one node.
 struct NodeObjects {
     cache: ObjectCache,
@@ -69,7 +78,7 @@ struct NodeObjects {
 struct BoundPod {
     node: String,
     uid: String,
-    reads: PodReferences,
+    reads: Arc<PodReferences>,
     /// The pod as last sent to its node.
     row: Arc<Pod>,
 }
@@ -82,6 +91,8 @@ pub struct Interest {
     everyone: ObjectCache,
     own: HashMap<String, NodeObjects>,
     pods: HashMap<Key, BoundPod>,
+    /// The references of the pod that was bound last, which the next one usually shares.
+    last_reads: Arc<PodReferences>,
     /// By object: the nodes whose pods read it.
     readers: HashMap<(&'static str, Key), BTreeSet<String>>,
     /// Volumes whose data must be deleted, with the node that has it.
@@ -207,11 +218,11 @@ impl Interest {
         self.drains.is_waiting()
     }
 
-    /// The update for a node since a mark, or a full snapshot without one. Returns `None` if the node does not exist.
-    pub fn since(&self, node: &str, mark: Option<Mark>) -> Option<Update> {
+    /// The update for a node since a mark, or a full snapshot without one.
+    pub fn since(&self, node: &str, mark: Option<Mark>, load: &ObjectLoader) -> Result<Update, NoUpdate> {
         // An existing node has its Node object in its own cache.
-        let own = &self.own.get(node)?.cache;
-        own.get(&cache_key("nodes", &Key::new("", node)))?;
+        let own = &self.own.get(node).ok_or(NoUpdate::Removed)?.cache;
+        own.get(&cache_key("nodes", &Key::new("", node))).ok_or(NoUpdate::Removed)?;
         let changed = mark.and_then(|mark| {
             let groups = &self.policies.groups;
             Some([self.everyone.since(mark)?, own.since(mark)?, groups.since(node, mark)?].concat())
@@ -223,7 +234,10 @@ impl Interest {
         });
         // A node gets its full Node object, so drop the shared summary of it.
         objects.retain(|object| !(object.resource == "nodes" && object.name == node && self.is_peer_summary(object)));
-        Some(Update { revision: self.revision, objects, full, mark: self.mark })
+        for pod in objects.iter_mut().filter(|object| encode::is_placeholder(object)) {
+            *pod = encode::resolve(pod, load).ok_or(NoUpdate::Outdated)?;
+        }
+        Ok(Update { revision: self.revision, objects, full, mark: self.mark })
     }
 
     fn is_peer_summary(&self, object: &Arc<Encoded>) -> bool {
@@ -338,11 +352,20 @@ impl Interest {
     fn sync_pod(&mut self, context: &UpdateContext<'_>, key: &Key, woken: &mut WakeSet) {
         let pod = context.view.pods.get(key);
         let node = pod.and_then(|pod| pod.node.as_deref()).map(str::to_owned);
-        let json = match pod.filter(|_| node.is_some()).map(|pod| (context.full)(&pod.identity)) {
+        let uid = pod.map(|pod| pod.identity.uid.clone()).unwrap_or_default();
+        // A pod's references only change with its generation.
+        let is_same = |known: &BoundPod, pod: &Pod| {
+            known.uid == uid
+                && known.row.node == pod.node
+                && pod.generation.is_some_and(|now| known.row.generation == Some(now))
+        };
+        let needs_json = |pod: &&Arc<Pod>| {
+            node.is_some() && (pod.is_deleting() || !self.pods.get(key).is_some_and(|known| is_same(known, pod)))
+        };
+        let json = match pod.filter(needs_json).map(|pod| (context.full)(&pod.identity)) {
             Some(None) => return,
             found => found.flatten().unwrap_or_default(),
         };
-        let uid = pod.map(|pod| pod.identity.uid.clone()).unwrap_or_default();
         let before = self.pods.remove(key);
         if let Some(before) = &before
             && (before.uid != uid || Some(&before.node) != node.as_ref())
@@ -355,15 +378,17 @@ impl Interest {
         }
         let (Some(pod), Some(node)) = (pod, node) else { return };
         let known = before.filter(|before| before.uid == uid && before.node == node);
-        // A pod's references only change with its generation.
-        let is_same = |known: &BoundPod| pod.generation.is_some() && known.row.generation == pod.generation;
+        let was_deleting = known.as_ref().is_some_and(|known| known.row.is_deleting());
         let reads = match known {
-            Some(known) if is_same(&known) => known.reads,
+            Some(known) if is_same(&known, pod) => known.reads,
             known => {
                 let reads = encode::reads(&json);
                 let had = known.map(|known| known.reads).unwrap_or_default();
                 self.set_reads(context, &node, key, &had, &reads, woken);
-                reads
+                if reads != *self.last_reads {
+                    self.last_reads = Arc::new(reads);
+                }
+                self.last_reads.clone()
             }
         };
         self.drains.existing(&uid);
@@ -371,10 +396,14 @@ impl Interest {
         if !deleted {
             self.drains.ended(&uid);
         }
-        if !(deleted && self.drains.holds(key, pod, context.now, context.acknowledged)) {
-            self.publish(&node, "pods", key, Some(encode::full_object("pods", &pod.identity, &json, &[])), woken);
-        } else if self.own(&node).cache.get(&cache_key("pods", key)).is_none() {
-            // Publish it without the deletion fields, because the node or a new session may not have it yet.
+        let is_held = deleted && self.drains.holds(key, pod, context.now, context.acknowledged);
+        let is_placeholder =
+            self.own(&node).cache.get(&cache_key("pods", key)).map(|sent| encode::is_placeholder(sent));
+        // A deletion that the node was told of is not taken back.
+        if !is_held || was_deleting && is_placeholder == Some(true) {
+            self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), woken);
+        } else if is_placeholder != Some(false) {
+            // The store may drop the version before the deletion, so this one is kept, without the deletion fields.
             let deletion = ["deletionTimestamp", "deletionGracePeriodSeconds"];
             self.publish(&node, "pods", key, Some(encode::full_object("pods", &pod.identity, &json, &deletion)), woken);
         }

@@ -127,7 +127,7 @@ fn agents_have_exactly_their_policies() {
             }
             let who = draw(3) as usize;
             if draw(2) == 0 {
-                agents[who].ask(&world.interest, NODES[who]);
+                agents[who].ask(&world, NODES[who]);
                 assert_eq!(known(&agents[who]), expect(&world.view, NODES[who]), "seed {seed}, step {step}");
             }
             if draw(50) == 0 {
@@ -152,12 +152,12 @@ fn new_peer_wakes_only_affected_nodes() {
         world.change("pods", "a", &format!("web{n}"), pod("n2", &format!("10.42.2.{n}"), "web"));
     }
     let mut agent = Agent::default();
-    agent.ask(&world.interest, "n1");
+    agent.ask(&world, "n1");
     let before = agent.received;
     assert_eq!(world.change("pods", "a", "web20", pod("n3", "10.42.3.2", "web")), nodes(&["n1", "n3"]));
     assert_eq!(world.change("pods", "b", "web", pod("n3", "10.42.3.3", "web")), nodes(&["n3"]));
     assert_eq!(world.change("pods", "a", "other", pod("n3", "10.42.3.4", "other")), nodes(&["n3"]));
-    agent.ask(&world.interest, "n1");
+    agent.ask(&world, "n1");
     assert_eq!(agent.received - before, 1);
     assert_eq!(known(&agent), expect(&world.view, "n1"));
     assert_eq!(world.change(POLICIES, "a", "p", Value::Null), nodes(&["n1"]));

@@ -32,12 +32,19 @@ impl World {
         World { view, objects, interest, acknowledged: u64::MAX, revision: 0, now: Instant::now() }
     }
 
+    /// Like a store without history.
+    fn loader(&self) -> impl Fn(&Identity) -> Option<Vec<u8>> + use<> {
+        let objects = self.objects.clone();
+        move |identity: &Identity| {
+            let json = objects.get(&(identity.resource.plural.clone(), Key::clone(&identity.key)))?;
+            let object: Value = skiff_json::from_slice(json).unwrap();
+            (object["metadata"]["resourceVersion"] == *identity.resource_version).then(|| json.clone())
+        }
+    }
+
     /// Runs a closure on the interest with the current context.
     fn ask<T>(&mut self, ask: impl FnOnce(&mut Interest, &UpdateContext<'_>) -> T) -> T {
-        let (acknowledged, objects) = (self.acknowledged, self.objects.clone());
-        let whole = move |identity: &Identity| {
-            objects.get(&(identity.resource.plural.clone(), Key::clone(&identity.key))).cloned()
-        };
+        let (acknowledged, whole) = (self.acknowledged, self.loader());
         let acknowledged = &move |wanted| acknowledged >= wanted;
         ask(&mut self.interest, &UpdateContext { view: &self.view, full: &whole, now: self.now, acknowledged })
     }
@@ -115,8 +122,8 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    pub fn ask(&mut self, interest: &Interest, node: &str) -> bool {
-        let Some(told) = interest.since(node, self.mark) else { return false };
+    pub fn ask(&mut self, world: &World, node: &str) -> bool {
+        let Ok(told) = world.interest.since(node, self.mark, &world.loader()) else { return false };
         if told.full {
             self.knows.clear();
         }
@@ -208,7 +215,7 @@ fn incremental_updates_match_full_scan() {
             }
             let who = draw(3) as usize;
             if draw(3) == 0 {
-                agents[who].ask(&world.interest, nodes[who]);
+                agents[who].ask(&world, nodes[who]);
                 assert_eq!(agents[who].knows, world.expect(nodes[who]), "seed {seed}, step {step}");
             }
             if draw(50) == 0 {
@@ -243,9 +250,9 @@ fn change_wakes_only_affected_nodes() {
     assert_eq!(world.change("pods", "a", "q", Value::Null), nodes(&["n2"]));
     assert!(world.interest.readers.is_empty() && world.interest.pods.is_empty());
     let mut agent = Agent::default();
-    assert!(agent.ask(&world.interest, "n1"));
+    assert!(agent.ask(&world, "n1"));
     world.change("nodes", "", "n1", Value::Null);
-    assert!(!agent.ask(&world.interest, "n1"), "a node outside the cluster is notified that it is not a member");
+    assert!(!agent.ask(&world, "n1"), "a node outside the cluster is notified that it is not a member");
 }
 
 /// A node gets its pods' volumes under their PVC names, and the volumes whose data it must delete.
@@ -266,7 +273,7 @@ fn volumes_go_only_to_affected_nodes() {
     let claim = json!({"metadata": {"uid": "c"}, "spec": {"volumeName": "v"}});
     assert_eq!(world.change(CLAIMS, "a", "c", claim), nodes(&["n1"]));
     let mut agent = Agent::default();
-    agent.ask(&world.interest, "n1");
+    agent.ask(&world, "n1");
     assert!(agent.knows[&(CLAIMS, "a".into(), "c".into())].contains("volumeHandle"));
     assert_eq!(world.change("pods", "a", "p", Value::Null), nodes(&["n1"]));
     world.change(CLAIMS, "a", "c", Value::Null);
@@ -285,7 +292,7 @@ fn volumes_go_only_to_affected_nodes() {
 fn a_deletion_waits_in_every_session() {
     let serving = |uid: &str, ready: bool| json!({"addressType": "IPv4", "ports": [], "endpoints": [{"addresses": ["10.0.0.1"], "conditions": {"ready": ready}, "targetRef": {"uid": uid}}]});
     let deleted = |world: &World, agent: &mut Agent| {
-        assert!(agent.ask(&world.interest, "n1"));
+        assert!(agent.ask(&world, "n1"));
         agent.knows[&cache_key("pods", &Key::new("a", "p"))].contains("deletionTimestamp")
     };
     for restarted in [false, true] {
@@ -308,7 +315,7 @@ fn a_deletion_waits_in_every_session() {
         if restarted {
             world.reset();
         }
-        world.change("pods", "a", "p", ending);
+        world.change("pods", "a", "p", ending.clone());
         assert!(
             !deleted(&world, &mut old) && !deleted(&world, &mut Agent::default()),
             "it is withdrawn, and not all know"
@@ -318,5 +325,16 @@ fn a_deletion_waits_in_every_session() {
         world.again(withdrawn_at);
         assert!(deleted(&world, &mut old) && deleted(&world, &mut Agent::default()));
         assert!(!world.interest.is_waiting());
+        world.change("endpointslices", "a", "e", serving("pods/p", true));
+        world.change("pods", "a", "p", ending);
+        assert!(deleted(&world, &mut old), "the deletion is not taken back");
     }
+}
+
+#[test]
+fn a_snapshot_never_omits_a_pod_that_cannot_be_read() {
+    let mut world = World::new();
+    world.change("nodes", "", "n1", json!({}));
+    world.change("pods", "a", "p", pod("n1", "m", "s"));
+    assert_eq!(world.interest.since("n1", None, &|_| None).err(), Some(NoUpdate::Outdated));
 }
