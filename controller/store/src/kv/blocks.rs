@@ -12,6 +12,7 @@
 //!
 //! Every [`RecordRef`] must be returned through [`Blocks::release`], or its block leaks.
 
+use super::pages::Pages;
 use super::record::{NUMBERS_MAX, Record, split_key};
 use super::slab::Slab;
 use crate::types::{KeyValue, Revision};
@@ -182,7 +183,7 @@ impl Blocks {
             if bytes.capacity() - bytes.len() > self.block_bytes / 16 {
                 bytes.shrink_to_fit();
             }
-            block.memory = Memory::Full(bytes.into());
+            block.memory = Memory::Full(Bytes::from_owner(Pages(bytes)));
         }
         self.settle_passed();
         self.free_or_queue(number);

@@ -10,6 +10,7 @@ mod footprint;
 mod history;
 mod index;
 mod leases;
+mod pages;
 mod read;
 mod record;
 mod slab;
