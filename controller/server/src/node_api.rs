@@ -21,15 +21,21 @@ use skiff_types::read::Decode as _;
 use skiff_view::Key;
 use std::future::Future;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Maximum attempts of a write that conflicts.
 const ATTEMPTS: usize = 10;
+/// Maximum concurrent writes of pod reports, and of events, from all nodes. Each holds several decoded objects, so more
+/// would only take memory and evict each other from the CPU's caches.
+const WRITES_MAX: usize = 64;
 
 #[derive(Clone)]
 pub struct NodeClients {
     shared: Arc<ServerState>,
     api: ApiServer,
     rotation: ca::RotationHandler,
+    pod_writes: Arc<Semaphore>,
+    event_writes: Arc<Semaphore>,
 }
 
 type ApiFuture<T> = BoxFuture<'static, Result<T, NodeApiError>>;
@@ -53,7 +59,8 @@ fn parse(json: &[u8]) -> Result<Value, NodeApiError> {
 
 impl NodeClients {
     pub fn new(shared: Arc<ServerState>, api: ApiServer, rotation: ca::RotationHandler) -> Self {
-        NodeClients { shared, api, rotation }
+        let [pod_writes, event_writes] = [WRITES_MAX; 2].map(|permits| Arc::new(Semaphore::new(permits)));
+        NodeClients { shared, api, rotation, pod_writes, event_writes }
     }
 
     /// Returns an API client that acts as the node.
@@ -270,6 +277,7 @@ impl NodeClients {
     }
 
     async fn do_pod_status(self, node: String, report: pb::PodStatus) -> Result<(), NodeApiError> {
+        let _permit = self.pod_writes.acquire().await;
         let status = parse(&report.status_json)?;
         let (key, uid) = (Key::new(&report.namespace, &report.name), report.uid.clone());
         let merge = |object: &Value| {
@@ -280,6 +288,7 @@ impl NodeClients {
     }
 
     async fn do_pod_gone(self, node: String, pod: pb::PodGone) -> Result<(), NodeApiError> {
+        let _permit = self.pod_writes.acquire().await;
         let options = DeleteOptions { grace_seconds: Some(0), uid: Some(pod.uid.clone()), ..Default::default() };
         match self.node(&node).delete(&*kind("pods")?, &pod.namespace, &pod.name, &options).await {
             Err(status) if matches!(status.code(), 404 | 409) => Ok(()),
@@ -310,6 +319,7 @@ impl NodeClients {
     }
 
     async fn do_event(self, node: String, event: pb::Event) -> Result<(), NodeApiError> {
+        let _permit = self.event_writes.acquire().await;
         write_event(&self.node(&node), reports::event(&node, &event, Timestamp::now())).await;
         Ok(())
     }
