@@ -70,6 +70,9 @@ struct BenchArgs {
     /// OCI runtime to compare against in the same run; may be repeated (containers)
     #[arg(long, value_name = "PROGRAM")]
     beside: Vec<PathBuf>,
+    /// Skip the steps that `--json` has no figure for, and with `--rest-s 0` the deletion (pods, scale)
+    #[arg(long)]
+    brief: bool,
     /// Append the main figures to this file, as one line with a JSON object of numbers
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
@@ -148,7 +151,7 @@ async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) 
             Benchmark::Start => start::measure(runs(50), table).await?,
             Benchmark::Containers => containers::measure(runs(200), &args.beside, table).await?,
             Benchmark::Backup => backup::measure(runs(5), table).await?,
-            Benchmark::Pods => pods::measure(runs(1000), table).await?,
+            Benchmark::Pods => pods::measure(runs(1000), args.brief, table).await?,
             Benchmark::Agents => agents::measure(args.nodes.unwrap_or(10), args.pods.unwrap_or(1000), table).await?,
             Benchmark::Traffic => traffic::measure(runs(1_000_000), table).await?,
             Benchmark::Leader => leader::measure(runs(100), table).await?,
@@ -171,7 +174,7 @@ async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) 
             Benchmark::Scale => {
                 let (nodes, pods) = (args.nodes.unwrap_or(5000), args.pods.unwrap_or(100_000));
                 let (beat, rest) = (Duration::from_millis(args.beat_ms), Duration::from_secs(args.rest_s));
-                scale::measure(scale::ScaleParams { nodes, pods, beat, rest }, table).await?;
+                scale::measure(scale::ScaleParams { nodes, pods, beat, rest, is_brief: args.brief }, table).await?;
             }
         }
     }

@@ -25,7 +25,7 @@ const CLIENTS: usize = 8;
 const REST: [Duration; 2] = [Duration::from_secs(11), Duration::from_secs(10)];
 
 /// `most` is the final number of pods; a tenth of them are created and deleted at a time.
-pub async fn measure(most: usize, table: &mut ResultTable) -> anyhow::Result<()> {
+pub async fn measure(most: usize, is_brief: bool, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("pods", 1, 1).await?;
     let (api, some) = (&cluster.api, most.div_ceil(10));
     let (store, archive) = (ImageStore::open(&cluster.dir.join("image"), &[])?, cluster.dir.join("image.tar"));
@@ -38,8 +38,10 @@ pub async fn measure(most: usize, table: &mut ResultTable) -> anyhow::Result<()>
     let agent = cluster.host.outer_pid(agent.context("the agent is not running")?)?;
 
     run(api, 0..some, pod).await?;
-    table.once(&format!("agent with {some} idle pods: PSS, share of a core"), idle(agent).await?);
-    table.times("exec of `true`, on a new connection", &execs(api, some).await?);
+    if !is_brief {
+        table.once(&format!("agent with {some} idle pods: PSS, share of a core"), idle(agent).await?);
+        table.times("exec of `true`, on a new connection", &execs(api, some).await?);
+    }
     remove(api, PODS).await?;
 
     let (begun, meter) = (Instant::now(), Meter::start()?);
@@ -54,6 +56,9 @@ pub async fn measure(most: usize, table: &mut ResultTable) -> anyhow::Result<()>
     );
     table.figure("churn_per_s", rate);
     meter.report(table, "... for each", "churn", 5 * some)?;
+    if is_brief {
+        return cluster.host.shutdown();
+    }
     table
         .once(&format!("{some} PVCs created, bound, mounted and deleted"), format!("{:.1?}", claims(api, some).await?));
 

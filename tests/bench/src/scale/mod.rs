@@ -46,6 +46,8 @@ pub struct ScaleParams {
     /// The idle measurement time, used under load and again after deletion. Free memory is returned to the OS every 20
     /// s.
     pub rest: Duration,
+    /// Only creates the pods, and deletes them if `rest` leaves time to see memory return.
+    pub is_brief: bool,
 }
 
 impl ScaleParams {
@@ -86,16 +88,20 @@ pub async fn measure(size: ScaleParams, table: &mut ResultTable) -> anyhow::Resu
     let without_pods = run.since;
     run.pods(table).await?;
     let with_pods = run.since;
-    run.rest(table).await?;
-    run.probes(table).await?;
-    run.endpoints(table).await?;
-    run.restart(table).await?;
-    run.end(table).await?;
+    if !size.is_brief {
+        run.rest(table).await?;
+        run.probes(table).await?;
+        run.endpoints(table).await?;
+        run.restart(table).await?;
+    }
     let (pods, pods_mb) = (size.pods as f64, with_pods.memory_mb - without_pods.memory_mb);
     table.figure("pod_cpu_ms", (with_pods.cpu_time - without_pods.cpu_time).as_secs_f64() * 1000.0 / pods);
     table.figure("pod_kb", pods_mb * 1000.0 / pods);
     table.figure("memory_gb", with_pods.memory_mb / 1000.0);
-    table.figure("held_percent", 100.0 * (run.since.memory_mb - without_pods.memory_mb) / pods_mb);
+    if !(size.is_brief && size.rest.is_zero()) {
+        run.end(table).await?;
+        table.figure("held_percent", 100.0 * (run.since.memory_mb - without_pods.memory_mb) / pods_mb);
+    }
     Ok(())
 }
 
