@@ -5,7 +5,7 @@ use crate::metadata::{Labels, Metadata, MetadataOnly};
 use crate::row::{Row, RowContext};
 use bytes::Bytes;
 use skiff_json::Error;
-use skiff_json::{RawValue, to_raw_value};
+use skiff_json::{RawValue, Value, to_raw_value};
 use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -59,6 +59,15 @@ type Fields<'j> = BTreeMap<String, &'j RawValue>;
 /// # Errors
 /// The input is not a JSON object.
 pub fn without_metadata_fields(json: &[u8], fields: &[&str]) -> Result<Bytes, Error> {
+    // Stored objects are compact. Only their first two levels are parsed.
+    if let Some(Value::Object(mut object)) = skiff_json::parse_lazily(json) {
+        if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+            metadata.retain(|field, _| !fields.contains(&field.as_str()));
+        }
+        let mut rest = Vec::with_capacity(json.len());
+        Value::Object(object).write_to(&mut rest);
+        return Ok(Bytes::copy_from_slice(&rest));
+    }
     let mut object: Fields<'_> = skiff_json::from_slice(json)?;
     let Some(metadata) = object.get("metadata") else { return Ok(Bytes::copy_from_slice(json)) };
     let mut metadata: Fields<'_> = skiff_json::from_str(metadata.get())?;
@@ -87,7 +96,7 @@ mod tests {
         );
         check(
             r#"{"metadata":{},"data":{"x":"\u00e9 \"managedFields\""}}"#,
-            Some(r#"{"data":{"x":"\u00e9 \"managedFields\""},"metadata":{}}"#),
+            Some(r#"{"metadata":{},"data":{"x":"\u00e9 \"managedFields\""}}"#),
         );
         check(r#"{"x":1}"#, Some(r#"{"x":1}"#));
         check("[1]", None);

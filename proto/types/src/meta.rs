@@ -5,6 +5,7 @@
 pub mod names;
 
 use jiff::Timestamp;
+use jiff::fmt::temporal::DateTimePrinter;
 use skiff_json::{Map, Value};
 
 /// The string at `obj.a.b`, empty when absent.
@@ -152,7 +153,8 @@ fn set_in(obj: &mut Value, field: &str, key: &str, value: &str) {
 
 /// `2026-01-02T03:04:05Z`, the form of `metav1.Time`.
 pub fn format_time(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    const WHOLE_SECONDS: DateTimePrinter = DateTimePrinter::new().precision(Some(0));
+    WHOLE_SECONDS.timestamp_to_string(&at)
 }
 
 /// Parses an RFC 3339 time up to the year 9999. The last hours of that year are not representable and are clamped, so

@@ -71,7 +71,9 @@ impl PodGraph {
 
 impl Index for PodGraph {
     fn apply(&mut self, key: &str, object: Option<&[u8]>) {
-        let pod = object.map(peek);
+        // A pod without a node has no edges, and searching is faster than parsing.
+        let may_be_bound = |json: &&[u8]| str::from_utf8(json).is_ok_and(|text| text.contains("\"nodeName\""));
+        let pod = object.filter(may_be_bound).map(peek);
         if self.pods.get(key).zip(pod.as_ref()).is_some_and(|(bound, pod)| bound.is_same(pod)) {
             return;
         }

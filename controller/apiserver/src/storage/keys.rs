@@ -36,11 +36,8 @@ pub fn object(kind: &Kind, namespace: &str, name: &str) -> String {
 
 /// The key of one object, by group and plural name. An empty namespace means cluster scope.
 pub fn object_of(group: &str, resource: &str, namespace: &str, name: &str) -> String {
-    let prefix = prefix_of(group, resource);
-    match namespace {
-        "" => format!("{prefix}{name}"),
-        ns => format!("{prefix}{ns}/{name}"),
-    }
+    let group = if group.is_empty() { "core" } else { group };
+    [ROOT, group, "/", resource, "/", namespace, if namespace.is_empty() { "" } else { "/" }, name].concat()
 }
 
 /// Namespace and name from a key below `prefix`.

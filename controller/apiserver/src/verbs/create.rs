@@ -155,7 +155,9 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
         let mut object = draft.object.clone();
         let mut write = prepare(state, call, &mut object, is_reviewed).await?;
         is_reviewed = true;
-        let (key, name) = (write.key.clone(), meta::name(&object));
+        let (key, name) = (write.key.clone(), &meta::name(&object).to_owned());
+        // Freed before the wait, so that the next request reuses the memory while it is in the CPU's cache.
+        drop(object);
         if call.dry_run() {
             if let Some(existing) = state.read_key(&key, Consistency::Linearizable).await? {
                 return Err(exists(call, name, &existing));

@@ -35,7 +35,7 @@ pub struct Changed {
 
 pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "UpdateOptions")?;
-    let stored = stored_for_comparison(state, call).await;
+    let (revision, stored) = stored_for_comparison(state, call).await.unwrap_or_default();
     let mut sent = decode::successor(call, &call.kind.clone(), &stored)?;
     check_name(call, &sent)?;
     create::check_namespace(call, &mut sent)?;
@@ -52,7 +52,7 @@ pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
         }
     }
     // Inside the change, so that a missing object is reported as missing.
-    change(state, call, |call, _| {
+    change_decoded(state, call, Some((revision, stored)), |call, _| {
         if call.kind.rules.requires_resource_version() && matches!(meta::resource_version(&sent), "" | "0") {
             let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
             return Err(Status::invalid(&call.kind.group, &call.kind.plural, call.name(), &[error]));
@@ -62,15 +62,15 @@ pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
     .await
 }
 
-/// Any recent version of the object, or null. An in-process client sends back most of what it read, and those parts
-/// need no checks. A body from the network shares nothing with it.
-async fn stored_for_comparison(state: &State, call: &Call) -> Value {
+/// Any recent version of the object. An in-process client sends back most of what it read, and those parts need no
+/// checks. A body from the network shares nothing with it.
+async fn stored_for_comparison(state: &State, call: &Call) -> Option<(Revision, Value)> {
     if !matches!(call.body, Body::Value(_)) || !call.kind.is_builtin() {
-        return Value::Null;
+        return None;
     }
     let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Local).await;
-    let found = found.ok().flatten().map(|stored| stored.decode());
-    found.filter(|found| call.kind.is_version(meta::api_version(found))).unwrap_or_default()
+    let found = found.ok().flatten().map(|stored| (stored.revision, stored.decode()));
+    found.filter(|(_, found)| call.kind.is_version(meta::api_version(found)))
 }
 
 /// The name of the body must be that of the path.
@@ -93,6 +93,16 @@ pub fn check_name(call: &Call, object: &Value) -> Result<(), Status> {
 pub async fn change(
     state: &State,
     call: &mut Call,
+    make: impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
+) -> Result<Reply, Status> {
+    change_decoded(state, call, None, make).await
+}
+
+/// `decoded` is a version of the object that need not be decoded again if it is the current one.
+async fn change_decoded(
+    state: &State,
+    call: &mut Call,
+    mut decoded: Option<(Revision, Value)>,
     mut make: impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
 ) -> Result<Reply, Status> {
     let kind = call.kind.clone();
@@ -105,7 +115,10 @@ pub async fn change(
             current = state.read_key(&key, Consistency::Linearizable).await?;
         }
         let current = current.ok_or_else(|| call.not_found())?;
-        let old = convert::one(&state.converter, &kind, current.clone()).await?.decode();
+        let old = match decoded.take().filter(|(revision, _)| *revision == current.revision) {
+            Some((_, old)) => old,
+            None => convert::one(&state.converter, &kind, current.clone()).await?.decode(),
+        };
         let outcome = attempt_change(state, call, &key, &current, &old, &mut make).await;
         match outcome {
             Ok(Some(reply)) => return Ok(reply),
