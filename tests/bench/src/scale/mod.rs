@@ -43,8 +43,7 @@ pub struct ScaleParams {
     pub nodes: usize,
     pub pods: usize,
     pub beat: Duration,
-    /// The idle measurement time, used under load and again after deletion. Free memory is returned to the OS every 20
-    /// s.
+    /// The idle measurement time, used under load and again after deletion.
     pub rest: Duration,
     /// Only creates the pods, and deletes them if `rest` leaves time to see memory return.
     pub is_brief: bool,
