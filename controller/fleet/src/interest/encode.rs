@@ -1,6 +1,5 @@
 //! Encodes objects for agents, once for all of them. Other nodes are reduced to their networking fields.
 
-use super::ObjectLoader;
 use crate::peers::WIREGUARD_KEY_BYTES;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
@@ -38,7 +37,7 @@ pub fn is_placeholder(object: &Object) -> bool {
 }
 
 /// The pod that a placeholder stands for, or `None` if the store no longer has that version.
-pub fn resolve(placeholder: &Object, load: &ObjectLoader) -> Option<Arc<Encoded>> {
+pub fn resolve(placeholder: &Object, load: impl Fn(&Identity) -> Option<Vec<u8>>) -> Option<Arc<Encoded>> {
     let identity = Identity {
         resource: Arc::new(Resource::new("", "v1", "pods")),
         key: Arc::new(Key::new(&placeholder.namespace, &placeholder.name)),

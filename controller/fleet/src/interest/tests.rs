@@ -292,7 +292,7 @@ fn volumes_go_only_to_affected_nodes() {
 fn a_deletion_waits_in_every_session() {
     let serving = |uid: &str, ready: bool| json!({"addressType": "IPv4", "ports": [], "endpoints": [{"addresses": ["10.0.0.1"], "conditions": {"ready": ready}, "targetRef": {"uid": uid}}]});
     let deleted = |world: &World, agent: &mut Agent| {
-        assert!(agent.ask(&world, "n1"));
+        assert!(agent.ask(world, "n1"));
         agent.knows[&cache_key("pods", &Key::new("a", "p"))].contains("deletionTimestamp")
     };
     for restarted in [false, true] {
