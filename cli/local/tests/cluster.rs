@@ -206,6 +206,9 @@ fn orphans_outlive_an_agent_but_not_the_cluster() {
     let orphan = SocketAddr::from((host.address("a1").unwrap(), 7000));
     let alive = || host.run_in("a1", || greet(orphan)).unwrap().is_ok();
     until("the agent's child serves", alive);
+    // The agent writes the file before it listens, which can be after its child does.
+    let parent = SocketAddr::from((orphan.ip(), 7001));
+    until("the agent serves", || host.run_in("a1", || greet(parent)).unwrap().is_ok());
     let inner: i32 = std::fs::read_to_string(&file).unwrap().parse().unwrap();
     let outer = host.outer_pid(inner).unwrap();
     host.kill("a1", Signal::SIGKILL).unwrap();
