@@ -1,7 +1,7 @@
 //! Tests that a server's stolen key and certificate are rejected once the server is removed from the cluster.
 
 use crate::credentials::ensure_rejected;
-use crate::local::{Local, block_on, until};
+use crate::local::{Local, block_on, until, wait_until};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use skiff_client::Api;
@@ -77,6 +77,8 @@ pub fn removed() -> anyhow::Result<()> {
         Ok(!left.contains("s3") && others.iter().all(|s| left.contains(s)))
     }))?;
     for other in others {
+        // Only one server listed the members. A linearizable read shows that this one has applied the removal too.
+        wait_until(&format!("{other} has caught up"), || cluster.has(other, "/api/v1/namespaces/default"))?;
         let asked = call_peer(&local, other, &own, &ca)?;
         let code = asked.as_ref().err().map(tonic::Status::code);
         ensure!(code == Some(tonic::Code::PermissionDenied), "{other} on its peer port: {asked:?}");

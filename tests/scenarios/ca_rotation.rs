@@ -157,7 +157,8 @@ pub fn rotation() -> anyhow::Result<()> {
     let before = kubeconfig(&local.dir, "s1", &server_of(&local)?, "before.kubeconfig")?;
     let stale = before.to_str().context("a plain path")?;
     block_on(pods::start(&cluster.api, &pods::web("steady", "a1")))?;
-    let runs = || local.run(&["exec", "steady", "--", "/skiff", "--version"]).map(drop);
+    // A step waits for the node's heartbeats, but its stream for exec calls reconnects independently.
+    let runs = || local.until(&["exec", "steady", "--", "/skiff", "--version"], |_| true).map(drop);
     ensure!(local.run(&["ca", "status"])?.contains("no CA rotation"));
     for step in ["--issue", "--finish"] {
         let complaint = local.expect_failure(&["ca", "rotate", step])?;
@@ -288,7 +289,6 @@ fn after(local: &Local, (old, new): (&Ca, &Ca), before: &Path, old_token: &str) 
     wait_until("s4 is a member", || Ok(local.run(&["member", "ls"])?.contains("s4")))?;
     wait_until("s4 serves", || cluster.has("s4", "/api/v1/namespaces/default"))?;
     ensure!(begun.elapsed() < TIMEOUT);
-    let said = local.run(&["ca", "status"])?;
-    ensure!(said.contains("has replaced") && !said.contains("waiting"), "{said}");
-    Ok(())
+    // New and restarted members report their CA state independently of serving or being Ready.
+    local.until(&["ca", "status"], |said| said.contains("has replaced") && !said.contains("waiting")).map(drop)
 }

@@ -5,7 +5,6 @@ use crate::busybox;
 use crate::kubectl::Kubectl;
 use crate::local::Local;
 use crate::workloads::{IMAGE, end};
-use anyhow::ensure;
 
 /// A pod that writes the given MiB to a volume and to its root filesystem. `limits` are for its container and an idle
 /// second one.
@@ -51,8 +50,7 @@ pub fn limits(local: &Local) -> anyhow::Result<()> {
     // The kernel enforces the size of a memory-backed volume.
     k.wait_for_output("logs memory -c c", &["No space left on device"])?;
     for name in ["modest", "memory"] {
-        let said = k.run(&format!("get pod {name}"))?;
-        ensure!(said.contains("2/2") && said.contains("Running"), "{said}");
+        k.wait_for_output(&format!("get pod {name}"), &["2/2", "Running"])?;
     }
     end(&k, "full")
 }

@@ -53,7 +53,8 @@ pub fn side_by_side_and_restart() -> anyhow::Result<()> {
         };
         until("the pods are Ready again", serve).await
     })?;
-    two.run(&["exec", "deployment/second", "--", "/skiff", "--version"])?;
+    // The status may predate the reboot, and a process exists before its agent has recorded the start.
+    two.until(&["exec", "deployment/second", "--", "/skiff", "--version"], |_| true)?;
     ensure!(pods::processes("first") == others, "the other cluster's pods are other processes");
     Ok(())
 }

@@ -140,7 +140,8 @@ pub fn without_root() -> anyhow::Result<()> {
     std::os::unix::fs::chown(&data, Some(nobody), Some(nobody))?;
     // Run a copy, because this user may not have access to the build directory.
     let program = data.join("skiff");
-    std::fs::copy(SKIFF, &program)?;
+    // If this process wrote it, another thread's child could inherit the open file, and exec would fail with ETXTBSY.
+    ensure!(Command::new("install").args(["-m", "755", SKIFF]).arg(&program).status()?.success(), "copying {SKIFF}");
     let refused = |args: &[&str]| -> anyhow::Result<String> {
         let mut command = Command::new(&program);
         command.args(args).arg(data.join("data")).uid(nobody).gid(nobody).current_dir("/");

@@ -12,8 +12,12 @@ use skiff_json::json;
 pub fn stateful(local: &Local) -> anyhow::Result<()> {
     let k = begin(local, "ledger")?;
     k.expect_output("rollout status statefulset/ledger --timeout=60s", &["complete"])?;
-    let lines = |pod: &str| k.run(&format!("exec {pod} -- cat /data/ledger"));
-    ensure!(lines("ledger-0")? == "ledger-0 began\n", "{}", lines("ledger-0")?);
+    // Without a readiness probe, a pod is Ready before its shell has written its line.
+    let began = |pod: &str, times: usize| {
+        k.until(&format!("exec {pod} -- cat /data/ledger"), |said| said == format!("{pod} began\n").repeat(times))
+    };
+    began("ledger-0", 1)?;
+    began("ledger-1", 1)?;
     k.wait_for_output("get pvc", &["data-ledger-0", "data-ledger-1", "Bound", "1Gi", "RWO", "local-path"])?;
     k.wait_for_output("describe pvc data-ledger-1", &["Used By:", "ledger-1", "ProvisioningSucceeded"])?;
 
@@ -24,14 +28,14 @@ pub fn stateful(local: &Local) -> anyhow::Result<()> {
     let before = k.run(place)?;
     k.run("delete pod ledger-0 ledger-1")?;
     k.until("get pods", |pods| pods.matches("1/1").count() == 2)?;
-    ensure!(lines("ledger-1")? == "ledger-1 began\nledger-1 began\n", "{}", lines("ledger-1")?);
+    began("ledger-1", 2)?;
     ensure!(k.run(place)? == before, "it is not where its volume is");
 
     k.run("scale statefulset/ledger --replicas=0")?;
     k.until("get pods -o name", |pods| pods.trim().is_empty())?;
     k.run("scale statefulset/ledger --replicas=2")?;
     k.until("get pods", |pods| pods.matches("1/1").count() == 2)?;
-    ensure!(lines("ledger-1")?.lines().count() == 3, "{}", lines("ledger-1")?);
+    began("ledger-1", 3)?;
 
     let volumes = "get pv -o 'jsonpath={range .items[*]}{.spec.claimRef.namespace} {end}'";
     ensure!(k.run(volumes)?.matches("ledger").count() == 2, "{}", k.run(volumes)?);
@@ -43,6 +47,7 @@ pub fn stateful(local: &Local) -> anyhow::Result<()> {
 
 /// Pods that share a claim run on its volume's node. An unsatisfiable claim is reported on the claim and the pod.
 pub fn shared(local: &Local) -> anyhow::Result<()> {
+    busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "shared")?;
     k.run("create namespace shared")?;
     k.pipe("apply -f -", &claim("files", "ReadWriteOnce", ""))?;

@@ -105,7 +105,10 @@ fn digest(mut from: impl Read) -> anyhow::Result<(usize, String)> {
 
 /// The target pod of these tests. It has an echo server and a file.
 pub fn target(local: &Local) -> anyhow::Result<()> {
-    busybox::pod(local, "streams", "echo up; nc -ll -p 7000 -e cat & nc -ll -p 7001 -e cat & exec sleep 100000", "")
+    busybox::pod(local, "streams", "echo up; nc -ll -p 7000 -e cat & nc -ll -p 7001 -e cat & exec sleep 100000", "")?;
+    // The pod is Running before its shell has started the servers.
+    let listening = ["exec", "streams", "--", "sh", "-c", "netstat -ltn; true"];
+    local.until(&listening, |said| said.contains(":7000 ") && said.contains(":7001 ")).map(drop)
 }
 
 /// An interactive exchange: each reply is written only after its prompt was read.

@@ -70,7 +70,8 @@ pub fn daemon_sets(local: &Local) -> anyhow::Result<()> {
     k.expect_output("rollout status daemonset/d --timeout=60s", &["successfully rolled out"])?;
     k.run(r#"patch daemonset d -p '{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}'"#)?;
     k.run("set env daemonset/d MOOD=calm")?;
-    let first = k.run("get pods -o name --field-selector spec.nodeName=a1")?;
+    // The surge pod of the undone update may still be terminating.
+    let first = k.until("get pods -o name --field-selector spec.nodeName=a1", |pods| pods.lines().count() == 1)?;
     k.run(&format!("delete {}", first.trim()))?;
     let moods = "get pods --sort-by=.spec.nodeName -o 'jsonpath={range .items[*]}{.spec.nodeName}={.spec.containers[0].env[0].value} {end}'";
     k.until(moods, |pods| pods.trim() == "a1=calm a2=")?;
