@@ -14,7 +14,7 @@ use std::process::Stdio;
 pub fn pod(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "debug")?;
-    k.run("create namespace debug")?;
+    k.create_namespace()?;
     let web = format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec:\n  terminationGracePeriodSeconds: 0\n  \
          containers: [{{name: web, image: '{IMAGE}', command: [sleep, '4321']}}]\n"
@@ -62,7 +62,7 @@ fn interactive(k: &Kubectl<'_>, line: &str) -> anyhow::Result<()> {
 pub fn node(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "debug-node")?;
-    k.run("create namespace debug-node")?;
+    k.create_namespace()?;
     for program in kubectl::all() {
         let k = Kubectl::of(local, &program, "debug-node");
         let script = "ls /host/etc\nps\necho on $(hostname)\nexit\n";

@@ -158,6 +158,12 @@ impl<'l> Kubectl<'l> {
         Ok(last)
     }
 
+    /// Creates the namespace and waits for its default service account, without which pods are rejected.
+    pub fn create_namespace(&self) -> anyhow::Result<()> {
+        self.run(&format!("create namespace {}", self.namespace))?;
+        self.until("get serviceaccount default", |_| true).map(drop)
+    }
+
     /// Starts a long-running command.
     pub fn spawn(&self, line: &str) -> anyhow::Result<Running> {
         let mut command = self.command(line);

@@ -27,7 +27,7 @@ fn writer(name: &str, volume: &str, limits: [&str; 2], data: u32, own: u32) -> S
 pub fn limits(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "full")?;
-    k.run("create namespace full")?;
+    k.create_namespace()?;
     let (small, large) = ("ephemeral-storage: 2Mi", "ephemeral-storage: 1Gi");
     let pods = [
         writer("modest", "sizeLimit: 4Mi", [large, large], 3, 3),
@@ -59,7 +59,7 @@ pub fn limits(local: &Local) -> anyhow::Result<()> {
 pub fn images(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "images")?;
-    k.run("create namespace images")?;
+    k.create_namespace()?;
     let pod = |name: &str, reference: &str| {
         let mounts = "[{name: files, mountPath: /files}, {name: files, mountPath: /one, subPath: etc}]";
         format!(

@@ -31,7 +31,7 @@ fn pod(name: &str, node: &str, containers: &[(&str, &str, &str)]) -> String {
 pub fn in_place(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "resize")?;
-    k.run("create namespace resize")?;
+    k.create_namespace()?;
     k.pipe("apply -f -", &pod("work", "", &[("calm", "NotRequired", "100m"), ("fresh", "RestartContainer", "100m")]))?;
     k.expect_output("wait --for=condition=Ready pod/work --timeout=60s", &["condition met"])?;
     let patch = |containers: &[(&str, &str)]| {

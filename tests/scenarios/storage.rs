@@ -81,7 +81,7 @@ pub fn shared(local: &Local) -> anyhow::Result<()> {
 pub fn other_sources(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "sources")?;
-    k.run("create namespace sources")?;
+    k.create_namespace()?;
     let writer = |name: &str, source: &str| {
         format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  terminationGracePeriodSeconds: 0\n  containers:\n  - name: c\n    \
