@@ -121,7 +121,8 @@ def test_scheduled_backups_report_failures_and_bad_files_change_nothing(bench):
     assert "Read-only" in wait_until("an event reports it", lambda: cluster.events("BackupFailed"))[0]["message"]
     assert metric(cluster, "skiff_backup_failed") == 1
     assert "Read-only" in s1.skiff("status", check=False).stdout
-    s1.sh("umount /var/lib/skiff/backups")
+    # The mount is busy while the server lists the folder.
+    wait_until("the folder is unmounted", lambda: s1.sh("umount /var/lib/skiff/backups"))
     wait_until("backups resume", lambda: metric(cluster, "skiff_backup_failed") == 0)
     denied = cluster.kubectl("--as=someone", "get", "--raw", "/skiff/admin/backup/archive", check=False)
     assert "Forbidden" in denied.stderr

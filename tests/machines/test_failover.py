@@ -110,6 +110,7 @@ def test_a_fenced_pod_is_frozen_without_a_server_and_resumes(cluster):
     wait_until("the pod resumes", lambda: cluster.events("Resumed"))
     cluster.wait_for_pods(2)
     assert cluster.web_servers() == before
+    cluster.wait_for_agent(cluster["a1"])
     assert cluster.kubectl("exec", "db-0", "--", "cat", "/scratch/data").stdout == "precious"
     assert [event["involvedObject"]["name"] for event in cluster.events("Frozen")] == ["db-0"]
 

@@ -170,14 +170,20 @@ def test_tables_are_restored_by_an_agent_that_has_not_reached_a_server(cluster):
 )
 def test_dockers_forward_policy_does_not_stop_pod_traffic(cluster, iptables):
     a1 = cluster["a1"]
-    a1.sh(f"{iptables} -N DOCKER-USER; {iptables} -I FORWARD -j DOCKER-USER; {iptables} -P FORWARD DROP")
-    wait_for_traffic(cluster)
-    a1.sh(f"{iptables}-save | {iptables}-restore")
-    rules = a1.sh(f"{iptables} -S FORWARD").stdout.splitlines()
-    assert rules[1:] == [
+    expected = [
         "-A FORWARD -j DOCKER-USER",
         "-A FORWARD -m mark --mark 0x1000/0x1000 -m comment --comment skiff-cluster-traffic -j ACCEPT",
     ]
+
+    def rules():
+        return a1.sh(f"{iptables} -S FORWARD").stdout.splitlines()[1:]
+
+    a1.sh(f"{iptables} -N DOCKER-USER; {iptables} -I FORWARD -j DOCKER-USER; {iptables} -P FORWARD DROP")
+    # If the agent read the chain before Docker's rule was added, its own rule is first until its next pass.
+    wait_until("the rule follows Docker's", lambda: rules() == expected)
+    wait_for_traffic(cluster)
+    a1.sh(f"{iptables}-save | {iptables}-restore")
+    assert rules() == expected
     a1.sh(f"{iptables} -F FORWARD")
     wait_for_traffic(cluster)
     a1.sh(f"{iptables} -P FORWARD ACCEPT; {iptables} -F; {iptables} -X")
@@ -247,7 +253,9 @@ def test_a_locked_firewalld_table_gets_trusted_sources(cluster):
         "the sources are trusted",
         lambda: a1.sh("cat /run/sources").stdout.split() == ["10.42.0.0/16", f"{SUBNET}.11/32"],
     )
-    a1.sh("echo >/run/stop; umount /usr/local/sbin")
+    a1.sh("echo >/run/stop")
+    # The mount is busy until the script has exited.
+    wait_until("the script is unmounted", lambda: a1.sh("umount /usr/local/sbin"))
     daemon.wait(60)
 
 
