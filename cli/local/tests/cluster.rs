@@ -174,6 +174,9 @@ fn the_api_follows_live_servers() {
     for name in ["s1", "s2"] {
         host.spawn(node(&host, name, 6443)).unwrap();
     }
+    // If s2 listened first and answered a request, the proxy would prefer it from then on.
+    let first = SocketAddr::from((host.address("s1").unwrap(), 6443));
+    until("s1 serves", || host.run_in("s1", || greet(first)).unwrap().is_ok());
     let api = SocketAddr::from((Ipv4Addr::LOCALHOST, host.port()));
     until("s1 answers", || greet(api).is_ok_and(|answer| answer == "s1"));
     host.kill("s1", Signal::SIGKILL).unwrap();
@@ -212,7 +215,7 @@ fn orphans_outlive_an_agent_but_not_the_cluster() {
     let inner: i32 = std::fs::read_to_string(&file).unwrap().parse().unwrap();
     let outer = host.outer_pid(inner).unwrap();
     host.kill("a1", Signal::SIGKILL).unwrap();
-    assert!(alive(), "the child outlives its agent");
+    until("the child serves without its agent", alive);
     host.restart("a1").unwrap_or_default();
     host.shutdown().unwrap();
     assert_eq!(registry::started(outer), None, "nothing outlives the cluster");
