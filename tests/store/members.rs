@@ -139,6 +139,12 @@ async fn replaced() -> anyhow::Result<()> {
 async fn no_majority() -> anyhow::Result<()> {
     let dir = Dir::new()?;
     let mut servers = leader_first(start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?).await?;
+    // A member can be healthy before its client address is committed.
+    until("every client address is listed", || async {
+        let list = store(&["members", "--endpoint", servers[0].endpoint()]).await?;
+        Ok(servers.iter().all(|server| list.contains(server.endpoint())))
+    })
+    .await?;
     let names = store(&["members", "--endpoint", servers[0].endpoint()]).await?;
     let dead = servers.pop().context("three")?;
     let (leader, other, dead_id) = (servers[0].id().await?, servers[1].id().await?, dead.id().await?);

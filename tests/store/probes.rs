@@ -29,7 +29,8 @@ async fn probes() -> anyhow::Result<()> {
     // Without a quorum, a member is live but neither healthy nor ready.
     let mut servers = servers.into_iter();
     let left = servers.next_back();
-    for server in servers {
+    // The leader goes last, or the other two could elect a new one in between.
+    for server in servers.rev() {
         server.kill().await?;
     }
     if let Some(left) = left {

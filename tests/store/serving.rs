@@ -7,8 +7,8 @@ pub const TESTS: &[Test] = &[("invalid options are reported by name", || Box::pi
 
 async fn options() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let (taken, unused, peer) = (free_address()?, free_address()?, free_address()?);
-    let _listener = std::net::TcpListener::bind(&taken)?;
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let (taken, unused, peer) = (listener.local_addr()?.to_string(), free_address()?, free_address()?);
     let none = dir.arg("none.pem");
     let table: &[(&[&str], &[&str])] = &[
         (&["--listen-client", &taken], &["listening for clients at", &taken, "in use"]),
