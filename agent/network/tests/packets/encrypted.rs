@@ -108,7 +108,7 @@ async fn never_sends_plaintext_between_nodes() {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn blocks_service_access_from_underlay_after_flush() {
-    let [one, two] = two_nodes("flushed", Overlay::Wireguard).await;
+    let [one, two] = two_nodes("underlay", Overlay::Wireguard).await;
     let web = pod(&one, "web", vec![]).await;
     serve(&web.namespace, 8080, SECRET);
     sh(&one.namespace, "nft flush ruleset");
