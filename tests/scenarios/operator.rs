@@ -142,6 +142,7 @@ async fn use_it(client: &Client, work: &Work) -> anyhow::Result<()> {
     await_condition(greetings, "g", conditions::is_deleted(&greeting.uid().unwrap_or_default())).await?;
     await_condition(maps, "g", conditions::is_deleted(&map.uid().unwrap_or_default())).await?;
     let ended = work.ended.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    ensure!(ended == ["g"], "{ended:?}");
+    // A controller that reads a stale cache runs the cleanup again.
+    ensure!(!ended.is_empty() && ended.iter().all(|name| name == "g"), "{ended:?}");
     Ok(())
 }
