@@ -12,8 +12,6 @@ use std::time::Duration;
 
 /// How long a server may take to respond before it is listed as down.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a server that removed itself keeps running, so that the response reaches the client.
-const LAST_RESPONSE_TIME: Duration = Duration::from_secs(1);
 
 fn failed(error: Error) -> NodeApiError {
     match error {
@@ -74,14 +72,12 @@ pub async fn remove(shared: &ServerState, name: &str) -> Result<pb::MemberList, 
     let store = &shared.store;
     store.barrier().await.map_err(failed)?;
     let id = find(&store.members(), name).map_err(NodeApiError::Rejected)?;
-    let exit_delay = (id == store.id()).then(|| shared.exit.clone().try_read_owned());
+    let exit_delay = (id == store.id()).then(|| shared.delay_exit());
     store.change_members(MemberChange::Remove(id)).await.map_err(failed)?;
     tracing::info!(server = name, "a server was removed from the cluster");
-    let Some(exit_delay) = exit_delay else { return Ok(list(shared).await) };
-    tokio::spawn(async move {
-        tokio::time::sleep(LAST_RESPONSE_TIME).await;
-        drop(exit_delay);
-    });
+    if exit_delay.is_none() {
+        return Ok(list(shared).await);
+    }
     // This server no longer knows the leader, and the others reject its requests.
     let others = store.members().into_iter().filter(|member| member.id != id);
     let unknown = |member| pb::Member { status: String::new(), ..record(&member, None, false) };

@@ -49,6 +49,18 @@ impl ServerState {
         Ok(api.client(UserInfo::apiserver()))
     }
 
+    /// Keeps the server running until a second after the result is dropped, so that a last response reaches its client.
+    pub(crate) fn delay_exit(&self) -> tokio::sync::oneshot::Sender<()> {
+        let guard = self.exit.clone().try_read_owned();
+        let (delay, dropped) = tokio::sync::oneshot::channel();
+        tokio::spawn(async move {
+            let _ = dropped.await;
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            drop(guard);
+        });
+        delay
+    }
+
     /// Returns the cluster DNS address, the tenth of the Service CIDR.
     pub(crate) fn cluster_dns(&self) -> IpAddr {
         self.ranges.services[0].nth(10)

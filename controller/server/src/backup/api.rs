@@ -58,6 +58,7 @@ pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> 
                 return Err(Status::failure(409, "Conflict", message));
             }
             if method == Method::POST {
+                let _delay = shared.delay_exit();
                 shared.recovery.notify_one();
             }
             Ok(Json(json!({"server": shared.options.name})).into_response())
