@@ -52,14 +52,16 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
 fn log_blocked_for() -> Duration {
     static WAITING_SINCE: Mutex<Option<Instant>> = Mutex::new(None);
     let waiting = || WAITING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
-    let since = *waiting().get_or_insert_with(|| {
-        tokio::task::spawn_blocking(move || {
+    let mut since = waiting();
+    if since.is_none() {
+        // Not a blocking task, which its runtime can cancel before it has reset the time.
+        let attempt = std::thread::Builder::new().spawn(move || {
             drop(std::io::stderr().lock());
             *waiting() = None;
         });
-        Instant::now()
-    });
-    since.elapsed()
+        *since = attempt.is_ok().then(Instant::now);
+    }
+    since.map_or(Duration::ZERO, |since| since.elapsed())
 }
 
 /// The result of every check now, as a gauge.
