@@ -2,15 +2,15 @@
 //! same cores.
 
 use super::cluster;
-use super::containers::{BUSYBOX, IMAGE, image};
+use super::containers::{BUSYBOX, IMAGE};
 use super::idle::cpu_time;
+use super::pods::import_image;
 use super::samples::ResultTable;
 use anyhow::{Context as _, ensure};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use skiff_client::Api;
 use skiff_json::{Value, json};
-use skiff_runtime::ImageStore;
 use std::time::{Duration, Instant};
 
 const APPS: &str = "/apis/apps/v1/namespaces/default";
@@ -26,10 +26,7 @@ pub async fn measure(nodes: usize, pods: usize, table: &mut ResultTable) -> anyh
     ensure!((1..=most).contains(&pods), "{nodes} agents can run 1 to {most} pods, not {pods}");
     let cluster = cluster("agents", 1, nodes).await?;
     let api = &cluster.api;
-    let (store, archive) = (ImageStore::open(&cluster.dir.join("image"), &[])?, cluster.dir.join("image.tar"));
-    image(&store)?;
-    store.export(IMAGE, std::fs::File::create(&archive)?)?;
-    api.put_image(&archive).await?;
+    import_image(&cluster).await?;
     let fetched = watch(api, "fetch", RUNNING).await?;
     api.post(&format!("{APPS}/daemonsets"), &workload("DaemonSet", "fetch")).await?;
     until_added(fetched, nodes).await.context("waiting for every node to fetch the image")?;

@@ -24,16 +24,22 @@ const CLIENTS: usize = 8;
 /// The settling time and the measurement window for an idle agent.
 const REST: [Duration; 2] = [Duration::from_secs(11), Duration::from_secs(10)];
 
+/// Imports [`IMAGE`] into the cluster, and leaves no file in its directory.
+pub async fn import_image(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let (dir, archive) = (cluster.dir.join("image"), cluster.dir.join("image.tar"));
+    let store = ImageStore::open(&dir, &[])?;
+    image(&store)?;
+    store.export(IMAGE, std::fs::File::create(&archive)?)?;
+    cluster.api.put_image(&archive).await?;
+    std::fs::remove_file(archive)?;
+    Ok(std::fs::remove_dir_all(dir)?)
+}
+
 /// `most` is the final number of pods; a tenth of them are created and deleted at a time.
 pub async fn measure(most: usize, is_brief: bool, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("pods", 1, 1).await?;
     let (api, some) = (&cluster.api, most.div_ceil(10));
-    let (store, archive) = (ImageStore::open(&cluster.dir.join("image"), &[])?, cluster.dir.join("image.tar"));
-    image(&store)?;
-    store.export(IMAGE, std::fs::File::create(&archive)?)?;
-    api.put_image(&archive).await?;
-    std::fs::remove_file(archive)?;
-    std::fs::remove_dir_all(cluster.dir.join("image"))?;
+    import_image(&cluster).await?;
     let agent = cluster.host.status()?.nodes.into_iter().find(|node| node.name == "a1").and_then(|node| node.pid);
     let agent = cluster.host.outer_pid(agent.context("the agent is not running")?)?;
 
