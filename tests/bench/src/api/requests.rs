@@ -21,12 +21,18 @@ pub struct PodRequests {
 }
 
 impl PodRequests {
-    /// Creates a namespace for the pods. It has no service account, so a kube-apiserver without controllers needs
-    /// `--disable-admission-plugins=ServiceAccount`.
+    /// Creates a namespace for the pods, with its default service account.
     pub async fn in_new_namespace(api: &Api) -> anyhow::Result<PodRequests> {
         let namespace = format!("skiff-bench-{}", std::process::id());
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
         api.post("/api/v1/namespaces", &object).await?;
+        // Pods are rejected until this account exists. A conflict means that a controller was faster.
+        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
+        if let Err(error) = api.post(&format!("/api/v1/namespaces/{namespace}/serviceaccounts"), &account).await
+            && error.downcast_ref::<skiff_client::ApiError>().is_none_or(|error| error.code != 409)
+        {
+            return Err(error);
+        }
         Ok(PodRequests { path: format!("/api/v1/namespaces/{namespace}/pods"), namespace })
     }
 
