@@ -55,7 +55,7 @@ impl Server {
     }
 
     pub fn lead(&mut self, term: u64, revision: usize, true_ms: u64) {
-        let judge = NodeMonitor::begin(&self.beats, self.now(true_ms));
+        let judge = NodeMonitor::begin(&self.beats, Default::default(), self.now(true_ms));
         self.renewals.lead(term, revision as u64);
         self.leading = Some(Leading { term, awaited: [revision; NODES.len()], judge, liveness: Liveness::default() });
     }
@@ -66,9 +66,10 @@ impl Server {
         let at = Timestamp::from_second(time.rng.below(1 << 31) as i64).expect("a time");
         let (now, seen) = (self.now(time.now_ms), history[self.view_revision]);
         let Some(leading) = &mut self.leading else { return };
-        leading.liveness = leading.judge.next(&self.beats, NODES.into_iter(), &leading.liveness, (now, at));
+        leading.liveness =
+            leading.judge.next(&self.beats, &NODES.map(|name| (name, None)).into(), &leading.liveness, (now, at));
         for (node, name) in NODES.into_iter().enumerate() {
-            self.renewals.set_liveness(name, leading.liveness.lost_since(name).is_some());
+            self.renewals.set_liveness(name, leading.liveness.stage(name).is_some());
             let mut plan = plans.of(&leading.liveness, name, seen.marked[node]);
             plan.moves &= seen.node == node;
             if plan != Plan::default() && leading.awaited[node] <= self.view_revision {

@@ -31,6 +31,7 @@ IMAGE = "busybox:test"
 SUBNET = "172.29.0"
 GATEWAY = f"{SUBNET}.1"
 CLUSTER_DNS = "10.43.0.10"
+SUSPECTED = "skiff.dev/Suspected"
 
 # The caller's proxy and kubeconfig mean nothing on the bench.
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy") and k != "KUBECONFIG"}
@@ -298,6 +299,16 @@ class Machine:
         finally:
             self.bench.run("ip", "link", "set", self.name, "master", "bridge0")
 
+    @contextlib.contextmanager
+    def dropping(self, match):
+        """Outgoing packets that match this nftables expression are lost."""
+        chain = f"chain out {{ type filter hook output priority -400; {match} drop; }}"
+        self.run("nft", f"table inet fault {{ {chain}; }}")
+        try:
+            yield
+        finally:
+            self.run("nft", "delete table inet fault")
+
     def log(self):
         return (self.dir / "log").read_text(errors="replace")
 
@@ -480,9 +491,15 @@ class Cluster:
         return {(machine.name, pod): pid for machine in machines for pod, pid in machine.web_servers().items()}
 
 
+def conditions(item):
+    """The status of each of an object's conditions, by type."""
+    return {c["type"]: c["status"] for c in item.get("status", {}).get("conditions", [])}
+
+
 def is_ready(node_or_pod):
-    conditions = node_or_pod.get("status", {}).get("conditions", [])
-    return any(c["type"] == "Ready" and c["status"] == "True" for c in conditions)
+    """Whether it is Ready, and its node sends heartbeats."""
+    found = conditions(node_or_pod)
+    return found.get("Ready") == "True" and found.get(SUSPECTED, "False") == "False"
 
 
 def web_pod(prefer=None, **spec):

@@ -15,7 +15,7 @@ LONG_ENOUGH_TO_ACT = 8
 
 @pytest.fixture(scope="module")
 def running(module_bench):
-    return Cluster(module_bench)
+    return Cluster(module_bench, server_flags=["--node-monitor-grace-period=3s"])
 
 
 @pytest.fixture
@@ -80,7 +80,7 @@ def test_the_original_is_deleted_after_its_toleration(cluster):
     with cluster["a1"].paused():
         begun = time.monotonic()
         wait_until("the original is deleted", lambda: "deletionTimestamp" in cluster.pods()[original]["metadata"])
-        assert time.monotonic() - begun > 4
+        assert time.monotonic() - begun > 6
         [spare] = set(cluster.pods()) - {original}
     assert set(cluster.wait_for_pods(1)) == {spare}
 

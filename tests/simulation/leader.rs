@@ -9,10 +9,10 @@ use crate::nodes::Node;
 use crate::servers::SERVERS;
 use crate::world::{Event, World};
 use jiff::Timestamp;
-use skiff_api::fencing::{LAPSED_MS, is_unreachable};
+use skiff_api::fencing::{LAPSED_MS, is_lease_withheld};
 use skiff_fleet::Renewals;
 use skiff_manager::{LeaderContext, Outcome, Work, Worker};
-use skiff_reconcile::{CONTROLLERS, Liveness, NodeLiveness};
+use skiff_reconcile::{CONTROLLERS, Liveness, NodeLiveness, Stage};
 use skiff_scheduler::Decision;
 use skiff_server::{Placement, Placer};
 use skiff_view::{Change, Changes, Key, Resource};
@@ -132,7 +132,7 @@ impl Leader {
     /// Whether a returning node gets a fencing lease.
     pub fn grants_lease(&self, term: u64, node: &str) -> bool {
         let view = self.leading.view.read();
-        let is_marked = view.nodes.get(&Key::new("", node)).is_some_and(|node| is_unreachable(node));
+        let is_marked = view.nodes.get(&Key::new("", node)).is_some_and(|node| is_lease_withheld(node));
         self.renewals.renew(node, term, is_marked, view.revision).is_some()
     }
 
@@ -342,7 +342,9 @@ impl Leader {
         let now_ms = world.now_ms;
         let lapsed = |node: &Node| led_ms.min(now_ms - node.down_ms) >= LAPSED_MS as i64;
         let state = |node: &Node| match node.silent {
-            true => NodeLiveness::Lost { since: now, lapsed: lapsed(node) },
+            // The grace period is as short as the lease, so that a run passes through both stages.
+            true if lapsed(node) => NodeLiveness::Silent { stage: Stage::Unreachable, since: now, lapsed: true },
+            true => NodeLiveness::Silent { stage: Stage::Suspected, since: now, lapsed: false },
             false => NodeLiveness::Live,
         };
         let down: Vec<_> = world.nodes.list.iter().map(|n| (n.name.clone(), state(n))).collect();

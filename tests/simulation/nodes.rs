@@ -103,6 +103,10 @@ impl Nodes {
             return Nodes::end(world, node, key, uid).await;
         }
         Nodes::follow_lease(world, node, key, &pod).await;
+        if pod.is_suspected {
+            let conditions = json!([{"type": skiff_api::suspicion::SUSPECTED, "status": "False"}]);
+            Nodes::report_pod_status(world, node, key, uid, json!({"conditions": conditions}), "confirms").await;
+        }
         if jobs::is_job_pod(&pod) && pod.is_ready() && !pod.is_finished() {
             return jobs::works(world, node, key, &pod).await;
         }

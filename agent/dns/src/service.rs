@@ -34,6 +34,8 @@ impl Port {
 struct Slice {
     ports: Vec<Port>,
     endpoints: Vec<(IpAddr, Option<Box<str>>)>,
+    /// The endpoints that have only their own name, and are left out of the Service's.
+    withdrawn: BTreeSet<IpAddr>,
 }
 
 /// The records of one service.
@@ -65,11 +67,14 @@ impl ServiceNames {
         let read = |slice: &Arc<EndpointSlice>| {
             let ports = slice.ports.iter().flatten();
             let ports = ports.filter_map(|port| Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port?));
-            let endpoints = slice.endpoints.iter().flatten().filter(|one| is_published(one)).filter_map(|one| {
-                let hostname = one.hostname.as_ref().map(|name| name.to_ascii_lowercase().into());
-                Some((one.addresses.first()?.parse().ok()?, hostname))
-            });
-            Slice { ports: ports.collect(), endpoints: endpoints.collect() }
+            let endpoints =
+                slice.endpoints.iter().flatten().filter(|one| is_published(one) || keeps_name(one)).filter_map(|one| {
+                    let hostname = one.hostname.as_ref().map(|name| name.to_ascii_lowercase().into());
+                    Some((one.addresses.first()?.parse().ok()?, hostname))
+                });
+            let withdrawn = slice.endpoints.iter().flatten().filter(|one| keeps_name(one));
+            let withdrawn = withdrawn.filter_map(|one| one.addresses.first()?.parse().ok());
+            Slice { ports: ports.collect(), endpoints: endpoints.collect(), withdrawn: withdrawn.collect() }
         };
         let slices = slices.iter().filter(|slice| slice.address_type != "FQDN").map(read);
         names.slices = slices.filter(|slice| !slice.endpoints.is_empty()).collect();
@@ -177,7 +182,9 @@ impl Slice {
         let has_it = move |(ip, hostname): &&(IpAddr, Option<Box<str>>)| {
             hostname.as_deref() == Some(label) || address == Some(*ip)
         };
-        self.endpoints.iter().filter(move |one| label.is_empty() || has_it(one))
+        self.endpoints
+            .iter()
+            .filter(move |one| if label.is_empty() { !self.withdrawn.contains(&one.0) } else { has_it(one) })
     }
 }
 
@@ -197,6 +204,13 @@ fn dashed(ip: IpAddr) -> String {
 /// Whether an endpoint gets DNS records: it must be ready, which `publishNotReadyAddresses` implies.
 fn is_published(endpoint: &Endpoint) -> bool {
     endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
+}
+
+/// Whether the endpoint is a Ready pod on a suspected node. It gets no traffic, but its peers must still resolve it.
+fn keeps_name(endpoint: &Endpoint) -> bool {
+    let is_serving =
+        endpoint.conditions.as_ref().is_some_and(|is| is.serving == Some(true) && is.terminating == Some(false));
+    is_serving && !is_published(endpoint) && endpoint.hostname.is_some()
 }
 
 pub fn fqdn(name: &str) -> Option<Name> {

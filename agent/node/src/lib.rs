@@ -156,6 +156,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let network = wiring::network(&options, &dir, &node_ips, &welcome).await?;
     let dataplane = DataPlane::start(&options, &welcome, &runtime, &link)?;
     peers::start(runtime.images(), &link, &options.node, (node_ips[0], options.registries.layer_port())).await?;
+    link.enable_probes([options.registries.layer_port(), options.settings.kubelet_port]);
     let statics = statics::StaticPods::start(&link, &options.node, options.settings.pod_manifest_path.clone());
     let (reports_in, reports) = mpsc::channel(1024);
     let mounts = volumes::start(&options.node, &options.data_dir, &link)?;

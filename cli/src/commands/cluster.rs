@@ -365,8 +365,9 @@ pub fn is_owned_by(object: &Value, uid: &str) -> bool {
     owners.into_iter().flatten().any(|owner| owner["uid"] == uid)
 }
 
-/// Whether an object's Ready condition is True.
+/// Whether an object's Ready condition is True, and its node is not silent.
 pub fn is_ready(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array();
     conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
+        && skiff_types::suspicion::label(object).is_none()
 }

@@ -83,6 +83,13 @@ pub struct ServerArgs {
     /// Delay in milliseconds before a lost node's replicas get replacement pods on other nodes
     #[arg(long, default_value_t = 500, help_heading = "Failover")]
     eviction_grace_ms: i64,
+    /// Time without heartbeats after which a node that no other node reaches is suspected and loses its endpoints; the
+    /// Node annotation skiff.dev/suspicion-timeout overrides it
+    #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = skiff_types::suspicion::parse_timeout, help_heading = "Failover")]
+    node_suspicion_timeout: std::time::Duration,
+    /// Time without heartbeats after which a node and its pods stop being Ready, and the node is tainted as unreachable
+    #[arg(long, default_value = "50s", value_name = "DURATION", value_parser = skiff_types::duration::parse_or_seconds, help_heading = "Failover")]
+    node_monitor_grace_period: std::time::Duration,
     /// Default failover for stateful pods on a lost node: wait for the node, or fence (run under a lease and move);
     /// must be the same on every server
     #[arg(long, default_value = "wait", value_name = "wait|fence", help_heading = "Failover")]
@@ -273,6 +280,8 @@ impl ServerArgs {
             authorizers: self.access.authorizers(),
             bootstrap_tokens: self.bootstrap_token.into_iter().map(|token| token.0).collect(),
             eviction_grace_ms: self.eviction_grace_ms,
+            node_suspicion_timeout: self.node_suspicion_timeout,
+            node_monitor_grace_period: self.node_monitor_grace_period,
             stateful_failover: self.stateful_failover,
             certificate_life: self.certificate_life,
             anonymous: !self.no_anonymous,

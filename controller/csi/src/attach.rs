@@ -163,7 +163,7 @@ fn lacks_id() -> Work {
 fn may_use(world: &CsiState<'_>, name: &str, volume: &String) -> bool {
     let Some(node) = world.view.nodes.get(&Key::new("", name)) else { return false };
     let fences = [fencing::LEASES, fencing::FENCES].iter().any(|name| fencing::annotation(node, name).is_some());
-    let is_fenced = fences && fencing::is_unreachable(node) && world.liveness.has_lapsed(name);
+    let is_fenced = fences && fencing::is_lease_withheld(node) && world.liveness.has_lapsed(name);
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let in_use = node.status.as_ref().and_then(|status| status.volumes_in_use.as_ref());
     in_use.is_some_and(|all| all.contains(volume)) && !is_fenced && !taints.any(|taint| taint.key == OUT_OF_SERVICE)

@@ -35,7 +35,16 @@ fn check(more: &[Object], lapsed: Option<bool>, expect: &[&str]) {
         let bytes = (!object.is_null()).then(|| whole.to_string().into_bytes());
         view.apply(&Resource::new(group, "v1", plural), &Key::new(namespace, name), bytes.as_deref()).unwrap();
     }
-    let lost = lapsed.map(|lapsed| ("a".to_owned(), NodeLiveness::Lost { since: jiff::Timestamp::UNIX_EPOCH, lapsed }));
+    let lost = lapsed.map(|lapsed| {
+        (
+            "a".to_owned(),
+            NodeLiveness::Silent {
+                stage: skiff_reconcile::Stage::Unreachable,
+                since: jiff::Timestamp::UNIX_EPOCH,
+                lapsed,
+            },
+        )
+    });
     let said = |work: Work| match work {
         Work::Stuck(why) => why,
         Work::Call(call, _) => format!("{} {:?}", call.nodes.join(","), call.request),

@@ -66,7 +66,7 @@ impl<'a> CsiState<'a> {
 
     pub fn call(&self, driver: &str, near: Near<'_>, secret: Option<Key>, request: Request) -> Call {
         let mut nodes = self.nodes(driver, near);
-        nodes.retain(|node| self.liveness.lost_since(node).is_none() && self.entry(node, driver).is_some());
+        nodes.retain(|node| self.liveness.stage(node).is_none() && self.entry(node, driver).is_some());
         Call { driver: driver.into(), nodes, secret, request }
     }
 

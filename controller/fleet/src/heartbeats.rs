@@ -4,6 +4,7 @@
 //! before [`FailureDetector::silence_min`]. After a leader change or a pause of this server, gaps are measured from
 //! that moment.
 
+use crate::indirect_probes::IndirectProbes;
 use skiff_daemon::metrics::{self, labels};
 
 use skiff_api::bug;
@@ -79,6 +80,8 @@ struct Node {
 
 /// The heartbeats of all nodes, as this server receives them.
 pub struct Heartbeats {
+    /// What other nodes report about those whose heartbeats are overdue.
+    pub probes: IndirectProbes,
     detector: FailureDetector,
     nodes: Mutex<BTreeMap<String, Node>>,
     /// Nodes that were evaluated before their first heartbeat, with the time of the first evaluation.
@@ -93,6 +96,7 @@ pub struct Heartbeats {
 impl Heartbeats {
     pub fn new(detector: FailureDetector) -> Self {
         Heartbeats {
+            probes: IndirectProbes::default(),
             detector,
             nodes: Mutex::default(),
             awaited: Mutex::default(),

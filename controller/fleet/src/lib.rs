@@ -14,6 +14,7 @@
 
 mod calls;
 pub mod heartbeats;
+mod indirect_probes;
 mod interest;
 mod node_api;
 pub mod peers;
@@ -27,6 +28,7 @@ mod usage;
 
 pub use calls::{CallError, CallStream, Calls};
 pub use heartbeats::{FailureDetector, HeartbeatStatus, Heartbeats};
+pub use indirect_probes::IndirectProbes;
 pub use interest::ObjectLoader;
 pub use node_api::{NodeApi, NodeApiError, Welcome};
 pub use publisher::Publisher;

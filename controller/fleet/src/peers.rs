@@ -10,6 +10,7 @@ pub(crate) const WIREGUARD_KEY_BYTES: usize = 128;
 pub(crate) fn is_witness(node: &Node) -> bool {
     let all = || node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     all().any(|one| one.type_ == "Ready" && one.status == "True")
+        && !skiff_types::suspicion::is_silent(node)
         && all().any(|one| one.type_ == NETWORK_CONDITION && one.reason.as_deref() == Some(PEERS_REACHABLE))
 }
 

@@ -110,15 +110,20 @@ impl Fleet for FleetService {
         let node = node_of(&request)?;
         let (beats, usage_reports, mut stream) = (self.beats.clone(), self.usage_reports.clone(), request.into_inner());
         let (traffic, mut cursor) = (self.traffic.clone(), Cursor::default());
-        let (send, receive) = mpsc::channel(1);
+        let (send, receive) = mpsc::channel(4);
         // Renewals run in a separate task, so that they never delay heartbeats.
         let (renewal_requests, requested) = watch::channel(0);
         let renewing = renew(self.clone(), node.clone(), requested, send.clone());
         tokio::spawn(async move {
             let mut renewing = Some(renewing);
             let mut every = INTERVAL;
+            let mut is_prober = false;
             while let Ok(Some(beat)) = stream.message().await {
                 beats.record(&node, beat.applied, beat.shutting_down, Instant::now());
+                if beat.can_probe && !std::mem::replace(&mut is_prober, true) {
+                    beats.probes.add_prober(&node, &send);
+                }
+                beat.reached.iter().for_each(|target| beats.probes.record(target, Instant::now()));
                 beats.set_trust_state(&node, beat.stance);
                 if let Some(usage) = beat.usage {
                     usage_reports.record(&node, usage, Timestamp::now());
@@ -269,7 +274,7 @@ impl Fleet for FleetService {
 
 fn heartbeat_response(beats: &Heartbeats, renewed: u64, revision: u64) -> pb::BeatAnswer {
     let every_ms = u32::try_from(beats.interval().as_millis()).unwrap_or(u32::MAX);
-    pb::BeatAnswer { every_ms, renewed, revision }
+    pb::BeatAnswer { every_ms, renewed, revision, ..Default::default() }
 }
 
 /// Responds to heartbeats that request a lease renewal. If several are pending, only the latest is handled.

@@ -143,8 +143,11 @@ async fn panic_delays_only_its_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn preserves_fields_missing_from_the_view() {
     let since = Timestamp::UNIX_EPOCH;
-    let nodes =
-        [("n1", NodeLiveness::Lost { since, lapsed: false }), ("n2", NodeLiveness::Live), ("n3", NodeLiveness::Live)];
+    let nodes = [
+        ("n1", NodeLiveness::Silent { stage: skiff_reconcile::Stage::Unreachable, since, lapsed: false }),
+        ("n2", NodeLiveness::Live),
+        ("n3", NodeLiveness::Live),
+    ];
     let leading = lead("authority", Liveness(nodes.map(|(name, state)| (name.to_owned(), state)).into())).await;
     let client = leading.api.client(UserInfo::apiserver());
     let kind = |plural: &str| skiff_api::kinds::by_resource("", "v1", plural).unwrap();
@@ -186,7 +189,7 @@ async fn preserves_fields_missing_from_the_view() {
     };
     check("configmaps", "kube-root-ca.crt", "authority", "/data/ca.crt", &["/data/more"]).await;
     check("secrets", "kept", "", "/data/token", &["/data/more", "/data/ca.crt", "/data/namespace"]).await;
-    let rest = ["/status/conditions/0/lastProbeTime", "/status/conditions/1/lastProbeTime", "/spec/containers/0/image"];
+    let rest = ["/status/conditions/0/lastProbeTime", "/status/conditions/2/lastProbeTime", "/spec/containers/0/image"];
     check("pods", "p", "NodeLost", "/status/conditions/0/reason", &rest).await;
     tasks.iter().for_each(tokio::task::JoinHandle::abort);
 }

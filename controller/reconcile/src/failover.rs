@@ -5,7 +5,7 @@
 
 use crate::pods;
 use k8s_openapi::api::core::v1::{Node, Taint};
-use skiff_api::fencing::{FAILOVER, Failover, UNREACHABLE};
+use skiff_api::fencing::{FAILOVER, Failover, SPARE, UNREACHABLE};
 use skiff_api::requirement::NodeTerm;
 use skiff_api::taints::tolerates;
 use skiff_view::{Key, Labels, Pod, View};
@@ -29,6 +29,8 @@ pub enum Wait {
     NoController,
     /// The name of a volume that only its node can reach.
     LocalVolume(String),
+    /// It writes to a directory of its node.
+    HostPath,
     /// It tolerates the node's loss, or is tied to the node by name.
     Stays,
     NoOtherNode,
@@ -44,6 +46,11 @@ impl std::fmt::Display for Wait {
                 write!(f, "it has no controller. To move it in seconds, run it in a StatefulSet with {opt_in}")
             }
             Wait::LocalVolume(volume) => write!(f, "only its node has the volume {volume}"),
+            Wait::HostPath => write!(
+                f,
+                "a spare would lack the data in its writable hostPath. If it needs none, set the annotation \
+                 {FAILOVER}: {SPARE} on its pod template"
+            ),
             Wait::Stays => write!(f, "its nodeName or its tolerations keep it on its node"),
             Wait::NoOtherNode => write!(f, "no other node can run it"),
             Wait::NotOptedIn => {
@@ -67,6 +74,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
         None if is_replica && !is_stateful && tolerates_forever(pod, "NoSchedule") => {
             return Policy::Wait(Wait::Stays);
         }
+        None if is_replica && !is_stateful && needs_host_data(view, pod) => return Policy::Wait(Wait::HostPath),
         None if is_replica && !is_stateful => return Policy::Spare,
         None => namespace_annotation(view, pod).and_then(|text| text.parse().ok()).unwrap_or(if is_stateful {
             cluster
@@ -89,6 +97,19 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
 pub(crate) fn namespace_annotation<'a>(view: &'a View, pod: &Pod) -> Option<&'a str> {
     let namespace = view.namespaces.get(&Key::new("", &pod.identity.key.namespace))?;
     namespace.metadata.annotations.as_ref()?.get(FAILOVER).map(String::as_str)
+}
+
+/// Whether the pod may keep data in a `hostPath`, directly or through a PV, and has not opted in to a spare.
+fn needs_host_data(view: &View, pod: &Pod) -> bool {
+    let is_shared_host_path = |claim: &str| {
+        let volume = view.volume_of(&Key::new(&pod.identity.key.namespace, claim));
+        volume.and_then(|volume| volume.spec.as_ref()).is_some_and(|spec| {
+            spec.host_path.is_some() && spec.access_modes.iter().flatten().any(|mode| mode == "ReadWriteMany")
+        })
+    };
+
+    pod.failover.as_deref() != Some(SPARE)
+        && (pod.writes_host_path || pod.claims.iter().any(|claim| is_shared_host_path(claim)))
 }
 
 /// Whether the pod and its replacement would share a single-writer PVC. Ephemeral PVCs are not shared.
@@ -231,5 +252,27 @@ mod tests {
         let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv"}}));
         let claims = json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}});
         check(claims, &[volume, claim], Policy::Wait(Wait::LocalVolume("pv".into())));
+    }
+
+    #[test]
+    fn a_writable_host_path_gets_a_spare_only_on_request() {
+        let mounting = |read_only: bool, policy: &str| {
+            let mut pod = annotated(policy);
+            pod["spec"] = json!({"volumes": [{"name": "v", "hostPath": {"path": "/data"}}],
+                "containers": [{"name": "c", "volumeMounts": [{"name": "v", "readOnly": read_only}]}]});
+            of("ReplicaSet", pod, &[object("v1", "Namespace", "d", annotated("fence"))], Failover::Fence)
+        };
+        assert_eq!(mounting(false, ""), Policy::Wait(Wait::HostPath));
+        assert_eq!(mounting(false, "spare"), Policy::Spare);
+        assert_eq!(mounting(true, ""), Policy::Spare);
+
+        let modes = json!(["ReadWriteMany"]);
+        let spec = json!({"claimRef": {"namespace": "d", "name": "data", "uid": "data"}, "accessModes": modes,
+            "hostPath": {"path": "/data"}});
+        let volume = object("v1", "PersistentVolume", "pv", json!({"spec": spec}));
+        let claim =
+            object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv", "accessModes": modes}}));
+        let pod = json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}});
+        assert_eq!(of("ReplicaSet", pod, &[volume, claim], Failover::Wait), Policy::Wait(Wait::HostPath));
     }
 }

@@ -7,6 +7,8 @@ use k8s_openapi::api::core::v1::{Service, Taint, Toleration};
 use skiff_api::taints::tolerates;
 use skiff_json::json;
 use skiff_view::{Key, Labels, Pod, Resource};
+use std::collections::HashSet;
+use std::sync::Arc;
 
 /// A live node that acknowledges no endpoints delays each rollout step by at most this long.
 const ENDPOINT_ACK_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
@@ -20,6 +22,25 @@ pub fn resource() -> Resource {
 /// Whether the pod counts toward its owner's replicas.
 pub fn is_active(pod: &Pod) -> bool {
     !pod.is_deleting() && !pod.is_finished()
+}
+
+/// Whether the pod's node has probably failed. The failure detector is ahead of the pod's condition, and the condition
+/// lasts until the node has reported the pod again.
+pub fn is_suspected(c: &Context<'_>, pod: &Pod) -> bool {
+    pod.is_suspected || pod.node.as_deref().is_some_and(|node| c.liveness.lost_since(node).is_some())
+}
+
+/// Counts a pod and its spares once, by keeping the one that is most likely to serve.
+pub fn one_per_replica(pods: impl IntoIterator<Item = Arc<Pod>>) -> Vec<Arc<Pod>> {
+    let mut pods: Vec<_> = pods.into_iter().collect();
+    if pods.iter().all(|pod| pod.spare_for.is_none()) {
+        return pods;
+    }
+
+    let mut seen = HashSet::new();
+    pods.sort_by_key(|pod| (!is_active(pod), pod.is_suspected, !pod.is_ready(), pod.created));
+    pods.retain(|pod| seen.insert(pod.replica_id().to_owned()));
+    pods
 }
 
 /// The first of the pod's tolerations that matches a taint.
@@ -160,5 +181,23 @@ mod tests {
         check("its node's clock is far ahead", ("a", 0), false, 10, true);
         check("it is no endpoint", ("b", 90), false, 101, true);
         check("it was available before its Service was created", ("a", 101), false, 101, true);
+    }
+
+    #[test]
+    fn a_pod_and_its_spare_count_once() {
+        let counted = |suspected: &str| {
+            let conditions =
+                json!([{"type": "Ready", "status": "True"}, {"type": "skiff.dev/Suspected", "status": suspected}]);
+            let world = World::of([
+                object("v1", "Pod", "first", json!({"status": {"conditions": conditions}})),
+                object("v1", "Pod", "other", json!({})),
+                object("v1", "Pod", "spare", json!({"metadata": {"annotations": {"skiff.dev/spare-for": "first"}}})),
+            ]);
+            let pods = one_per_replica(world.view.pods.values().cloned());
+            pods.iter().map(|pod| pod.identity.uid.clone()).collect::<Vec<_>>()
+        };
+
+        assert_eq!(counted("True"), ["other", "spare"]);
+        assert_eq!(counted("False"), ["first", "other"]);
     }
 }

@@ -4,10 +4,12 @@
 //! release the usage of deleted objects and apply changed limits. Both use the rules in `skiff_api::admission::quota`.
 
 use crate::action::{Action, Context, Plan, value};
+use crate::failover::{Policy, policy};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
 use skiff_api::admission::quota::{self, Usage};
+use skiff_api::fencing::Failover;
 use skiff_api::kinds::Kind;
 use skiff_api::quantity::{Format, Quantity};
 use skiff_json::{Value, json};
@@ -117,6 +119,8 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value) -> Usage {
         let Some(kind) = kind else { continue };
         let pod = view.pods.get(&identity.key).filter(|pod| Arc::ptr_eq(&pod.identity, identity));
         let used = match pod {
+            // Its spare is charged in its place, so that a full quota does not prevent a failover.
+            Some(pod) if pod.is_suspected && policy(view, Failover::Wait, pod) == Policy::Spare => continue,
             // Pods of one template share their spec and usage, and there may be thousands of them.
             Some(pod) => &*templates
                 .entry((Arc::as_ptr(&pod.spec).addr(), &*pod.phase))

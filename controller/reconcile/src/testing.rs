@@ -14,8 +14,9 @@
 //!
 //! Objects are JSON as users write it, with these defaults: namespace `d`, the name as UID, and resourceVersion 7.
 
-use crate::action::{Action, Context, EndpointProgrammed, EventNote, Liveness, NodeLiveness, Plan, Settings};
+use crate::action::{Action, Context, EndpointProgrammed, EventNote, Liveness, Plan, Settings};
 use crate::controller::Controller;
+use crate::liveness::{NodeLiveness, Stage};
 use jiff::Timestamp;
 use skiff_api::kinds;
 use skiff_api::usage::ClusterUsage;
@@ -102,7 +103,7 @@ impl World {
     pub fn with_lost_nodes(mut self, nodes: &[&str]) -> World {
         let since = Timestamp::from_second(995).unwrap();
         let state = |name: &String| match nodes.contains(&name.as_str()) {
-            true => NodeLiveness::Lost { since, lapsed: false },
+            true => NodeLiveness::Silent { stage: Stage::Unreachable, since, lapsed: false },
             false => NodeLiveness::Live,
         };
         let names = self.view.nodes.iter().map(|(key, _)| key.name.clone());
@@ -110,10 +111,20 @@ impl World {
         self
     }
 
+    /// Puts the lost nodes in an earlier stage.
+    pub fn at_stage(mut self, wanted: Stage) -> World {
+        for state in self.liveness.0.values_mut() {
+            if let NodeLiveness::Silent { stage, .. } = state {
+                *stage = wanted;
+            }
+        }
+        self
+    }
+
     /// Marks the fencing leases of lost nodes as expired.
     pub fn lapsed(mut self) -> World {
         for state in self.liveness.0.values_mut() {
-            if let NodeLiveness::Lost { lapsed, .. } = state {
+            if let NodeLiveness::Silent { lapsed, .. } = state {
                 *lapsed = true;
             }
         }

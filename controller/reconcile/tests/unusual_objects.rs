@@ -32,7 +32,16 @@ fn every_controller_plans_for_unusual_objects() {
             changes
                 .push(view.apply(&resource, &Key::new(namespace, name), Some(object.to_string().as_bytes())).unwrap());
         }
-        let lost = |name: &Key| (name.name.clone(), NodeLiveness::Lost { since: Timestamp::UNIX_EPOCH, lapsed: true });
+        let lost = |name: &Key| {
+            (
+                name.name.clone(),
+                NodeLiveness::Silent {
+                    stage: skiff_reconcile::Stage::Unreachable,
+                    since: Timestamp::UNIX_EPOCH,
+                    lapsed: true,
+                },
+            )
+        };
         let liveness = Liveness(view.nodes.iter().take(1).map(|(key, _)| lost(key)).collect());
         let context = Context {
             view: &view,

@@ -5,6 +5,7 @@ use crate::class::{PodClass, Strategy};
 use crate::images::Images;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use skiff_api::requirement::Labels;
+use skiff_api::{fencing, suspicion};
 use skiff_view::{Pod, View};
 use std::collections::BTreeMap;
 
@@ -76,7 +77,7 @@ impl NodeFacts {
         allocatable.set("pods", 0);
         Some(NodeFacts {
             labels: node.metadata.labels.clone().unwrap_or_default(),
-            taints: spec.and_then(|s| s.taints.clone()).unwrap_or_default(),
+            taints: taints(node),
             cordoned: spec.and_then(|s| s.unschedulable) == Some(true),
             allocatable,
             pods_max,
@@ -84,6 +85,16 @@ impl NodeFacts {
             drivers: BTreeMap::new(),
         })
     }
+}
+
+/// A silent node cannot start pods, so it counts as unreachable before it has that taint.
+fn taints(node: &Node) -> Vec<Taint> {
+    let mut taints = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
+    if suspicion::is_silent(node) {
+        taints.push(Taint { key: fencing::UNREACHABLE.into(), effect: "NoSchedule".into(), ..Taint::default() });
+    }
+
+    taints
 }
 
 #[cfg(test)]

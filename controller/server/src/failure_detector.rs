@@ -1,91 +1,169 @@
-//! Node failure detector: derives liveness from the heartbeats received during the current leader's term.
+//! Node failure detector: derives liveness from the heartbeats and indirect probes of the current leader's term.
+//!
+//! All timeouts count only the time during which this server was listening, on the monotonic clock.
 
 use jiff::Timestamp;
 use skiff_api::bug;
+use skiff_api::suspicion::TIMEOUT_MIN;
 use skiff_fleet::{HeartbeatStatus, Heartbeats};
-use skiff_reconcile::{Liveness, NodeLiveness};
-use std::collections::VecDeque;
+use skiff_reconcile::{Liveness, NodeLiveness, Stage};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 /// Evaluation interval.
 pub const DETECT_INTERVAL: Duration = Duration::from_millis(100);
+/// After a longer gap between evaluations, this process was paused.
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// The number of periods for which this server's delays extend the heartbeat timeout.
 const DELAY_WINDOW: usize = 10;
 /// A heartbeat waits for the CPU several times between the socket and [`Heartbeats`], while the detector waits once.
 const DELAY_FACTOR: u32 = 3;
 
-/// The failure detector. Call [`FailureDetector::next`] every [`DETECT_INTERVAL`].
+/// How long a successful indirect probe shows that a node is up.
+const PROBE_VALID: Duration = Duration::from_secs(2);
+/// The longest timeout that a flapping node earns. A longer outage is a failure, not a flap.
+const EARNED_MAX: Duration = Duration::from_secs(5);
+/// How long a node keeps an earned timeout after it last needed it.
+const EARNED_FOR: Duration = Duration::from_secs(300);
+
+/// The operator's limits for a node's silence.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeTimeouts {
+    /// No node is suspected before this, unless it has a timeout of its own.
+    pub suspicion: Duration,
+    /// The standard conditions and taints change after this.
+    pub grace_period: Duration,
+}
+
+impl Default for NodeTimeouts {
+    fn default() -> Self {
+        NodeTimeouts { suspicion: TIMEOUT_MIN, grace_period: Duration::from_secs(50) }
+    }
+}
+
+/// The failure detector. Call [`NodeMonitor::next`] every [`DETECT_INTERVAL`].
 pub struct NodeMonitor {
+    timeouts: NodeTimeouts,
     last: Instant,
     /// Scheduling delays of recent calls. A busy server also reads heartbeats late.
     delays: VecDeque<Duration>,
+    histories: BTreeMap<String, History>,
+}
+
+/// The recent silences of one node.
+#[derive(Default)]
+struct History {
+    silent_for: Duration,
+    /// The timeout that it earned by flapping, and when that expires.
+    earned: Option<(Duration, Instant)>,
+}
+
+impl History {
+    fn earned_timeout(&self, now: Instant) -> Duration {
+        self.earned.filter(|(_, expires)| now < *expires).map_or(Duration::ZERO, |(timeout, _)| timeout)
+    }
+
+    /// Adds `period` to the silence, or ends the silence if the last heartbeat is newer.
+    fn advance(&mut self, since_heartbeat: Duration, period: Duration, was_suspected: bool, now: Instant) {
+        let outage = self.silent_for;
+        self.silent_for = since_heartbeat.min(outage + period);
+
+        let is_flap = since_heartbeat < outage && (TIMEOUT_MIN..EARNED_MAX).contains(&outage);
+        let earned = self.earned_timeout(now);
+        if is_flap && (was_suspected || !earned.is_zero()) {
+            self.earned = Some(((outage * 2).clamp(earned, EARNED_MAX), now + EARNED_FOR));
+        }
+    }
+}
+
+/// What is known about a node whose heartbeats have stopped.
+struct Silence {
+    length: Duration,
+    responds_to_peers: bool,
+    has_lapsed: bool,
+}
+
+impl Silence {
+    /// `None` while the silence is within the node's timeout and has no consequences.
+    fn stage(&self, timeouts: NodeTimeouts) -> Option<Stage> {
+        if self.length >= timeouts.grace_period {
+            return Some(Stage::Unreachable);
+        }
+        if self.length < timeouts.suspicion {
+            // Fenced pods stop with their lease, so a long timeout must not delay their move.
+            return self.has_lapsed.then_some(Stage::Disconnected);
+        }
+
+        Some(if self.responds_to_peers { Stage::Disconnected } else { Stage::Suspected })
+    }
 }
 
 impl NodeMonitor {
     /// Starts all timeouts at `now`, because an earlier leader may have renewed the nodes' fencing leases until then.
-    pub fn begin(beats: &Heartbeats, now: Instant) -> NodeMonitor {
+    pub fn begin(beats: &Heartbeats, timeouts: NodeTimeouts, now: Instant) -> NodeMonitor {
         if !bug!("new_leader_counts_old_silence") {
             beats.reset_baseline(now);
         }
-        NodeMonitor { last: now, delays: VecDeque::new() }
+        NodeMonitor { timeouts, last: now, delays: VecDeque::new(), histories: BTreeMap::new() }
     }
 
-    /// Computes the liveness of `nodes` following `old`. `now` is the monotonic time, and `at` the same moment in
-    /// wall-clock time.
-    pub fn next<'a>(
+    /// Computes the liveness that follows `old`. `nodes` has each node's own suspicion timeout, if any. `now` is the
+    /// monotonic time, and `at` the same moment in wall-clock time.
+    pub fn next(
         &mut self,
         beats: &Heartbeats,
-        nodes: impl Iterator<Item = &'a str>,
+        nodes: &BTreeMap<&str, Option<Duration>>,
         old: &Liveness,
         (now, at): (Instant, Timestamp),
     ) -> Liveness {
         let period = now.duration_since(std::mem::replace(&mut self.last, now));
-        // This process was paused, so the missing heartbeats are not the nodes' fault.
-        if period > DETECT_INTERVAL * 5 {
+        if period > PAUSE {
             beats.reset_baseline(now);
         }
-        self.delays.push_front(period.saturating_sub(DETECT_INTERVAL).min(DETECT_INTERVAL * 5));
+        self.delays.push_front(period.saturating_sub(DETECT_INTERVAL).min(PAUSE));
         self.delays.truncate(DELAY_WINDOW);
-        // Heartbeats after this time may be unread. This allowance does not apply to nodes that are already lost.
+        self.histories.retain(|name, _| nodes.contains_key(name.as_str()));
+
+        // Heartbeats after this time may be unread. This allowance does not apply to nodes that are already silent.
         let read_until = now.checked_sub(self.delays.iter().sum::<Duration>() * DELAY_FACTOR).unwrap_or(now);
-        let (lost, others): (Vec<_>, Vec<_>) = nodes.partition(|name| old.lost_since(name).is_some());
-        let states =
-            beats.evaluate(lost.into_iter(), now).into_iter().chain(beats.evaluate(others.into_iter(), read_until));
-        let state = |status| match status {
-            HeartbeatStatus::Live => NodeLiveness::Live,
-            HeartbeatStatus::Late => NodeLiveness::Late,
-            HeartbeatStatus::Lost => NodeLiveness::Lost { since: at, lapsed: false },
-            HeartbeatStatus::Lapsed => NodeLiveness::Lost { since: at, lapsed: true },
-        };
-        old.next(states.map(|(name, status)| (name, state(status))), at)
+        let (silent, others): (Vec<&str>, Vec<&str>) = nodes.keys().partition(|name| old.stage(name).is_some());
+        let mut statuses = beats.evaluate(silent.into_iter(), now);
+        statuses.append(&mut beats.evaluate(others.into_iter(), read_until));
+
+        // When most nodes are silent, the fault is not theirs, and they earn nothing.
+        let is_partitioned = old.is_partitioned();
+        let mut observed = Vec::with_capacity(statuses.len());
+        for (name, status) in statuses {
+            let since_heartbeat = beats.silence(&name, now).unwrap_or(Duration::MAX);
+            let was_suspected = old.lost_since(&name).is_some() && !is_partitioned;
+            let history = self.histories.entry(name.clone()).or_default();
+            history.advance(since_heartbeat, period.min(PAUSE), was_suspected, now);
+
+            let state = match status {
+                HeartbeatStatus::Live if since_heartbeat <= TIMEOUT_MIN => NodeLiveness::Live,
+                HeartbeatStatus::Live => NodeLiveness::Awaited,
+                HeartbeatStatus::Late => NodeLiveness::Late,
+                HeartbeatStatus::Lost | HeartbeatStatus::Lapsed => {
+                    let configured = nodes[name.as_str()].unwrap_or(self.timeouts.suspicion);
+                    let timeouts =
+                        NodeTimeouts { suspicion: configured.max(history.earned_timeout(now)), ..self.timeouts };
+                    let reached_at = beats.probes.reached_at(&name);
+                    let silence = Silence {
+                        length: history.silent_for,
+                        responds_to_peers: reached_at.is_some_and(|reached| read_until < reached + PROBE_VALID),
+                        has_lapsed: status == HeartbeatStatus::Lapsed,
+                    };
+                    let silent = |stage| NodeLiveness::Silent { stage, since: at, lapsed: silence.has_lapsed };
+                    silence.stage(timeouts).map_or(NodeLiveness::Late, silent)
+                }
+            };
+            observed.push((name, state));
+        }
+
+        old.next(observed, at)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn timeout_counts_only_while_listening() {
-        // The last heartbeat was a minute before the term; evaluation runs at these milliseconds into it.
-        let check = |looks: Vec<u64>, expect: NodeLiveness| {
-            let (beats, states) = (Heartbeats::new(Default::default()), Instant::now());
-            beats.record("n", 0, false, states);
-            let at = |ms| states + Duration::from_millis(60_000 + ms);
-            let mut judge = NodeMonitor::begin(&beats, at(0));
-            let next = |old, ms: &u64| judge.next(&beats, ["n"].into_iter(), &old, (at(*ms), Timestamp::UNIX_EPOCH));
-            assert_eq!(looks.iter().fold(Liveness::default(), next).0["n"], expect, "{:?}", looks.last());
-        };
-        let steadily = |until_ms| (0..=until_ms).step_by(100).collect();
-        let lost = |lapsed| NodeLiveness::Lost { since: Timestamp::UNIX_EPOCH, lapsed };
-        check(steadily(900), NodeLiveness::Live);
-        check(steadily(5500), lost(false));
-        check(steadily(5600), lost(true));
-        check(vec![100, 9000], NodeLiveness::Live);
-        // A busy server that is always 300 ms late still detects the loss, only later.
-        let busily = |until_ms| (0..=until_ms).step_by(400).collect();
-        check(busily(8000), NodeLiveness::Live);
-        check(busily(12_000), lost(true));
-    }
-}
+mod tests;

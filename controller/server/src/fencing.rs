@@ -3,7 +3,7 @@
 
 use super::ServerState;
 use futures_util::future::BoxFuture;
-use skiff_api::fencing::is_unreachable;
+use skiff_api::fencing::is_lease_withheld;
 use skiff_fleet::Renewals;
 use skiff_view::{Key, SharedView};
 use std::sync::Arc;
@@ -28,6 +28,6 @@ async fn renew_lease(shared: Arc<ServerState>, view: SharedView, renewals: Arc<R
         return None;
     }
     let view = view.read();
-    let is_marked = is_unreachable(view.nodes.get(&Key::new("", node.as_str()))?);
+    let is_marked = is_lease_withheld(view.nodes.get(&Key::new("", node.as_str()))?);
     renewals.renew(&node, term, is_marked, view.revision)
 }

@@ -1,19 +1,23 @@
 //! Leader-only tasks besides the controllers: scheduling, failure detection, certificate signing and CSI calls.
 
-use super::failure_detector::{DETECT_INTERVAL, NodeMonitor};
+use super::failure_detector::{DETECT_INTERVAL, NodeMonitor, NodeTimeouts};
 use super::{ServerState, acme, csr_signer, scheduling, timeline};
 use jiff::Timestamp;
+use skiff_api::suspicion;
 use skiff_apiserver::ApiServer;
 use skiff_csi_controller::Dial;
 use skiff_daemon::supervise;
 use skiff_fleet::{Heartbeats, Renewals};
 use skiff_manager::{Candidate, LeaderContext, LivenessSender, leadership};
-use skiff_reconcile::{Liveness, Settings};
+use skiff_reconcile::{Liveness, Settings, Stage};
 use skiff_view::{Change, Changes, Key, Resource};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+
+/// The number of failure detector intervals between two rounds of indirect probes.
+const TICKS_PER_PROBE: u64 = 2;
 
 /// Runs for the life of the process and starts the tasks whenever this server is the leader.
 pub async fn run(
@@ -22,10 +26,15 @@ pub async fn run(
     dial: Dial,
     shared: Arc<ServerState>,
 ) {
+    let timeouts = NodeTimeouts {
+        suspicion: shared.options.node_suspicion_timeout,
+        grace_period: shared.options.node_monitor_grace_period,
+    };
+
     leadership::run(candidate, |tasks, leading, judged| {
         renewals.lead(leading.term, leading.from_revision);
         let (heartbeats, of) = ((beats.clone(), renewals.clone()), leading.clone());
-        let judging = move || detect_failures(heartbeats.clone(), of.clone(), judged.clone());
+        let judging = move || detect_failures(heartbeats.clone(), timeouts, of.clone(), judged.clone());
         tasks.spawn(supervise::forever("judge", judging));
         let (state, heartbeats, of) = (shared.clone(), beats.clone(), leading.clone());
         tasks.spawn(supervise::forever("timeline", move || {
@@ -76,17 +85,24 @@ fn schedule(tasks: &mut JoinSet<()>, leading: &LeaderContext) {
 /// Runs the failure detector and publishes liveness changes to the controllers.
 async fn detect_failures(
     (beats, renewals): (Arc<Heartbeats>, Arc<Renewals>),
+    timeouts: NodeTimeouts,
     leading: LeaderContext,
     judged: LivenessSender,
 ) {
-    let mut detect_failures = NodeMonitor::begin(&beats, Instant::now());
+    let mut monitor = NodeMonitor::begin(&beats, timeouts, Instant::now());
     let mut period = tokio::time::interval(DETECT_INTERVAL);
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
+    for tick in 0_u64.. {
         period.tick().await;
         let (view, old) = (leading.view.read(), judged.borrow().clone());
-        let nodes = view.nodes.iter().map(|(key, _)| key.name.as_str());
-        let new = detect_failures.next(&beats, nodes, &old, (Instant::now(), Timestamp::now()));
+        // The node controller reports an invalid timeout.
+        let nodes =
+            view.nodes.iter().map(|(key, node)| (key.name.as_str(), suspicion::timeout_of(node).and_then(Result::ok)));
+        let new = monitor.next(&beats, &nodes.collect(), &old, (Instant::now(), Timestamp::now()));
+
+        if tick.is_multiple_of(TICKS_PER_PROBE) {
+            request_probes(&beats, &new);
+        }
         if new == *old {
             continue;
         }
@@ -100,25 +116,39 @@ async fn detect_failures(
         let changes = Changes::These(changed.into());
         let new = Arc::new(new);
         judged.send_replace(new.clone());
-        new.0.keys().for_each(|name| renewals.set_liveness(name, new.lost_since(name).is_some()));
+        new.0.keys().for_each(|name| renewals.set_liveness(name, new.stage(name).is_some()));
         let _ = leading.changes.send(changes);
     }
 }
 
-/// Logs the loss and the return of nodes, once each.
+/// Starts probing a node at its first missed heartbeat, so that the results arrive before its timeout.
+fn request_probes(beats: &Heartbeats, liveness: &Liveness) {
+    let now = Instant::now();
+    let overdue_after = beats.interval() * 3 / 2;
+    let is_overdue = |node: &str| beats.silence(node, now).is_none_or(|silence| silence > overdue_after);
+
+    let targets = liveness.0.keys().filter(|node| is_overdue(node) && liveness.lost_since(node).is_none());
+    beats.probes.request(targets.cloned().collect(), |node| !is_overdue(node));
+}
+
+/// Logs each stage of a node's silence, and its return.
 fn log_changes(old: &Liveness, new: &Liveness) {
-    for name in new.0.keys() {
-        match (old.lost_since(name), new.lost_since(name)) {
-            (None, Some(_)) => {
-                tracing::warn!(node = name, "node stopped sending heartbeats; withdrawing its endpoints")
+    for node in new.0.keys().filter(|node| old.stage(node) != new.stage(node)) {
+        match new.stage(node) {
+            Some(Stage::Disconnected) => {
+                tracing::warn!(node, "node sends no heartbeats but may still serve; keeping its endpoints")
             }
-            (Some(_), None) => tracing::info!(node = name, "node is sending heartbeats again"),
-            _ => {}
+            Some(_) if old.lost_since(node).is_none() => {
+                tracing::warn!(node, "node stopped sending heartbeats; withdrawing its endpoints")
+            }
+            Some(_) => tracing::warn!(node, "the node's grace period is over; marking it and its pods as not Ready"),
+            None if new.is_live(node) => tracing::info!(node, "node is sending heartbeats again"),
+            None => {}
         }
     }
-    let is_holding = |liveness: &Liveness| {
-        liveness.is_partitioned() && liveness.0.keys().any(|name| liveness.lost_since(name).is_some())
-    };
+
+    let is_holding =
+        |liveness: &Liveness| liveness.is_partitioned() && liveness.0.keys().any(|name| liveness.stage(name).is_some());
     if is_holding(new) && !is_holding(old) {
         tracing::warn!("more than half of the nodes are unreachable; pod replacement is paused until that changes");
     }

@@ -65,7 +65,7 @@ use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 
 pub use descriptors::raise as raise_descriptors;
-pub use failure_detector::{DETECT_INTERVAL, NodeMonitor};
+pub use failure_detector::{DETECT_INTERVAL, NodeMonitor, NodeTimeouts};
 pub use files::ServerFiles;
 pub use leader::run_without_agents;
 pub use options::{HostNetwork, Options, PeerAddresses};

@@ -42,6 +42,10 @@ pub struct Options {
     pub bootstrap_tokens: Vec<String>,
     /// Milliseconds after a node is lost until its replicas get replacement pods.
     pub eviction_grace_ms: i64,
+    /// How long a node may be silent before it is suspected.
+    pub node_suspicion_timeout: std::time::Duration,
+    /// How long a node may be silent before the standard conditions and taints change.
+    pub node_monitor_grace_period: std::time::Duration,
     /// The failover policy of stateful pods that have no annotation.
     pub stateful_failover: skiff_api::fencing::Failover,
     /// Lifetime of the certificates that this server issues.

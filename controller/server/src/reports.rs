@@ -1,6 +1,7 @@
 //! Merges agent reports into node status, pod status and Event objects, preserving fields that other writers own.
 
 use jiff::Timestamp;
+use skiff_api::suspicion::SUSPECTED;
 use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
 
@@ -23,6 +24,13 @@ pub fn node_status(reported: &Value, before: &Value) -> Value {
         }
     }
     keep_transition_times(&before["conditions"], &mut merged["conditions"]);
+
+    // Only the leader ends a node's suspicion.
+    let suspicion = before["conditions"].as_array().into_iter().flatten().find(|one| one["type"] == SUSPECTED);
+    if let Some(conditions) = merged["conditions"].as_array_mut() {
+        conditions.retain(|condition| condition["type"] != SUSPECTED);
+        conditions.splice(..0, suspicion.cloned());
+    }
     merged
 }
 
@@ -38,6 +46,8 @@ pub fn pod_status(reported: &Value, before: &Value) -> Value {
     let others = before["conditions"].as_array().into_iter().flatten().filter(|condition| !is_node_owned(condition));
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.extend(others.cloned());
+        // The report ends the pod's suspicion, even if an older agent echoes the condition.
+        conditions.retain(|condition| condition["type"] != SUSPECTED);
     }
     for field in ["qosClass", "startTime", "resourceClaimStatuses"] {
         if merged[field].is_null() && !before[field].is_null() {
@@ -185,5 +195,16 @@ mod tests {
             ..Default::default()
         };
         check(of_pod, ["a", "Pod", "p", "1970-01-01T00:00:01Z", "spec.containers{c}"]);
+    }
+
+    #[test]
+    fn a_report_ends_the_suspicion_of_a_pod_but_not_of_a_node() {
+        let ready = condition("Ready", "True", "1");
+        let healthy = json!({"conditions": [ready]});
+        let suspected = json!({"conditions": [condition(SUSPECTED, "True", "2"), ready]});
+
+        assert_eq!(pod_status(&healthy, &suspected), healthy);
+        assert_eq!(pod_status(&suspected, &suspected), healthy);
+        assert_eq!(node_status(&healthy, &suspected), suspected);
     }
 }

@@ -352,7 +352,7 @@ impl Recorder {
         let current = self.failovers_of(node).find(|one| one.end_ms.is_none()).map(|one| one.id.clone());
         let outcome = if at.view.nodes.get(&Key::new("", node)).is_none() {
             Outcome::Deleted
-        } else if at.liveness.lost_since(node).is_some() {
+        } else if at.is_failing_over(node) {
             if self.lost.insert(node.to_owned()) && current.is_none() {
                 self.begin_failover(node, at);
             }
@@ -397,5 +397,13 @@ impl Recorder {
             self.trackers.entry(workload.namespace.clone()).or_default().push(tracker);
             self.incidents.entry(id.clone()).and_modify(|incident| incident.workloads.push(workload));
         }
+    }
+}
+
+impl Observation<'_> {
+    /// Whether the node is lost, or its fenced pods move because it has been disconnected for longer than their lease.
+    fn is_failing_over(&self, node: &str) -> bool {
+        let has_fenced_pods = || self.view.pods_on(node).any(|(_, pod)| pod.lease == skiff_view::Lease::Armed);
+        self.liveness.lost_since(node).is_some() || (self.liveness.has_lapsed(node) && has_fenced_pods())
     }
 }

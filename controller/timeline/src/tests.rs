@@ -119,7 +119,11 @@ impl World {
     }
 
     fn set_lost(&mut self, node: &str, is_lost: bool) {
-        let lost = NodeLiveness::Lost { since: jiff::Timestamp::UNIX_EPOCH, lapsed: false };
+        let lost = NodeLiveness::Silent {
+            stage: skiff_reconcile::Stage::Suspected,
+            since: jiff::Timestamp::UNIX_EPOCH,
+            lapsed: false,
+        };
         self.liveness.0.insert(node.into(), if is_lost { lost } else { NodeLiveness::Live });
         if is_lost {
             self.silent.entry(node.into()).or_insert(self.now_ms - 1000);

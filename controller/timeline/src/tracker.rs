@@ -88,7 +88,7 @@ impl Tracker {
     pub fn add_lost(&mut self, pod: &Pod, next: Step, since_ms: Option<i64>) {
         let uid = &pod.identity.uid;
         self.lost.push(uid.clone());
-        self.origins.insert(pod.spare_for.as_deref().unwrap_or(uid).to_owned());
+        self.origins.insert(pod.replica_id().to_owned());
         if pod.ready.as_ref().is_some_and(|ready| ready.holds || ready.reason.as_deref() == Some(NODE_LOST)) {
             self.pods.insert(uid.clone(), Progress { next, since_ms, named: None });
         }

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
 use skiff_api::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
 use skiff_api::quantity::Quantity;
+use skiff_api::suspicion::SUSPECTED;
 use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,6 +62,10 @@ pub struct Pod {
     pub disrupted: Option<Box<Condition>>,
     /// Whether `PodScheduled` is false.
     pub is_unschedulable: bool,
+    /// Whether it has the condition `skiff.dev/Suspected`: its node has probably failed.
+    pub is_suspected: bool,
+    /// Whether a container mounts a `hostPath` volume for writing.
+    pub writes_host_path: bool,
     /// The annotation `skiff.dev/failover`.
     pub failover: Option<Arc<str>>,
     pub lease: Lease,
@@ -237,6 +242,7 @@ impl Row for Pod {
         let ready = condition("Ready");
         let disrupted = condition("DisruptionTarget").filter(|target| target.holds).map(Box::new);
         let volumes = std::mem::take(&mut spec.volumes);
+        let writes_host_path = spec.take_mounts().iter().any(|mount| mount.writes_host_path(&volumes));
         apply_pending_resize(&mut spec, &status);
         let spare_for = rest.annotations.get(SPARE_FOR).map(|uid| uid.as_str().into());
         if spare_for.is_some() {
@@ -268,6 +274,8 @@ impl Row for Pod {
             was_ready: ready.as_ref().is_some_and(|ready| ready.holds || is_later(ready.since, status.start_time)),
             ready,
             disrupted,
+            is_suspected: is(SUSPECTED, "True"),
+            writes_host_path,
             is_unschedulable: is("PodScheduled", "False"),
             phase: shared.strings.intern(if status.phase.is_empty() { "Pending".to_owned() } else { status.phase }),
             identity,
@@ -288,6 +296,11 @@ impl Pod {
 
     pub fn is_ready(&self) -> bool {
         self.ready.as_ref().is_some_and(|ready| ready.holds)
+    }
+
+    /// The UID that a pod shares with its spares: that of the first of them.
+    pub fn replica_id(&self) -> &str {
+        self.spare_for.as_deref().unwrap_or(&self.identity.uid)
     }
 
     pub fn is_deleting(&self) -> bool {

@@ -58,13 +58,35 @@ pub struct PodSpec {
     pub(crate) resource_claims: Vec<DeviceClaim>,
 }
 
-/// The PVC-related fields of a volume.
+impl PodSpec {
+    /// Moves out the mounts of all containers. Their names differ between the pods of one template.
+    pub(crate) fn take_mounts(&mut self) -> Vec<Mount> {
+        let containers = self.containers.iter_mut().chain(&mut self.init_containers);
+        containers.flat_map(|container| std::mem::take(&mut container.volume_mounts)).collect()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Mount {
+    name: String,
+    read_only: bool,
+}
+
+impl Mount {
+    pub fn writes_host_path(&self, volumes: &[Volume]) -> bool {
+        !self.read_only && volumes.iter().any(|volume| volume.name == self.name && volume.host_path.is_some())
+    }
+}
+
+/// The fields of a volume that show where its data is.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Volume {
     name: String,
     persistent_volume_claim: Option<Claim>,
     ephemeral: Option<Ephemeral>,
+    host_path: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -107,6 +129,8 @@ pub struct Container {
     pub resources: Option<ResourceRequirements>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart_policy: Option<String>,
+    #[serde(skip_serializing)]
+    pub(crate) volume_mounts: Vec<Mount>,
 }
 
 // It contains no floats, so equality is reflexive.

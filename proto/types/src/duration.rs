@@ -10,6 +10,8 @@ pub enum InvalidDuration {
     Negative(String),
     #[error("{0:?} is too long")]
     TooLong(String),
+    #[error("{0:?} is too short; use {1:?} or more")]
+    TooShort(String, Duration),
 }
 
 /// Parses a duration with units. Its milliseconds fit in a `u64`.

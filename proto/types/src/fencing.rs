@@ -18,6 +18,11 @@ crate::message_error! {
 
 /// The annotation by which a pod or a namespace chooses its [`Failover`].
 pub const FAILOVER: &str = "skiff.dev/failover";
+/// The value of [`FAILOVER`] by which a replica with a writable `hostPath` accepts a spare.
+pub const SPARE: &str = "spare";
+/// The annotation of a silent Node, which gets no new lease. It is not a condition because a 0.2 server would drop that
+/// with the node's next report, and only the leader may remove it.
+pub const LEASE_WITHHELD: &str = "skiff.dev/lease-withheld";
 /// The annotation of a pod that must run under a lease. Each request has a new value, so that a stale condition
 /// confirms no later one.
 pub const LEASE: &str = "skiff.dev/lease";
@@ -69,8 +74,12 @@ pub const LAPSED_MS: u64 = LEASE_MS + 500;
 /// Source: Kubernetes documentation, "Well-Known Labels, Annotations and Taints".
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-/// Whether a Node is tainted as unreachable. Its pods are moved only while it is, and it gets no new lease until the
-/// taint is removed.
+/// Whether a Node is marked to get no new lease. Its fenced pods are moved only while it is.
+pub fn is_lease_withheld(node: &Node) -> bool {
+    annotation(node, LEASE_WITHHELD).is_some() || is_unreachable(node)
+}
+
+/// Whether a Node is tainted as unreachable.
 pub fn is_unreachable(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     taints.into_iter().flatten().any(|taint| taint.key == UNREACHABLE)

@@ -17,5 +17,6 @@ pub mod meta;
 pub mod node_labels;
 pub mod quantity;
 pub mod read;
+pub mod suspicion;
 pub mod taints;
 pub mod yaml;

@@ -3,7 +3,7 @@
 use super::accessors::{app, is_active};
 use super::{ADDRESSES, BUDGET, PLAN_MS, QUOTA, Violation};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_view::{Change, Key, View};
+use skiff_view::{Change, Key, Pod, View};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -14,6 +14,8 @@ pub struct Limits {
     pub evicted: Vec<(Key, String)>,
     /// By namespace and app: when a ready pod was last lost for another reason.
     disturbed_ms: BTreeMap<(String, String), i64>,
+    /// By UID: when a pod was last suspected.
+    suspected_ms: BTreeMap<String, i64>,
     /// When each quota took effect.
     quotas_ms: BTreeMap<Key, i64>,
 }
@@ -28,10 +30,13 @@ impl Limits {
         let key = &change.key;
         let (old, new) = (before.pods.get(key), after.pods.get(key));
         if let Some(old) = old.filter(|p| p.is_ready() && is_active(p))
-            && new.is_none_or(|p| !p.is_ready() || !is_active(p))
+            && new.is_none_or(|p| !p.is_ready() || p.is_suspected || !is_active(p))
             && !self.evicted.iter().any(|(evicted, _)| evicted == key)
         {
             self.disturbed_ms.insert((key.namespace.clone(), app(old).to_owned()), now_ms);
+        }
+        if let Some(old) = old.filter(|pod| pod.is_suspected) {
+            self.suspected_ms.insert(old.identity.uid.clone(), now_ms);
         }
         match old {
             None => self.quota(after, key, now_ms),
@@ -41,7 +46,13 @@ impl Limits {
 
     /// Checks that a new pod was within quota.
     fn quota(&mut self, view: &View, pod: &Key, now_ms: i64) -> Result<(), Violation> {
-        let count = view.pods.namespace(&pod.namespace).filter(|(_, pod)| !pod.is_finished()).count() as i64;
+        // A suspected pod leaves its share to its spare.
+        let is_released = |pod: &Pod| {
+            pod.is_suspected || self.suspected_ms.get(&pod.identity.uid).is_some_and(|at| !self.is_known(*at, now_ms))
+        };
+        let count =
+            view.pods.namespace(&pod.namespace).filter(|(_, pod)| !pod.is_finished() && !is_released(pod)).count()
+                as i64;
         for (key, quota) in view.resource_quotas.namespace(&pod.namespace) {
             let hard = quota.status.as_ref().and_then(|s| s.hard.as_ref()?.get("pods")?.0.parse::<i64>().ok());
             let (Some(hard), Some(since)) = (hard, self.quotas_ms.get(key)) else { continue };

@@ -56,6 +56,9 @@ impl Listener {
                     sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
+                if self.link.is_in_drill() {
+                    continue;
+                }
                 let Some(slot) = limiter.try_acquire(source_of(from.ip())) else { continue };
                 let connection = serve(tcp, tls.clone(), authorizer.clone(), routes.clone());
                 tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! Heartbeat stream to one server. Responses set the heartbeat interval and renew the fencing lease.
+//! Heartbeat stream to one server. Responses set the heartbeat interval, renew the fencing lease and request probes.
 
 use super::{Link, RETRY};
 use skiff_client::grpc;
@@ -19,6 +19,8 @@ const BEAT_MIN_MS: u64 = 50;
 const BEAT_MAX_MS: u64 = 1000;
 /// Maximum number of heartbeats awaiting a response.
 const SENT_MAX: usize = 64;
+/// Maximum number of probe results in one heartbeat.
+const REACHED_MAX: usize = 64;
 
 /// Send times of recent heartbeats by sequence number, in milliseconds since boot.
 #[derive(Default)]
@@ -50,9 +52,10 @@ impl Link {
             if let Ok(channel) = self.channel(&addr) {
                 let (send, beats) = mpsc::channel(4);
                 let (every_ms, sent) = (AtomicU64::new(BEAT_EVERY.as_millis() as u64), SendTimes::default());
+                let (report_reached, reached) = mpsc::channel(REACHED_MAX);
                 tokio::select! {
-                    _ = self.receive_responses(channel, beats, &every_ms, &sent) => {}
-                    () = self.send_beats(send, &certificate, &every_ms, &sent) => {}
+                    _ = self.receive_responses(channel, beats, &every_ms, &sent, &report_reached) => {}
+                    () = self.send_beats(send, &certificate, &every_ms, &sent, reached) => {}
                     _ = redial.changed() => {}
                 }
             }
@@ -66,6 +69,7 @@ impl Link {
         beats: mpsc::Receiver<pb::Beat>,
         every_ms: &AtomicU64,
         sent: &SendTimes,
+        reached: &mpsc::Sender<String>,
     ) -> Result<(), tonic::Status> {
         let mut responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
         while let Some(response) = responses.message().await? {
@@ -79,8 +83,18 @@ impl Link {
                 };
                 self.inner.lease.send_modify(renew);
             }
+            for node in response.probe {
+                tokio::spawn(self.clone().probe_and_report(node, reached.clone()));
+            }
         }
         Ok(())
+    }
+
+    async fn probe_and_report(self, node: String, reached: mpsc::Sender<String>) {
+        let result = self.probe(&node).await.and_then(|()| Ok(reached.try_send(node.clone())?));
+        if let Err(error) = result {
+            tracing::debug!(node, "the probe of a silent node failed: {error:#}");
+        }
     }
 
     async fn send_beats(
@@ -89,7 +103,9 @@ impl Link {
         certificate: &str,
         every_ms: &AtomicU64,
         sent: &SendTimes,
+        mut probe_results: mpsc::Receiver<String>,
     ) {
+        let mut reached = Vec::new();
         let mut now = self.inner.beat_now.subscribe();
         let mut usage = self.inner.usage.subscribe();
         usage.mark_changed();
@@ -106,6 +122,8 @@ impl Link {
                 usage: has_new_usage.then(|| usage.borrow_and_update().clone()).flatten(),
                 // The pod manager holds one receiver; each additional one belongs to a fenced pod.
                 holds: self.inner.lease.receiver_count() > 1,
+                can_probe: !self.probe_ports().is_empty(),
+                reached: std::mem::take(&mut reached),
                 responses: *self.inner.responses.lock().unwrap_or_else(std::sync::PoisonError::into_inner),
             };
             // Record the time before sending, because the servers count from arrival.
@@ -115,6 +133,7 @@ impl Link {
             }
             tokio::select! {
                 _ = now.changed() => {}
+                _ = probe_results.recv_many(&mut reached, REACHED_MAX) => {}
                 () = tokio::time::sleep(Duration::from_millis(every_ms.load(Ordering::Relaxed))) => {}
             }
         }

@@ -7,6 +7,7 @@
 mod credentials;
 mod gateway;
 mod heartbeat;
+mod indirect_probe;
 mod outage;
 mod outbox;
 mod status;
@@ -72,6 +73,8 @@ struct Inner {
     /// The Ingress response counts, which every heartbeat carries.
     responses: Mutex<Option<pb::Responses>>,
     lease: watch::Sender<Lease>,
+    /// The ports at which this agent probes others.
+    probe_ports: std::sync::OnceLock<Vec<u16>>,
     /// A drill disconnects this node from its servers until this time.
     silent_until: Mutex<Option<Instant>>,
     tokens: Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>,
@@ -135,6 +138,7 @@ impl Link {
             usage: watch::Sender::new(None),
             responses: Mutex::default(),
             lease: watch::Sender::new(Lease::default()),
+            probe_ports: Default::default(),
             silent_until: Mutex::default(),
             tokens: Mutex::default(),
             next_token: AtomicU64::new(1),
@@ -247,9 +251,13 @@ impl Link {
         self.inner.redial.send_modify(|n| *n += 1);
     }
 
+    /// Whether a drill is running. The agent then responds to no probe either, so that the node is suspected.
+    pub fn is_in_drill(&self) -> bool {
+        lock(&self.inner.silent_until).is_some_and(|until| Instant::now() < until)
+    }
+
     pub fn channel(&self, addr: &str) -> anyhow::Result<Channel> {
-        let silent = lock(&self.inner.silent_until).is_some_and(|until| Instant::now() < until);
-        anyhow::ensure!(!silent, "this node is disconnected by a drill");
+        anyhow::ensure!(!self.is_in_drill(), "this node is disconnected by a drill");
         let Inner { trust, own, gateway, servers, .. } = &*self.inner;
         let Some(server) = gateway.target(addr, &servers.borrow()) else {
             return grpc::with_trust(addr, trust, Some(own));

@@ -45,7 +45,8 @@ pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, l
             continue;
         };
         open.retain(|(_, task)| !task.is_finished());
-        if open.len() >= CONNECTIONS_MAX
+        if server.link.is_in_drill()
+            || open.len() >= CONNECTIONS_MAX
             || open.iter().filter(|(of, _)| *of == from.ip()).count() >= CONNECTIONS_PER_IP_MAX
         {
             continue;

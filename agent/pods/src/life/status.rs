@@ -359,7 +359,9 @@ impl Conditions<'_> {
     fn others(&self) -> impl Iterator<Item = &PodCondition> {
         let written = self.pod.status.as_ref().and_then(|status| status.conditions.as_ref());
         let ours = |kind: &str| {
-            OWNED_CONDITIONS.contains(&kind) || RESIZE.contains(&kind) || [RESTARTING, LEASED].contains(&kind)
+            OWNED_CONDITIONS.contains(&kind)
+                || RESIZE.contains(&kind)
+                || [RESTARTING, LEASED, skiff_types::suspicion::SUSPECTED].contains(&kind)
         };
         written.into_iter().flatten().filter(move |condition| !ours(&condition.type_))
     }

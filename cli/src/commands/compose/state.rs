@@ -37,6 +37,7 @@ pub fn status(pod: &Value) -> String {
     let state = &container["state"];
     match (state["waiting"]["reason"].as_str(), state["terminated"]["exitCode"].as_i64()) {
         _ if !pod["metadata"]["deletionTimestamp"].is_null() => "Terminating".into(),
+        _ if is_true(pod, skiff_types::suspicion::SUSPECTED) => "Running (not ready)".into(),
         (Some(reason), _) => reason.into(),
         (_, Some(code)) => format!("Exited ({code})"),
         _ if state["running"].is_null() => "Pending".into(),

@@ -62,8 +62,7 @@ pub async fn best_pod(api: &Api, word: &str, object: &Value) -> anyhow::Result<O
     let query = query(&[("labelSelector", &selector)]);
     let list = api.get(&format!("/api/v1/namespaces/{}/pods{query}", encode(&api.namespace))).await?;
     let rank = |pod: &&Value| {
-        let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-        let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+        let is_ready = crate::commands::cluster::is_ready(pod);
         (pod["status"]["phase"] != "Running", !pod["metadata"]["deletionTimestamp"].is_null(), !is_ready)
     };
     Ok(list["items"].as_array().into_iter().flatten().min_by_key(rank).cloned())

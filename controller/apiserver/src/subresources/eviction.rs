@@ -110,7 +110,8 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
         status
     };
     let ready = |c: &Value| meta::str_at(c, &["type"]) == "Ready" && meta::str_at(c, &["status"]) == "True";
-    let is_ready = meta::list_at(pod, &["status", "conditions"]).iter().any(ready);
+    let is_ready =
+        meta::list_at(pod, &["status", "conditions"]).iter().any(ready) && skiff_api::suspicion::label(pod).is_none();
     // An unready pod can be evicted if enough others are healthy, or always, depending on the budget's policy.
     let always = meta::str_at(budget, &["spec", "unhealthyPodEvictionPolicy"]) == "AlwaysAllow";
     if !is_ready && (always || healthy >= desired && desired > 0) {

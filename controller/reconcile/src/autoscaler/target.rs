@@ -1,7 +1,7 @@
 //! An HPA's scale target: its replica count and its pods.
 
 use crate::action::Action;
-use crate::owned;
+use crate::{owned, pods};
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use skiff_api::hpa_queries::{HpaQuery, QueryResponse, QueryTarget, Reference};
 use skiff_api::kinds::split_api_version;
@@ -113,7 +113,7 @@ impl Target {
     ) -> Result<Target, String> {
         let (identity, replicas, selector) = locate(view, usage, namespace, of)?;
         let pods = view.pods.namespace(&identity.key.namespace).map(|(_, pod)| pod);
-        let pods = pods.filter(|pod| owned::matches(&selector, Some(&pod.labels))).cloned().collect();
+        let pods = pods::one_per_replica(pods.filter(|pod| owned::matches(&selector, Some(&pod.labels))).cloned());
         Ok(Target { identity, replicas, selector, pods })
     }
 

@@ -33,7 +33,9 @@ impl DaemonState<'_> {
 
     /// Deletes old pods so that new ones replace them.
     fn replace(&self, c: &Context<'_>, away: i32, plan: &mut Plan) {
-        let serves = |slot: &NodeSlot<'_>| slot.new.iter().chain(&slot.old).any(|pod| self.is_available(c, pod));
+        let serves = |slot: &NodeSlot<'_>| {
+            slot.new.iter().chain(&slot.old).any(|pod| self.is_available(c, pod) && !pod.is_suspected)
+        };
         // A node that would get no replacement retains its pod.
         let wanted = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
         let missing = wanted().filter(|slot| !serves(slot)).count();

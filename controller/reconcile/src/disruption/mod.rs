@@ -9,8 +9,7 @@ mod tests;
 
 use crate::action::{Action, Context, Plan, time, value};
 use crate::clock::after;
-use crate::owned;
-use crate::{Controller, Reads};
+use crate::{Controller, Reads, owned, pods};
 use jiff::SignedDuration;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -56,7 +55,10 @@ impl Controller for Disruption {
         let pods = selected(c.view, budget);
         let old = budget.status.clone().unwrap_or_default();
         let granted = still_granted(c, &old, &pods, &mut plan);
-        let is_healthy = |p: &Pod| !p.is_deleting() && (p.is_ready() || skiff_api::bug!("unready_pods_are_healthy"));
+        let pods = pods::one_per_replica(pods);
+        let is_healthy = |p: &Pod| {
+            !p.is_deleting() && !p.is_suspected && (p.is_ready() || skiff_api::bug!("unready_pods_are_healthy"))
+        };
         let healthy = pods.iter().filter(|p| is_healthy(p) && !granted.contains_key(&p.identity.key.name));
         let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
         let (expected, desired) = match expected_and_desired(c, budget, &pods) {

@@ -1,6 +1,6 @@
 //! Selects the pods that back a Service and computes their endpoint conditions.
 //!
-//! A pod serves while it is Ready and its node sends heartbeats. Missing heartbeats alone never remove a Service's last
+//! A pod serves while it is Ready and its node is not suspected. Missing heartbeats alone never remove a Service's last
 //! endpoints: if every ready pod is on a lost node, they all stay, so that an isolated control plane cannot break a
 //! working Service.
 
@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_api::bug;
-use skiff_view::{Key, Pod};
+use skiff_view::{Key, Lease, Pod};
 use std::sync::Arc;
 
 /// A pod that backs a Service, with its endpoint conditions.
@@ -33,24 +33,31 @@ pub(super) fn select_backends(c: &Context<'_>, service: &Service) -> Vec<Backend
         .filter(|(_, p)| p.ip.is_some() && !p.is_finished())
         .map(|(_, p)| p.clone())
         .collect();
-    let lost = |p: &Pod| p.node.as_deref().is_some_and(|n| c.liveness.lost_since(n).is_some());
-    // The pod is unready, or soon will be, only because its node is lost.
-    let only_node_lost = |p: &Pod| lost(p) && (p.is_ready() || pods::unready_reason(p) == Some(nodes::NODE_LOST));
-    let healthy = |p: &Arc<Pod>| p.is_ready() && !lost(p) && !p.is_deleting();
-    let keep_lost = !candidates.iter().any(healthy);
-    candidates
-        .into_iter()
-        .map(|pod| {
-            let serving = bug!("unready_pods_are_endpoints")
-                || (pod.is_ready() && !lost(&pod))
-                || (keep_lost && only_node_lost(&pod));
-            let terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
-            let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
-            let zone = node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned());
-            let is_published = serving || (publish_unready && !lost(&pod));
-            Backend { zone, ready: publish_all || (is_published && !terminating), serving, terminating, pod }
-        })
-        .collect()
+
+    // The pod was ready when its node last reported it.
+    let was_ready = |pod: &Pod| pod.is_ready() || pods::unready_reason(pod) == Some(nodes::NODE_LOST);
+    let is_healthy = |pod: &Pod| pod.is_ready() && !is_down(c, pod);
+    let keep_lost = !candidates.iter().any(|pod| is_healthy(pod) && !pod.is_deleting());
+
+    let backend = |pod: Arc<Pod>| {
+        let takes_traffic = bug!("unready_pods_are_endpoints") || is_healthy(&pod) || (keep_lost && was_ready(&pod));
+        let is_published = takes_traffic || (publish_unready && !is_down(c, &pod));
+        let terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
+        // An endpoint that is `serving` but neither ready nor terminating gets no traffic and keeps its own DNS name.
+        let keeps_name = pod.is_ready() && !terminating && hostname(service, &pod).is_some();
+
+        let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
+        let zone = node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned());
+        let ready = publish_all || (is_published && !terminating);
+        Backend { zone, ready, serving: takes_traffic || keeps_name, terminating, pod }
+    };
+    candidates.into_iter().map(backend).collect()
+}
+
+/// Whether the pod's node has probably failed, or has stopped the pod because its fencing lease expired.
+fn is_down(c: &Context<'_>, pod: &Pod) -> bool {
+    let is_fenced = pod.lease == Lease::Armed && pod.node.as_deref().is_some_and(|node| c.liveness.has_lapsed(node));
+    pods::is_suspected(c, pod) || is_fenced
 }
 
 /// The Service's IP families. Never empty.

@@ -142,7 +142,9 @@ fn lost_node_endpoints_are_removed_unless_all_are_lost() {
         with(vec![pod(1, "n", false, json!({}))], &["n"]),
         &["create [http=8080/TCP] 1:"],
     );
-    check("heartbeats resume", with(vec![lost(1, "n")], &[]), &["create [http=8080/TCP] 1:"]);
+    check("heartbeats resume before the pod's report", with(vec![lost(1, "n")], &[]), &["create [http=8080/TCP] 1:rs"]);
+    let disconnected = with(two(), &["n"]).at_stage(crate::Stage::Disconnected);
+    check("other nodes reach it", disconnected, &["create [http=8080/TCP] 1:rs 2:rs"]);
 }
 
 #[test]

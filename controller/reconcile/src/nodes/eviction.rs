@@ -1,8 +1,8 @@
 //! Taint-based eviction: deletes pods that do not tolerate a node's `NoExecute` taints, or whose toleration has
 //! expired.
 //!
-//! A lost node counts as tainted from the time it was detected. If more than half of the nodes are missing heartbeats,
-//! the fault is assumed to be elsewhere and those nodes' pods are not evicted.
+//! A lost node counts as tainted from the end of its grace period. If more than half of the nodes are missing
+//! heartbeats, the fault is assumed to be elsewhere and those nodes' pods are not evicted.
 //!
 //! Source of the rules: Kubernetes documentation, "Taints and Tolerations", "Taint based Evictions".
 
@@ -23,17 +23,20 @@ const DEFAULT_TOLERATION: SignedDuration = SignedDuration::from_secs(300);
 /// Requeue interval while a suspected partition suspends evictions.
 const PARTITION_RECHECK: SignedDuration = SignedDuration::from_secs(1);
 
-pub fn plan(c: &Context<'_>, node: &Node, lost: Option<Timestamp>, plan: &mut Plan) {
-    let moves = lost.filter(|_| !c.liveness.is_partitioned() || bug!("partition_ignored"));
-    if lost.is_some() && moves.is_none() {
+pub fn plan(c: &Context<'_>, node: &Node, plan: &mut Plan) {
+    let is_silent = c.liveness.stage(name(node)).is_some();
+    let may_move = is_silent && (!c.liveness.is_partitioned() || bug!("partition_ignored"));
+    if is_silent && !may_move {
         plan.requeue_at(after(c.now, PARTITION_RECHECK));
     }
-    let taints = taints(node, moves);
-    if taints.is_empty() {
+
+    let taints = taints(node, c.liveness.unreachable_since(name(node)).filter(|_| may_move));
+    if taints.is_empty() && !may_move {
         return;
     }
+
     for (_, pod) in c.view.pods_on(name(node)) {
-        if moves.is_some() && fenced::plan(c, node, pod, plan) || !pods::is_active(pod) {
+        if may_move && fenced::plan(c, node, pod, plan) || !pods::is_active(pod) {
             continue;
         }
         match evict_at(pod, &taints) {
@@ -96,7 +99,7 @@ fn evict(c: &Context<'_>, node: &Node, pod: &Pod, taint: &Taint, plan: &mut Plan
 mod tests {
     use super::*;
     use crate::Controller as _;
-    use crate::action::{Liveness, NodeLiveness, Settings};
+    use crate::{Liveness, NodeLiveness, Settings, Stage};
     use skiff_json::{Value, json};
     use skiff_view::{Key, View};
 
@@ -128,7 +131,13 @@ mod tests {
     /// Whether the pod is evicted and whether the key is requeued, `after_ms` after second 1000.
     fn planned(view: &View, lost: usize, after_ms: i64) -> (bool, bool) {
         let since = Timestamp::from_second(1000).unwrap();
-        let state = |n| if n < lost { NodeLiveness::Lost { since, lapsed: false } } else { NodeLiveness::Live };
+        let state = |n| {
+            if n < lost {
+                NodeLiveness::Silent { stage: Stage::Unreachable, since, lapsed: false }
+            } else {
+                NodeLiveness::Live
+            }
+        };
         let liveness = Liveness((0..view.nodes.len()).map(|n| (format!("n{n}"), state(n))).collect());
         let now = since + SignedDuration::from_millis(after_ms);
         let settings = Settings {

@@ -7,7 +7,7 @@ use crate::failover::{Policy, Wait, policy};
 use crate::pods;
 use k8s_openapi::api::core::v1::Node;
 use skiff_api::bug;
-use skiff_api::fencing::{FENCES, annotation, is_unreachable};
+use skiff_api::fencing::{FENCES, annotation, is_lease_withheld};
 use skiff_view::{Key, Lease, Pod};
 
 /// Plans for one pod of a lost node. True if the pod is fenced: then its tolerations do not apply.
@@ -20,8 +20,8 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
     };
     let cause = match policy {
         Policy::Fence if is_leased => {
-            // The node gets no new lease until the taint is removed, which is planned only after these writes.
-            let has_expired = c.liveness.has_lapsed(name(node)) && is_unreachable(node);
+            // The node gets no new lease until the mark is removed, which is planned only after these writes.
+            let has_expired = c.liveness.has_lapsed(name(node)) && is_lease_withheld(node);
             if has_expired || bug!("moved_before_the_lease_ends") {
                 move_pod(c, node, pod, plan);
             }
@@ -31,7 +31,7 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
         Policy::Spare | Policy::Wait(Wait::BelongsToNode) => return false,
         Policy::Wait(cause) => cause.to_string(),
     };
-    if pods::is_active(pod) {
+    if pods::is_active(pod) && c.liveness.lost_since(name(node)).is_some() {
         let message = format!("Node {} stopped sending heartbeats. The pod is not replaced: {cause}", name(node));
         plan.actions.extend(pods::event(pod, true, "NotMoved", message).once(c.view));
     }

@@ -4,7 +4,7 @@
 use crate::action::{Action, Context, Plan};
 use crate::failover::{Policy, namespace_annotation, policy};
 use crate::{Controller, Reads, pods};
-use skiff_api::fencing::{FAILOVER, Failover, LEASE};
+use skiff_api::fencing::{FAILOVER, Failover, LEASE, SPARE};
 use skiff_json::json;
 use skiff_view::{Change, Key, Lease, Pod, View};
 
@@ -39,8 +39,10 @@ impl Controller for Leases {
         let Some(pod) = c.view.pods.get(key).filter(|pod| pod.node.is_some() && pods::is_active(pod)) else {
             return plan;
         };
-        warn_of_unknown_policy(c.view, pod, &mut plan);
-        let wanted = policy(c.view, c.settings.stateful_failover, pod) == Policy::Fence;
+        let policy = policy(c.view, c.settings.stateful_failover, pod);
+        warn_of_ignored_policy(c.view, pod, &policy, &mut plan);
+
+        let wanted = policy == Policy::Fence;
         if wanted != (pod.lease != Lease::None) {
             // No two requests for a pod have the same resourceVersion.
             let request = wanted.then_some(&pod.identity.resource_version);
@@ -54,10 +56,17 @@ impl Controller for Leases {
 /// In clusters up to this size, every node change enqueues all pods.
 const SMALL_CLUSTER: usize = 16;
 
-fn warn_of_unknown_policy(view: &View, pod: &Pod, plan: &mut Plan) {
+fn warn_of_ignored_policy(view: &View, pod: &Pod, policy: &Policy, plan: &mut Plan) {
     for (owner, value) in [("pod", pod.failover.as_deref()), ("namespace", namespace_annotation(view, pod))] {
-        if let Some(Err(why)) = value.map(str::parse::<Failover>) {
-            let message = format!("The annotation {FAILOVER} of the {owner} is ignored: {why}");
+        let problem = match value {
+            Some(SPARE) if owner == "pod" => {
+                (*policy != Policy::Spare).then(|| "only a replica that may run twice gets a spare".to_owned())
+            }
+            value => value.and_then(|text| text.parse::<Failover>().err()).map(|error| error.to_string()),
+        };
+
+        if let Some(problem) = problem {
+            let message = format!("The annotation {FAILOVER} of the {owner} is ignored: {problem}");
             plan.actions.extend(pods::event(pod, true, "InvalidFailoverPolicy", message).once(view));
         }
     }
@@ -89,6 +98,7 @@ mod tests {
         check(&["a", "b"], json!({FAILOVER: "fence", LEASE: "5"}), &[]);
         check(&["a", "b"], json!({LEASE: "5"}), &["lease null"]);
         check(&["a"], json!({FAILOVER: "fence"}), &[]);
+        check(&["a", "b"], json!({FAILOVER: "spare"}), &["InvalidFailoverPolicy"]);
         check(&["a"], json!({FAILOVER: "fence", LEASE: "5"}), &["lease null"]);
         check(&["a", "b"], json!({FAILOVER: "Fenced"}), &["InvalidFailoverPolicy"]);
     }

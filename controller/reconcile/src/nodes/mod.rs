@@ -1,11 +1,13 @@
 //! Node lifecycle controller: maintains condition taints and marks nodes that stop sending heartbeats. See [`eviction`]
-//! for pod eviction and [`subnets`] for pod CIDR allocation.
+//! for pod eviction, [`suspicion`] for the time before the grace period ends, and [`subnets`]
+//! for pod CIDR allocation.
 
 mod eviction;
 mod fenced;
 mod leases;
 mod object;
 mod subnets;
+mod suspicion;
 #[cfg(test)]
 mod tests;
 
@@ -14,11 +16,11 @@ use crate::{Controller, Reads};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use skiff_api::fencing::UNREACHABLE;
-use skiff_view::{Change, Key, Pod, View};
+use skiff_view::{Change, Key, View};
 use std::sync::Arc;
 
 pub(crate) use leases::Leases;
-pub use object::resource;
+pub use object::{NODE_LOST, resource};
 use object::{NOT_READY, TTL, event, name};
 pub(crate) use subnets::Subnets;
 
@@ -49,25 +51,28 @@ impl Controller for Nodes {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(node) = c.view.nodes.get(key) else { return plan };
-        let lost = c.liveness.lost_since(&key.name);
-        if let Some(since) = lost {
-            mark_unknown(c, node, since, &mut plan);
-        }
+        let unreachable_since = c.liveness.unreachable_since(&key.name);
+
+        sync_conditions(c, node, unreachable_since, &mut plan);
         if !subnets::awaits_cidr(c, node) && !ensure_ttl_annotation(node, &mut plan) {
-            sync_taints(c, node, lost.is_some(), &mut plan);
+            sync_taints(c, node, unreachable_since.is_some(), &mut plan);
         }
-        if lost.is_some() {
-            for (_, pod) in c.view.pods_on(&key.name) {
-                mark_unready(c, pod, &mut plan);
+        plan.actions.extend(suspicion::lease_mark(c, node));
+        plan.actions.extend(suspicion::invalid_timeout_event(c, node));
+
+        for (_, pod) in c.view.pods_on(&key.name) {
+            let unready = (unreachable_since.is_some() && pod.is_ready()).then(|| unready_condition(c));
+            let suspected = suspicion::pod_condition(c, node, pod, &mut plan);
+            let conditions: Vec<_> = unready.into_iter().chain(suspected).collect();
+            if !conditions.is_empty() {
+                plan.push(Action::Conditions { object: pod.identity.clone(), conditions });
             }
         }
-        eviction::plan(c, node, lost, &mut plan);
+
+        eviction::plan(c, node, &mut plan);
         plan
     }
 }
-
-/// The Ready condition reason of a pod that is unready only because its node is lost.
-pub const NODE_LOST: &str = "NodeLost";
 
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const MEMORY: &str = "node.kubernetes.io/memory-pressure";
@@ -79,11 +84,11 @@ pub fn is_ready(node: &Node) -> bool {
     ready_status(node) == Some("True")
 }
 
-/// The time at which the node became Ready.
+/// The time at which the node became Ready, or last returned from silence.
 pub(crate) fn ready_since(node: &Node) -> Option<Timestamp> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     let ready = conditions.iter().find(|c| c.type_ == "Ready" && c.status == "True")?;
-    ready.last_transition_time.as_ref().map(|time| time.0)
+    ready.last_transition_time.as_ref().map(|time| time.0).max(suspicion::changed_at(node))
 }
 
 fn ready_status(node: &Node) -> Option<&str> {
@@ -102,13 +107,32 @@ fn ensure_ttl_annotation(node: &Arc<Node>, plan: &mut Plan) -> bool {
     true
 }
 
-/// Sets the node's conditions to Unknown, because its agent no longer reports.
-fn mark_unknown(c: &Context<'_>, node: &Arc<Node>, since: Timestamp, plan: &mut Plan) {
-    if ready_status(node) == Some("Unknown") {
+/// Writes the conditions that the leader reports on behalf of a silent node.
+fn sync_conditions(c: &Context<'_>, node: &Node, unreachable_since: Option<Timestamp>, plan: &mut Plan) {
+    let suspicion = suspicion::node_condition(c, node);
+    let unknown_since = unreachable_since.filter(|_| ready_status(node) != Some("Unknown"));
+    if suspicion.is_none() && unknown_since.is_none() {
         return;
     }
-    let mut changed = (**node).clone();
+
+    let mut changed = node.clone();
     let conditions = changed.status.get_or_insert_default().conditions.get_or_insert_default();
+    let mut events = Vec::new();
+    if let Some(since) = unknown_since {
+        mark_unknown(c, conditions, since);
+        events.push(event(node, true, "NodeNotReady", format!("Node {} stopped sending heartbeats", name(node))));
+    }
+    if let Some((condition, event)) = suspicion {
+        set_condition(conditions, condition);
+        events.push(event);
+    }
+
+    plan.push(Action::Update { resource: resource(), object: value(&changed), subresource: Some("status") });
+    plan.actions.extend(events);
+}
+
+/// Sets the standard conditions to Unknown, because the agent no longer reports.
+fn mark_unknown(c: &Context<'_>, conditions: &mut Vec<NodeCondition>, since: Timestamp) {
     for type_ in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
         let heartbeat = conditions.iter().find(|o| o.type_ == type_).and_then(|o| o.last_heartbeat_time.clone());
         let unknown = NodeCondition {
@@ -119,13 +143,16 @@ fn mark_unknown(c: &Context<'_>, node: &Arc<Node>, since: Timestamp, plan: &mut 
             last_heartbeat_time: heartbeat.or_else(|| Some(time(since))),
             last_transition_time: Some(time(c.now)),
         };
-        match conditions.iter_mut().find(|o| o.type_ == type_) {
-            Some(condition) => *condition = unknown,
-            None => conditions.push(unknown),
-        }
+        set_condition(conditions, unknown);
     }
-    plan.push(Action::Update { resource: resource(), object: value(&changed), subresource: Some("status") });
-    plan.push(event(node, true, "NodeNotReady", format!("Node {} stopped sending heartbeats", name(node))));
+}
+
+/// A new condition goes first, because scripts read `Ready` as the last one.
+fn set_condition(conditions: &mut Vec<NodeCondition>, new: NodeCondition) {
+    match conditions.iter_mut().find(|old| old.type_ == new.type_) {
+        Some(old) => *old = new,
+        None => conditions.insert(0, new),
+    }
 }
 
 /// Syncs the node's condition taints with its state.
@@ -178,16 +205,12 @@ fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
     }
 }
 
-fn mark_unready(c: &Context<'_>, pod: &Pod, plan: &mut Plan) {
-    if !pod.is_ready() {
-        return;
-    }
-    let unready = skiff_json::json!({
+fn unready_condition(c: &Context<'_>) -> skiff_json::Value {
+    skiff_json::json!({
         "type": "Ready",
         "status": "False",
         "reason": NODE_LOST,
         "message": "The node stopped sending heartbeats",
         "lastTransitionTime": time(c.now),
-    });
-    plan.push(Action::Conditions { object: pod.identity.clone(), conditions: vec![unready] });
+    })
 }

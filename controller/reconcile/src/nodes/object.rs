@@ -6,6 +6,10 @@ use skiff_view::{Key, Resource};
 
 pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
+/// The reason of the pod conditions that the leader sets for a lost node. An agent that sees it sends the pod's status
+/// again.
+pub const NODE_LOST: &str = "NodeLost";
+
 pub fn resource() -> Resource {
     Resource::new("", "v1", "nodes")
 }
@@ -17,8 +21,12 @@ pub(super) fn name(node: &Node) -> &str {
 }
 
 pub(super) fn event(node: &Node, warning: bool, reason: &'static str, message: String) -> Action {
+    Action::Event(note(node, warning, reason, message))
+}
+
+pub(super) fn note(node: &Node, warning: bool, reason: &'static str, message: String) -> EventNote {
     let uid = node.metadata.uid.clone().unwrap_or_default();
-    Action::Event(EventNote {
+    EventNote {
         resource: resource(),
         kind: "Node".into(),
         key: Key::new("", name(node)),
@@ -26,5 +34,5 @@ pub(super) fn event(node: &Node, warning: bool, reason: &'static str, message: S
         warning,
         reason,
         message,
-    })
+    }
 }

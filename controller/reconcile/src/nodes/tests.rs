@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::testing::{World, merge, object};
+use crate::{NodeLiveness, Stage};
+use skiff_api::fencing::LEASE_WITHHELD;
+use skiff_api::suspicion::SUSPECTED;
 use skiff_json::{Value, json};
 
 /// A Ready node with a pod CIDR and the TTL annotation.
@@ -97,8 +100,10 @@ fn lost_node_becomes_unknown_and_its_pods_unready() {
     assert_eq!(seen[0], "update nodes n/status");
     assert_eq!(seen[1], "warning Node n NodeNotReady: Node n stopped sending heartbeats");
     assert!(seen.contains(&"update pods d/p/status".to_owned()), "{seen:?}");
-    let unknown = || node("n", json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}));
-    let seen = lines(unknown(), pod("False"), true);
+    let reported = |ready: &str| json!([{"type": "Ready", "status": ready}, {"type": SUSPECTED, "status": "True"}]);
+    let mut marked = pod("False");
+    marked["status"]["conditions"] = reported("False");
+    let seen = lines(node("n", json!({"status": {"conditions": reported("Unknown")}})), marked, true);
     assert!(!seen.iter().any(|l| l.contains("/status") || l.contains("NodeNotReady")), "already reported: {seen:?}");
     assert!(lines(node("n", json!({})), pod("True"), false).is_empty(), "the node sends heartbeats");
 }
@@ -113,4 +118,53 @@ fn node_and_pod_changes_enqueue_the_node() {
     assert_eq!(world.affected_keys(&Nodes, &change), "n", "it may be lost already");
     let change = world.remove(&pod("n"));
     assert_eq!(world.affected_keys(&Nodes, &change), "");
+}
+
+/// The writes for a Ready node and its Ready pod, which have these values of Skiff's own condition.
+fn suspicion_writes(state: NodeLiveness, of_node: (&str, &str), of_pod: &str) -> Vec<String> {
+    let conditions = |(status, since): (&str, &str)| json!([{"type": SUSPECTED, "status": status, "lastTransitionTime": since}, {"type": "Ready", "status": "True"}]);
+    let mut silent = node("n", json!({"status": {"conditions": conditions(of_node)}}));
+    if of_node.0 != "False" {
+        silent["metadata"]["annotations"][LEASE_WITHHELD] = "true".into();
+    }
+    let impatient = json!([{"operator": "Exists", "tolerationSeconds": 0}]);
+    let pod = json!({"spec": {"nodeName": "n", "tolerations": impatient},
+        "status": {"conditions": conditions((of_pod, of_node.1))}});
+
+    let objects = [silent, node("x", json!({})), object("v1", "Pod", "p", pod)];
+    let mut world = World::of(objects).with_lost_nodes(&[]);
+    world.liveness.0.insert("n".into(), state);
+
+    let statuses = |all: &[Value]| all.iter().map(|one| one["status"].as_str().unwrap()).collect::<Vec<_>>().join(",");
+    let describe = |action: Action| match action {
+        Action::Update { object, subresource: Some("status"), .. } => {
+            Some(format!("node {}", statuses(object["status"]["conditions"].as_array().unwrap())))
+        }
+        Action::Patch { patch, .. } => {
+            Some(format!("withheld {}", !patch["metadata"]["annotations"][LEASE_WITHHELD].is_null()))
+        }
+        Action::Conditions { conditions, .. } => Some(format!("pod {}", statuses(&conditions))),
+        Action::Event(_) | Action::UniqueEvent(_) => None,
+        other => panic!("unexpected write: {other:?}"),
+    };
+    world.plan(&Nodes, "n").actions.into_iter().filter_map(describe).collect()
+}
+
+#[test]
+fn only_skiffs_own_marks_change_during_the_grace_period() {
+    let check = |what: &str, state, of_node, of_pod, expect: &[&str]| {
+        assert_eq!(suspicion_writes(state, of_node, of_pod), expect, "{what}");
+    };
+    let silent = |stage| NodeLiveness::Silent { stage, since: Timestamp::UNIX_EPOCH, lapsed: true };
+    let healthy = ("False", "1970-01-01T00:00:00Z");
+    let suspected = ("True", "1970-01-01T00:00:00Z");
+    let just_returned = ("False", "1970-01-01T00:16:39Z");
+
+    check("suspected", silent(Stage::Suspected), healthy, "False", &["node True,True", "withheld true", "pod True"]);
+    check("disconnected", silent(Stage::Disconnected), healthy, "False", &["node Unknown,True", "withheld true"]);
+    check("a new leader waits", NodeLiveness::Awaited, suspected, "True", &[]);
+    check("a probe does not end suspicion", silent(Stage::Disconnected), suspected, "True", &[]);
+    check("a heartbeat does", NodeLiveness::Live, suspected, "True", &["node False,True", "withheld false"]);
+    check("the pod waits for its report", NodeLiveness::Live, just_returned, "True", &[]);
+    check("but not for ever", NodeLiveness::Live, healthy, "True", &["pod False"]);
 }

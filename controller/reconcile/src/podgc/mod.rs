@@ -79,10 +79,11 @@ impl Controller for OrphanedPods {
     }
 }
 
-/// Whether the node has the out-of-service taint and is not Ready.
+/// Whether the node has the out-of-service taint and is not Ready, or is suspected.
 fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
-    !is_ready(node) && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
+    let is_down = !is_ready(node) || skiff_api::suspicion::is_suspected(node);
+    is_down && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
 /// Finishes a deletion that a server began before it crashed, and that no node will finish.

@@ -16,7 +16,6 @@ use crate::{Controller, Reads, backoff, pods, replica_failure};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use rank::related_per_node;
 use skiff_api::bug;
-use skiff_api::fencing::is_unreachable;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use spares::Replica;
 use status::status;
@@ -76,7 +75,7 @@ pub fn resource() -> Resource {
 
 /// If the node is lost, the sets of one kind that have pods on it.
 fn owners_on_lost_node(view: &View, node: &Key, workload: &Workload) -> Vec<Key> {
-    if !view.nodes.get(node).is_some_and(|node| is_unreachable(node)) {
+    if !view.nodes.get(node).is_some_and(|node| spares::is_marked_lost(node)) {
         return Vec::new();
     }
     let owner = |(key, pod): (&Key, &Arc<Pod>)| {

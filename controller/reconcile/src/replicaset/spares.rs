@@ -10,8 +10,9 @@ use crate::clock::after;
 use crate::failover::{Policy, policy};
 use crate::{nodes, parent, pods};
 use jiff::{SignedDuration, Timestamp};
-use skiff_api::bug;
+use k8s_openapi::api::core::v1::Node;
 use skiff_api::fencing::{SPARE_FOR, is_unreachable};
+use skiff_api::{bug, suspicion};
 use skiff_view::{Key, Pod};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ impl Replica {
     pub fn group(active: Vec<Arc<Pod>>) -> Vec<Replica> {
         let mut groups = BTreeMap::<String, Vec<Arc<Pod>>>::new();
         for pod in active {
-            groups.entry(origin(&pod).to_owned()).or_default().push(pod);
+            groups.entry(pod.replica_id().to_owned()).or_default().push(pod);
         }
         let replica = |mut pods: Vec<Arc<Pod>>| {
             pods.sort_by_key(|pod| (pod.spare_for.is_some(), pod.created));
@@ -43,24 +44,23 @@ impl Replica {
     }
 }
 
-/// The uid of the first pod of a replica.
-fn origin(pod: &Pod) -> &str {
-    pod.spare_for.as_deref().unwrap_or(&pod.identity.uid)
+/// Whether the Node object shows that the node is lost. A 0.2 leader sets only the taint.
+pub(super) fn is_marked_lost(node: &Node) -> bool {
+    suspicion::is_suspected(node) || is_unreachable(node)
 }
 
 /// Whether the pod's node is lost, or not yet known to be back.
 fn is_on_lost_node(c: &Context<'_>, pod: &Pod) -> bool {
     pod.node.as_deref().is_some_and(|name| {
-        c.liveness.lost_since(name).is_some()
-            || c.view.nodes.get(&Key::new("", name)).is_none_or(|node| is_unreachable(node))
+        pods::is_suspected(c, pod) || c.view.nodes.get(&Key::new("", name)).is_none_or(|node| is_marked_lost(node))
     })
 }
 
-/// When a pod needs a spare. The node must have its taint by then, or the spare could be scheduled to it.
+/// When a pod needs a spare. The node must be marked by then, or the spare could be scheduled to it.
 fn spare_due(c: &Context<'_>, pod: &Pod) -> Option<Timestamp> {
     let name = pod.node.as_deref()?;
-    let is_tainted = c.view.nodes.get(&Key::new("", name)).is_some_and(|node| is_unreachable(node));
-    let since = c.liveness.lost_since(name).filter(|_| is_tainted && !c.liveness.is_partitioned())?;
+    let is_marked = c.view.nodes.get(&Key::new("", name)).is_some_and(|node| is_marked_lost(node));
+    let since = c.liveness.lost_since(name).filter(|_| is_marked && !c.liveness.is_partitioned())?;
     Some(after(since, SignedDuration::from_millis(c.settings.eviction_grace_ms)))
 }
 
@@ -105,7 +105,7 @@ impl ReplicaSetState<'_> {
         match spare_due(c, last) {
             Some(due) if due <= c.now => {
                 let mut object = self.parent.pod(template);
-                object["metadata"]["annotations"][SPARE_FOR] = origin(last).into();
+                object["metadata"]["annotations"][SPARE_FOR] = last.replica_id().into();
                 let (name, node) = (&last.identity.key.name, last.node.as_deref().unwrap_or_default());
                 let message = format!("Created spare pod * for {name}: node {node} stopped sending heartbeats");
                 let announce = Some(self.parent.note("SpareCreated", message));

@@ -28,10 +28,10 @@ impl StatefulSetState<'_> {
         number >= self.first_updated() && pod.labels.get(REVISION) != Some(&self.updated.name)
     }
 
-    /// Whether the pod is available and not terminating. Requeues if it only needs more time.
+    /// Whether the pod is available, and neither terminating nor suspected. Requeues if it only needs more time.
     pub fn serves(&self, c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
         match pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)) {
-            Ok(()) => !pod.is_deleting(),
+            Ok(()) => !pod.is_deleting() && !pod.is_suspected,
             Err(at) => {
                 at.into_iter().for_each(|at| plan.requeue_at(at));
                 false
@@ -156,7 +156,9 @@ impl StatefulSetState<'_> {
         let mut budget = self.update_budget(c, plan);
         for (number, pod) in self.pods.range(self.wanted.clone()).rev() {
             let serves = self.serves(c, pod, plan);
-            if pods::is_active(pod) && self.is_outdated(*number, pod) && budget.try_take(pod, serves) {
+            // A silent node could not replace the pod, so the update waits for the grace period.
+            let is_in_doubt = pod.is_suspected && pod.is_ready();
+            if pods::is_active(pod) && !is_in_doubt && self.is_outdated(*number, pod) && budget.try_take(pod, serves) {
                 self.remove(pod, plan);
             }
         }

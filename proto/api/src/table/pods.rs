@@ -105,6 +105,9 @@ impl State {
             state.restarts = of_sidecars;
             state.run(pod);
         }
+        if let Some(suspicion) = crate::suspicion::label(pod).filter(|_| !matches!(phase, "Succeeded" | "Failed")) {
+            state.summary = suspicion.into();
+        }
         if meta::is_being_deleted(pod) {
             if reason == "NodeLost" {
                 state.summary = "Unknown".into();
