@@ -8,19 +8,25 @@ use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use anyhow::{Context as _, bail, ensure};
-use skiff_api::fencing::{Failover, LAPSED_MS};
+use skiff_api::admission::quota;
+use skiff_api::fencing::{Failover, LAPSED_MS, is_unreachable};
+use skiff_api::quantity::Quantity;
+use skiff_api::suspicion;
 use skiff_client::Api;
 use skiff_json::Value;
-use skiff_reconcile::failover::{Policy, policy};
+use skiff_reconcile::failover::{Policy, Wait, policy};
 use skiff_scheduler::Decision;
-use skiff_view::{Key, Lease, Pod};
+use skiff_view::{Key, Lease, Pod, View};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Failure detection time plus the default grace before replacement pods start.
-const REPLACED_MS: u64 = 1000 + 500;
+/// The default time from a node's suspicion to its spares.
+const SPARE_GRACE: Duration = Duration::from_millis(500);
+/// The resources that decide whether a pod is replaced.
+const POLICY_RESOURCES: [(&str, &str); 4] =
+    [("apps", "deployments"), ("apps", "replicasets"), ("", "replicationcontrollers"), ("", "resourcequotas")];
 /// The default and maximum estimates of a pod's start time.
 const START_S: i64 = 1;
 const START_MAX_S: i64 = 60;
@@ -80,9 +86,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
 /// Predicts the outcome for each pod of the node.
 pub(crate) async fn predict(api: &Api, node: &str) -> anyhow::Result<Vec<Row>> {
-    let mut cluster = WhatIf::load(api).await?;
-    ensure!(cluster.view.nodes.get(&Key::new("", node)).is_some(), "there is no node {node}");
-    plan(&mut cluster, node)
+    plan(&mut WhatIf::load_with(api, &POLICY_RESOURCES).await?, node)
 }
 
 /// Disconnects the node, and returns each row's recovery time once the node is Ready again. The agent ends the drill
@@ -135,42 +139,95 @@ async fn serving(api: &Api, rows: &[Row], node: &str) -> anyhow::Result<Vec<(usi
 
 /// Simulates the scheduler's decisions for the node's pods after its loss.
 fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
-    let there = cluster.pods_on(node);
-    let mut stays: Vec<Option<String>> = there.iter().map(|(_, pod)| no_replacement_reason(cluster, pod)).collect();
-    cluster.lose(node)?;
-    for ((key, _), _) in there.iter().zip(&stays).filter(|(_, reason)| reason.is_none()) {
-        cluster.unplace(key)?;
+    cluster.suspect(node)?;
+    let own_timeout = cluster.view.nodes.get(&Key::new("", node)).and_then(|node| suspicion::timeout_of(node)?.ok());
+    let spare_after = own_timeout.unwrap_or(suspicion::TIMEOUT_MIN) + SPARE_GRACE;
+
+    let mut replacements = Vec::new();
+    for (key, pod) in cluster.pods_on(node) {
+        let replacement = match no_replacement_reason(cluster, &pod)? {
+            Some(reason) => Err(reason),
+            None if pod.lease == Lease::Armed => {
+                cluster.unplace(&key)?;
+                Ok((key.clone(), Duration::from_millis(LAPSED_MS)))
+            }
+            None => Ok((cluster.add_spare(&key)?, spare_after)),
+        };
+        replacements.push((key, pod, replacement));
     }
+
     let decisions = cluster.decide();
-    let mut rows = Vec::new();
-    for ((key, pod), reason) in there.into_iter().zip(&mut stays) {
-        let owner = pod.identity.controller();
-        let fate =
-            reason.take().map_or_else(|| outcome(&decisions, &key, &pod, pod.lease == Lease::Armed), PodOutcome::Down);
-        rows.push(Row { owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(), pod: key, outcome: fate });
-    }
-    Ok(rows)
+    let rows = replacements.into_iter().map(|(key, pod, replacement)| Row {
+        pod: key,
+        owner: pod.identity.controller().map(|owner| owner.uid.clone()).unwrap_or_default(),
+        outcome: replacement.map_or_else(PodOutcome::Down, |(new, delay)| outcome(&decisions, &new, &pod, delay)),
+    });
+    Ok(rows.collect())
 }
 
 /// Returns why the pod would not be replaced, or `None` if it would.
-fn no_replacement_reason(cluster: &WhatIf, pod: &Pod) -> Option<String> {
+fn no_replacement_reason(cluster: &WhatIf, pod: &Pod) -> anyhow::Result<Option<String>> {
+    let view = &cluster.view;
     // The lease already reflects the servers' flag and the namespace annotation.
-    match policy(&cluster.view, Failover::Wait, pod) {
-        _ if pod.lease == Lease::Armed => None,
-        Policy::Spare => None,
-        Policy::Fence => Some("its node has not confirmed a lease for it".into()),
-        Policy::Wait(reason) => Some(reason.to_string()),
+    match policy(view, Failover::Wait, pod) {
+        _ if pod.lease == Lease::Armed => {}
+        Policy::Spare if is_pinned_by_template(view, pod) => return Ok(Some(Wait::Stays.to_string())),
+        Policy::Spare => {}
+        Policy::Fence => return Ok(Some("its node has not confirmed a lease for it".into())),
+        Policy::Wait(reason) => return Ok(Some(reason.to_string())),
     }
+
+    let silent = view.nodes.values().filter(|node| suspicion::is_silent(node) || is_unreachable(node)).count();
+    if silent > 1 && silent * 2 > view.nodes.len() {
+        return Ok(Some("no pod is replaced while more than half of the nodes are silent".into()));
+    }
+
+    quota_rejection(view, cluster.object(&pod.identity.key)?)
 }
 
-fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, is_fenced: bool) -> PodOutcome {
+/// Whether the template of the pod's ReplicaSet or ReplicationController names a node.
+fn is_pinned_by_template(view: &View, pod: &Pod) -> bool {
+    let node_name = || {
+        let owner = pod.identity.controller()?;
+        let key = Key::new(&pod.identity.key.namespace, &owner.name);
+        let template = match &*owner.kind {
+            "ReplicaSet" => view.replica_sets.get(&key)?.packed.read().spec?.template?,
+            _ => view.replication_controllers.get(&key)?.spec.clone()?.template?,
+        };
+        template.spec?.node_name
+    };
+    node_name().is_some_and(|name| !name.is_empty())
+}
+
+/// Returns why a quota would reject the pod's replacement although the pod itself no longer counts.
+fn quota_rejection(view: &View, pod: &Value) -> anyhow::Result<Option<String>> {
+    let kind = skiff_api::kinds::by_resource("", "v1", "pods").context("the kind Pod is unknown")?;
+    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
+
+    for (_, stored) in view.resource_quotas.namespace(namespace) {
+        let mut released = skiff_json::to_value(&**stored)?;
+        for (name, amount) in quota::usage(&kind, pod) {
+            if let Some(used) = Quantity::from_value(&released["status"]["used"][name.as_str()]) {
+                released["status"]["used"][name.as_str()] = (used - amount).to_string().into();
+            }
+        }
+
+        if let Err(error) = quota::charge(&released, &kind, pod, None) {
+            return Ok(Some(format!("its replacement is rejected: {error}")));
+        }
+    }
+    Ok(None)
+}
+
+/// The outcome for `pod`, whose replacement `key` is created after `delay`.
+fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, delay: Duration) -> PodOutcome {
     let about = |decision: &&Decision| match decision {
         Decision::Bind { pod, .. }
         | Decision::Preempt { pod, .. }
         | Decision::Unschedulable { pod, .. }
         | Decision::Failed { pod, .. } => pod == key,
     };
-    let gone_s = if is_fenced { LAPSED_MS } else { REPLACED_MS }.div_ceil(1000) as i64;
+    let gone_s = delay.as_secs_f64().ceil() as i64;
     match decisions.iter().find(about) {
         Some(Decision::Bind { node, .. } | Decision::Preempt { node, .. }) => {
             PodOutcome::Moves(node.clone(), gone_s + start_s(pod))
@@ -254,7 +311,7 @@ mod tests {
 POD      SERVES AGAIN  WHERE
 d/alone  with a        it has no controller. To move it in seconds, run it in a StatefulSet with the annotation skiff.dev/failover: fence
 d/db-0   after 7 s     on b
-d/large  with a        no other node takes it: 0/1 nodes are available: 1 Insufficient cpu.
+d/large  with a        no other node takes it: 0/2 nodes are available: 1 Insufficient cpu, 1 node(s) had untolerated taint(s).
 d/log    with a        it belongs to its node
 d/web    after 3 s     on b
 ";

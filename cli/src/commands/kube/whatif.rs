@@ -2,8 +2,10 @@
 
 use crate::commands::cluster::items;
 use anyhow::Context as _;
+use skiff_api::fencing::SPARE_FOR;
+use skiff_api::suspicion::SUSPECTED;
 use skiff_client::Api;
-use skiff_json::Value;
+use skiff_json::{Value, json};
 use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
@@ -31,8 +33,13 @@ pub struct WhatIf {
 
 impl WhatIf {
     pub async fn load(api: &Api) -> anyhow::Result<WhatIf> {
+        WhatIf::load_with(api, &[]).await
+    }
+
+    /// Also loads resources that the scheduler does not read, given by group and plural.
+    pub async fn load_with(api: &Api, more: &[(&str, &str)]) -> anyhow::Result<WhatIf> {
         let mut objects = Vec::new();
-        for (group, plural) in RESOURCES {
+        for (group, plural) in RESOURCES.iter().chain(more).copied() {
             let base = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/v1") };
             let list = api.get(&format!("{base}/{plural}")).await.with_context(|| format!("reading the {plural}"))?;
             objects.extend(items(&list).map(|object| (Resource::new(group, "v1", plural), object.clone())));
@@ -55,7 +62,7 @@ impl WhatIf {
     }
 
     fn modify_pod(&mut self, pod: &Key, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
-        let mut object = self.pods.get(pod).with_context(|| format!("there is no pod {pod}"))?.clone();
+        let mut object = self.object(pod)?.clone();
         change(&mut object);
         let changed = self.view.apply(&Resource::new("", "v1", "pods"), pod, Some(object.to_string().as_bytes()))?;
         self.notify_scheduler(&changed);
@@ -79,9 +86,33 @@ impl WhatIf {
         self.modify_pod(pod, |object| object["spec"]["nodeName"] = node.into())
     }
 
-    /// Removes a node.
-    pub fn lose(&mut self, node: &str) -> anyhow::Result<()> {
-        let change = self.view.apply(&Resource::new("", "v1", "nodes"), &Key::new("", node), None)?;
+    /// The pod as returned by the API.
+    pub fn object(&self, pod: &Key) -> anyhow::Result<&Value> {
+        self.pods.get(pod).with_context(|| format!("there is no pod {pod}"))
+    }
+
+    /// Adds a pending spare for the pod, and returns its key.
+    pub fn add_spare(&mut self, pod: &Key) -> anyhow::Result<Key> {
+        // No real pod has a space in its name.
+        let key = Key::new(&pod.namespace, format!("{} spare", pod.name));
+        let mut spare = self.object(pod)?.clone();
+        spare["metadata"]["annotations"][SPARE_FOR] = spare["metadata"]["uid"].take();
+        spare["metadata"]["uid"] = key.to_string().into();
+        spare["metadata"]["name"] = key.name.as_str().into();
+
+        self.pods.insert(key.clone(), spare);
+        self.unplace(&key)?;
+        Ok(key)
+    }
+
+    /// Marks a node as suspected. It stays a topology domain, and keeps its pods.
+    pub fn suspect(&mut self, node: &str) -> anyhow::Result<()> {
+        let key = Key::new("", node);
+        let stored = self.view.nodes.get(&key).with_context(|| format!("there is no node {node}"))?;
+        let mut object = skiff_json::to_value(&**stored)?;
+        object["status"]["conditions"] = json!([{"type": SUSPECTED, "status": "True"}]);
+
+        let change = self.view.apply(&Resource::new("", "v1", "nodes"), &key, Some(object.to_string().as_bytes()))?;
         self.notify_scheduler(&change);
         Ok(())
     }
