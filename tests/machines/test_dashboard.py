@@ -50,9 +50,9 @@ def test_the_map_follows_the_loss_of_a_node_and_of_the_leader(bench):
         expect(a1).to_contain_text(re.compile(r"CPU\d+%Memory[\d.]+ [MG]iB"))
 
         cluster["a1"].power_off()
-        expect(a1).to_contain_text("Silent")
+        expect(a1).to_contain_text("Suspected")
         expect(web.locator(f"[data-endpoint={endpoint}]")).to_contain_text("Withdrawn")
-        expect(a1.locator(f"[data-pod={endpoint}]")).to_contain_text("Unreachable")
+        expect(a1.locator(f"[data-pod={endpoint}]")).to_contain_text("Suspected")
         expect(spares.filter(has_text=re.compile("Ready$"))).to_have_count(len(originals))
         expect(a1.get_by_text("spare")).to_have_count(0)
         expect(page.locator("[data-failover=a1]")).to_contain_text(f"{len(originals)} of {len(originals)} spares ready")
@@ -86,7 +86,7 @@ def test_the_map_follows_the_loss_of_a_node_and_of_the_leader(bench):
         expect(page.locator(f"[data-server={old.name}]")).to_contain_text("Down")
         expect(leader).to_have_attribute("data-server", re.compile("|".join(server.name for server in others)))
         assert term_of(servers) > term
-        expect(page.locator(f"[data-node={old.name}]")).to_contain_text("Silent")
+        expect(page.locator(f"[data-node={old.name}]")).to_contain_text("Suspected")
         expect(web).to_contain_text(re.compile("6 of [78] serving"))
         dashboard.go("timeline")
         expect(page.get_by_role("main")).to_contain_text("a1")

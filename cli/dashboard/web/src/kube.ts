@@ -98,6 +98,18 @@ export function condition(object: { status?: { conditions?: Condition[] } }, typ
   return object.status?.conditions?.find((one) => one.type === type);
 }
 
+const SUSPECTED = "skiff.dev/Suspected";
+
+/** Whether the node, or the pod's node, has probably failed. Ready changes only after the grace period. */
+export function isSuspected(object: Node | Pod): boolean {
+  return condition(object, SUSPECTED)?.status === "True";
+}
+
+/** Whether the node is Ready and sends heartbeats. */
+export function isNodeUp(node: Node): boolean {
+  return condition(node, "Ready")?.status === "True" && (condition(node, SUSPECTED)?.status ?? "False") === "False";
+}
+
 /** The pod's state in a word, close to the STATUS column of `kubectl get pods`. */
 export function podState(pod: Pod): State {
   const { phase, reason, containerStatuses = [], initContainerStatuses = [] } = pod.status ?? {};
@@ -105,8 +117,9 @@ export function podState(pod: Pod): State {
   if (pod.metadata.deletionTimestamp) return { label: "Terminating", tone: "muted" };
   if (phase === "Succeeded") return { label: "Completed", tone: "muted" };
   if (phase === "Failed") return { label: reason ?? "Failed", tone: "bad" };
-  if (ready?.status === "True") return { label: "Ready", tone: "ok" };
   if (ready?.reason === "NodeLost") return { label: "Unreachable", tone: "bad" };
+  if (isSuspected(pod)) return { label: "Suspected", tone: "bad" };
+  if (ready?.status === "True") return { label: "Ready", tone: "ok" };
   if (!pod.spec.nodeName) return { label: "Pending", tone: "warn" };
   for (const { state } of [...initContainerStatuses, ...containerStatuses]) {
     const waiting = state?.waiting?.reason;
@@ -120,6 +133,8 @@ export function nodeState(node: Node): State {
   const ready = condition(node, "Ready")?.status;
   if (ready === "Unknown") return { label: "Silent", tone: "bad" };
   if (ready !== "True") return { label: "Not ready", tone: "bad" };
+  if (isSuspected(node)) return { label: "Suspected", tone: "bad" };
+  if (!isNodeUp(node)) return { label: "Disconnected", tone: "warn" };
   const problem = node.status?.conditions?.find((one) => /Pressure|Unavailable/.test(one.type) && one.status === "True");
   if (problem) return { label: problem.type, tone: "warn" };
   return node.spec?.unschedulable ? { label: "Cordoned", tone: "warn" } : { label: "Ready", tone: "ok" };

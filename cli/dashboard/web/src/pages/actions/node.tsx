@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { useCell } from "../../cell";
 import { plain } from "../../format";
-import { condition, nodeState, type Node, type Pod } from "../../kube";
+import { isNodeUp, nodeState, type Node, type Pod } from "../../kube";
 import { href } from "../../router";
 import { useWatch, type Remote } from "../../store";
 import { Card, Confirm, Empty, Load, PageHeader, toast } from "../../ui";
@@ -37,7 +37,7 @@ function NodeActions({ node, pods }: { node: Node; pods: Remote<Pod[]> }) {
   const { name } = node.metadata;
   const isDraining = useCell(drains).get(name)?.state === "running";
   const isInDrill = useCell(drills).get(name)?.state === "running";
-  const isReady = condition(node, "Ready")?.status === "True";
+  const isReady = isNodeUp(node);
   const cordons = !node.spec?.unschedulable;
   return (
     <>

@@ -1,7 +1,7 @@
 // The cluster map: servers, nodes with their pods, and Services with their endpoints.
 import { useMemo, useState } from "preact/hooks";
 import { count } from "../../format";
-import { condition, type EndpointSlice, type KubeObject, type Node, type Pod, type Service } from "../../kube";
+import { isNodeUp, type EndpointSlice, type KubeObject, type Node, type Pod, type Service } from "../../kube";
 import { href } from "../../router";
 import { useNamespace } from "../../session";
 import { usePoll, useWatch } from "../../store";
@@ -70,7 +70,7 @@ function Nodes({ map, text }: { map: ReturnType<typeof useMap>; text: string }) 
   const { nodes, pods } = map;
   const metrics = usePoll<{ items: NodeMetrics[] }>(nodes.data ? "/apis/metrics.k8s.io/v1beta1/nodes" : null, 3000);
   const usage = new Map(metrics.data?.items.map((item) => [item.metadata.name, item.usage]));
-  const readyNodes = nodes.data?.filter((node) => condition(node, "Ready")?.status === "True").length;
+  const readyNodes = nodes.data?.filter(isNodeUp).length;
   const active = pods.data?.filter(({ label }) => label !== "Completed");
   const facts = [
     nodes.data && `${readyNodes} of ${nodes.data.length} ready`,

@@ -1,6 +1,6 @@
 // Derives what the map shows from nodes, pods, Services and EndpointSlices.
 import { plain } from "../../format";
-import { condition, type EndpointSlice, type Node, type Pod, podState, type Service, type State } from "../../kube";
+import { condition, isSuspected, type EndpointSlice, type Node, type Pod, podState, type Service, type State } from "../../kube";
 
 const SPARE_FOR = "skiff.dev/spare-for";
 
@@ -70,7 +70,8 @@ export function viewNodes(nodes: Node[], pods: PodView[]): NodeView[] {
 }
 
 export function isLost({ node, pods }: NodeView): boolean {
-  return node ? condition(node, "Ready")?.status === "Unknown" : pods.some((pod) => pod.label === "Unreachable");
+  if (!node) return pods.some((pod) => ["Suspected", "Unreachable"].includes(pod.label));
+  return isSuspected(node) || condition(node, "Ready")?.status === "Unknown";
 }
 
 const viewEndpoints = cached((slice: EndpointSlice) =>

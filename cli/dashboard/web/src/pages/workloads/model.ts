@@ -1,6 +1,6 @@
 // The kinds of workloads, the progress of their rollouts, and the reasons that a pod is not ready.
 import { count } from "../../format";
-import { condition, type Condition, type Container, type ContainerState, type KubeObject } from "../../kube";
+import { condition, isSuspected, type Condition, type Container, type ContainerState, type KubeObject } from "../../kube";
 import type { Pod, State } from "../../kube";
 import { href } from "../../router";
 import { resourcePath } from "../../store";
@@ -160,8 +160,8 @@ export function reasons(pod: Pod): Reason[] {
   const { phase, reason, message, initContainerStatuses = [], containerStatuses = [] } = pod.status ?? {};
   const [ready, scheduled] = [condition(pod, "Ready"), condition(pod, "PodScheduled")];
   if (pod.metadata.deletionTimestamp) return [{ text: "It is shutting down" }];
+  if (isSuspected(pod) || ready?.reason === "NodeLost") return [{ text: `Its node ${pod.spec.nodeName} does not respond` }];
   if (phase === "Succeeded" || ready?.status === "True") return [];
-  if (ready?.reason === "NodeLost") return [{ text: `Its node ${pod.spec.nodeName} does not respond` }];
   if (!pod.spec.nodeName) {
     const text = scheduled?.reason === "Unschedulable" ? "No node can take it" : "It waits for the scheduler";
     return [{ text, message: scheduled?.message?.split(" no new claims")[0] }];
