@@ -2,9 +2,12 @@
 
 pub mod apply;
 pub mod driver;
+pub mod election_pace;
 pub mod election_timeout;
 pub mod pending;
 pub mod raftlog;
 pub mod replica;
 pub mod shared;
+#[cfg(test)]
+mod slow_disk_tests;
 pub mod writer;

@@ -4,6 +4,7 @@
 //! `send` may go out immediately, and messages that depend on a batch are withheld until it is on disk.
 
 use crate::command::{self, Command, Proposal};
+use crate::raft::election_pace::ElectionPace;
 use crate::raft::election_timeout;
 use crate::raft::raftlog::RaftLog;
 use crate::sizes::Sizes;
@@ -20,6 +21,8 @@ use std::sync::Arc;
 
 /// Size limit of the commands batched into one entry; a larger command gets a separate entry.
 const ENTRY_BYTES: usize = 512 << 10;
+/// A disk that completes no write for this long (5 s at 25 ms per tick) hangs, and is not merely slow.
+const DISK_HUNG_TICKS: usize = 200;
 
 /// Raft timing in ticks. One tick is the driver's period.
 #[derive(Clone, Copy, Debug)]
@@ -158,6 +161,9 @@ pub struct Replica {
     last_seen: (Term, MemberId, bool),
     /// The election timeout that was last set, in ticks.
     election_timeout_ticks: usize,
+    pace: ElectionPace,
+    /// Ticks for which a write has been in progress.
+    disk_busy_ticks: usize,
     sizes: Sizes,
     #[cfg(feature = "simulation")]
     timeouts: crate::simulation::SeededTimeouts,
@@ -202,6 +208,8 @@ impl Replica {
             term_and_vote_batch: 0,
             last_seen: (0, 0, false),
             election_timeout_ticks: 0,
+            pace: ElectionPace::default(),
+            disk_busy_ticks: 0,
             sizes,
             #[cfg(feature = "simulation")]
             timeouts: crate::simulation::SeededTimeouts::of(id),
@@ -278,6 +286,51 @@ impl Replica {
     pub fn take(&mut self, input: Input) {
         self.take_one(input);
         self.set_election_timeout();
+
+        if self.node.raft.leader_id != raft::INVALID_ID {
+            self.pace = ElectionPace::default();
+        } else if self.node.raft.state == StateRole::Candidate {
+            self.pace.campaign(self.node.raft.term);
+        }
+    }
+
+    /// Whether the last term and vote that were handed to the disk are on it.
+    fn is_vote_durable(&self) -> bool {
+        self.term_and_vote_batch < self.persisted_next.max(1)
+    }
+
+    /// Whether an election is waiting for disks. Starting or supporting another one would discard its progress.
+    fn is_election_in_flight(&self) -> bool {
+        let raft = &self.node.raft;
+        let awaits_votes = raft.state == StateRole::Candidate && self.pace.awaits_votes();
+        raft.leader_id == raft::INVALID_ID && (!self.is_vote_durable() || awaits_votes)
+    }
+
+    fn tick(&mut self) {
+        self.no_vote_ticks = self.no_vote_ticks.saturating_sub(1);
+        #[cfg(feature = "simulation")]
+        self.timeouts.tick();
+
+        self.pace.tick(self.is_vote_durable());
+        if !self.is_election_in_flight() {
+            self.node.tick();
+        }
+
+        if !self.waiting.is_empty() {
+            self.disk_busy_ticks += 1;
+            if self.is_leader() && self.disk_busy_ticks.is_multiple_of(DISK_HUNG_TICKS) {
+                self.transfer_to_working_disk();
+            }
+        }
+    }
+
+    /// A leader whose disk hangs still replicates, but applies nothing, so its leader-only tasks stand still.
+    fn transfer_to_working_disk(&mut self) {
+        let persisted = self.node.raft.raft_log.persisted;
+        if let Some(id) = most_up_to_date(&self.progress(), |member| member.votes && member.matched > persisted) {
+            self.node.transfer_leader(id);
+            self.record_transfer();
+        }
     }
 
     /// Replaces Raft's random election timeout with this member's staggered one.
@@ -298,12 +351,7 @@ impl Replica {
 
     fn take_one(&mut self, input: Input) {
         match input {
-            Input::Tick => {
-                self.no_vote_ticks = self.no_vote_ticks.saturating_sub(1);
-                #[cfg(feature = "simulation")]
-                self.timeouts.tick();
-                self.node.tick();
-            }
+            Input::Tick => self.tick(),
             Input::Message(message) => self.message(*message),
             Input::Propose(commands) => self.queued.extend(commands),
             Input::Change(change) => {
@@ -311,6 +359,7 @@ impl Replica {
             }
             Input::ReadIndex(number) => self.node.read_index(number.to_be_bytes().to_vec()),
             Input::Persisted(number) => {
+                self.disk_busy_ticks = 0;
                 self.node.on_persist_ready(number);
                 self.persisted_next = self.persisted_next.max(number + 1);
             }
@@ -340,6 +389,7 @@ impl Replica {
             }
             // A non-voter cannot win, but Raft would treat a new member's empty configuration as a majority.
             Input::Campaign if !self.node.raft.promotable() && !bug!("everybody_stands_for_election") => {}
+            Input::Campaign if self.is_election_in_flight() => {}
             Input::Campaign => {
                 let _ = self.node.campaign();
             }
@@ -354,6 +404,11 @@ impl Replica {
         use MessageType::{MsgRequestPreVote, MsgRequestVote};
         if self.no_vote_ticks > 0 && matches!(message.get_msg_type(), MsgRequestVote | MsgRequestPreVote) {
             return;
+        }
+        match message.get_msg_type() {
+            MsgRequestPreVote if self.is_election_in_flight() => return,
+            MessageType::MsgRequestVoteResponse => self.pace.record_response(message.term),
+            _ => {}
         }
         if bug!("follower_commits_what_it_has") && message.get_msg_type() == MessageType::MsgAppend {
             message.commit = message.index + message.entries.len() as u64;
@@ -469,11 +524,13 @@ impl Replica {
         let members_change = committed.iter().any(|e| e.get_entry_type() != EntryType::EntryNormal);
         let persist = self.stage_for_disk(&mut ready, members_change);
         let mut after = ready.take_persisted_messages();
-        if self.term_and_vote_batch >= self.persisted_next.max(1) && !bug!("speaks_before_its_term_is_written") {
+        if !self.is_vote_durable() && !bug!("speaks_before_its_term_is_written") {
             // A sole voter becomes leader immediately. Unless its term is on disk first, it could lead in the same term
             // after a restart, with different entries.
             now.append(&mut after);
             after = std::mem::take(&mut now);
+        } else if self.disk_busy_ticks < DISK_HUNG_TICKS {
+            now.extend(after.extract_if(.., |message| !depends_on_log(message)));
         }
         output.send.append(&mut now);
         let only_commit = persist.entries.is_empty() && persist.snapshot.is_none() && !ready.must_sync();
@@ -583,6 +640,16 @@ impl Replica {
 pub fn conf_change(steps: &[(MemberId, ConfChangeType)]) -> ConfChangeV2 {
     let changes = steps.iter().map(|(id, change)| raft_proto::new_conf_change_single(*id, *change));
     ConfChangeV2 { changes: changes.collect(), ..Default::default() }
+}
+
+/// Whether a message must wait for the entries that are being written. The others promise nothing about the log, and
+/// behind a slow sync they would cost the leader its quorum and its read lease.
+fn depends_on_log(message: &Message) -> bool {
+    use MessageType::{MsgHeartbeatResponse, MsgReadIndex, MsgRequestPreVote, MsgRequestPreVoteResponse};
+    !matches!(
+        message.get_msg_type(),
+        MsgHeartbeatResponse | MsgReadIndex | MsgRequestPreVote | MsgRequestPreVoteResponse
+    )
 }
 
 /// Whether a message is a snapshot, which is sent on a separate stream.
