@@ -83,7 +83,7 @@ pub use account::{MANAGER, account};
 pub use action::{Action, Context, EndpointProgrammed, EventNote, Plan, PodRange, Settings};
 pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
-pub use external::{acme, gateway};
+pub use external::{acme, gateway, harmless, unserved};
 pub use liveness::{Liveness, NodeLiveness, Stage};
 pub use nodes::NODE_LOST;
 pub use order::chains;

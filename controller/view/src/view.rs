@@ -107,6 +107,8 @@ tables! {
     listener_sets: Document = ("gateway.networking.k8s.io", "listenersets"),
     reference_grants: Document = ("gateway.networking.k8s.io", "referencegrants"),
     backend_tls_policies: Document = ("gateway.networking.k8s.io", "backendtlspolicies"),
+    middlewares: Document = ("traefik.io", "middlewares"),
+    legacy_middlewares: Document = ("traefik.containo.us", "middlewares"),
     autoscalers: HorizontalPodAutoscaler = ("autoscaling", "horizontalpodautoscalers"),
     events: Event = ("", "events"),
 }

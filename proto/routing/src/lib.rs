@@ -13,6 +13,7 @@ mod report;
 pub mod restrictions;
 mod rule;
 pub mod service_limits;
+mod snippets;
 mod socket;
 mod tls;
 

@@ -3,6 +3,13 @@
 //! Serving an Ingress without such a restriction would expose what its author meant to protect. Unless
 //! [`annotations`](crate::annotations) reads the annotation, the Ingress's routes are denied.
 
+use crate::snippets;
+pub use crate::snippets::is_harmless_request_header;
+
+/// The annotation that lists an Ingress's Traefik middlewares. It counts as a restriction here, because only the
+/// servers can look the middlewares up. They withhold it from the agents if all are harmless.
+pub const TRAEFIK_MIDDLEWARES: &str = "traefik.ingress.kubernetes.io/router.middlewares";
+
 /// The requests that an unenforced annotation causes to be denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
@@ -105,6 +112,17 @@ pub(crate) fn is_of_controller(key: &str) -> bool {
     CONTROLLERS.iter().any(|domain| prefix.strip_suffix(domain).is_some_and(|sub| sub.is_empty() || sub.ends_with('.')))
 }
 
+/// Whether an annotation is a configuration snippet in which no directive can restrict access.
+pub fn is_harmless_snippet(key: &str, value: &str) -> bool {
+    match key.split_once('/').filter(|_| is_of_controller(key)).unwrap_or_default().1 {
+        "configuration-snippet" | "server-snippet" | "location-snippets" | "server-snippets" => {
+            snippets::is_harmless_for_nginx(value)
+        }
+        "backend-config-snippet" | "config-backend" => snippets::is_harmless_for_haproxy(value),
+        _ => false,
+    }
+}
+
 /// The scope that an annotation restricts, or `None` if it restricts nothing.
 pub fn scope(key: &str, value: &str) -> Option<Scope> {
     let (_, name) = key.split_once('/').filter(|_| is_of_controller(key))?;
@@ -114,7 +132,7 @@ pub fn scope(key: &str, value: &str) -> Option<Scope> {
         ("scheme" | "routerentrypoints", listeners) => listeners.contains("internal").then_some(Scope::Paths),
         // Charts render these for a feature that is turned off.
         (_, "" | "false" | "off" | "none") => None,
-        _ if has(&HARMLESS) => None,
+        _ if has(&HARMLESS) || is_harmless_snippet(key, value) => None,
         (_, ranges) if has(&["whitelist", "allowlist", "inboundcidrs"]) && allows_all(ranges) => None,
         _ if has(&FOR_HOSTS) => Some(Scope::Hosts),
         _ => has(&FOR_PATHS).then_some(Scope::Paths),
@@ -203,6 +221,7 @@ mod tests {
             "NGINX/limit-whitelist",
             "NGINX/enable-global-auth=false",
             "NGINX/configuration-snippet= ",
+            "NGINX/server-snippet=gzip on;",
             "NGINX/whitelist-source-range=0.0.0.0/0, ::/0",
             "alb.ingress.kubernetes.io/scheme=internet-facing",
             "alb.ingress.kubernetes.io/ssl-policy",

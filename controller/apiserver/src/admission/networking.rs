@@ -12,6 +12,7 @@ use skiff_api::network_policy::NetworkPolicy;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_routing::annotations::Settings;
+use skiff_routing::restrictions::TRAEFIK_MIDDLEWARES;
 use skiff_routing::service_limits;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -47,12 +48,18 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
 
 fn ingress_warnings(namespace: &str, ingress: &Value) -> Vec<String> {
     let annotations = meta::annotations(ingress).into_iter().flatten();
+    // The Middleware objects decide, and they may be applied after the Ingress.
+    let annotations = annotations.filter(|(key, _)| key.as_str() != TRAEFIK_MIDDLEWARES);
+    let middlewares = meta::annotation(ingress, TRAEFIK_MIDDLEWARES).filter(|names| !names.trim().is_empty()).map(|_| {
+        format!("annotation {TRAEFIK_MIDDLEWARES} is not enforced: if one of its middlewares can restrict access, requests for this Ingress's paths get 403; the Ingress's events show the result")
+    });
+
     let settings =
         Settings::new(namespace, annotations.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))));
     let paths = list_at(ingress, &["spec", "rules"]).iter().flat_map(|rule| list_at(rule, &["http", "paths"]));
     let paths = paths.filter_map(|path| settings.path_problem(str_at(path, &["path"]), str_at(path, &["pathType"])));
     let denial = settings.denial.iter().map(|denial| denial.message.clone());
-    denial.chain(settings.ignored.iter().cloned()).chain(paths).collect()
+    denial.chain(middlewares).chain(settings.ignored.iter().cloned()).chain(paths).collect()
 }
 
 fn external_ips(service: &Value) -> BTreeSet<IpAddr> {

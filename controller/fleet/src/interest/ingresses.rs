@@ -2,6 +2,7 @@
 //! certificates and passwords.
 
 use super::encode;
+use k8s_openapi::api::networking::v1::Ingress;
 use skiff_api::ingress;
 use skiff_api::reads::PodReferences;
 use skiff_proto::object_updates::Encoded;
@@ -32,6 +33,8 @@ impl Ingresses {
     /// Handles a change to an Ingress or its class. Returns the object for agents, and the changed Secret reads.
     pub fn sync_ingress(&mut self, view: &View, key: &Key) -> (Option<Arc<Encoded>>, Vec<Readers>) {
         let now = view.ingresses.get(key).filter(|now| view.is_served(now));
+        let now = now.map(|now| without_harmless_annotations(view, key, now));
+        let now = now.as_ref();
         let settings = Settings::of(&key.namespace, now.and_then(|now| now.metadata.annotations.as_ref()));
         let passwords = settings.behavior.access.basic.as_ref().map(|basic| basic.secret.as_str());
         let secrets = now.map(|now| ingress::secrets(now).chain(passwords));
@@ -79,6 +82,16 @@ impl Ingresses {
         })
         .collect()
     }
+}
+
+/// Agents cannot look up middlewares, and those of 0.2 deny every snippet.
+fn without_harmless_annotations(view: &View, key: &Key, ingress: &Ingress) -> Ingress {
+    let harmless = skiff_reconcile::harmless::annotations(view, &key.namespace, ingress);
+    let mut stripped = ingress.clone();
+    if let Some(annotations) = &mut stripped.metadata.annotations {
+        annotations.retain(|name, _| !harmless.contains(&name.as_str()));
+    }
+    stripped
 }
 
 #[cfg(test)]

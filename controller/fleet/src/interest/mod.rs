@@ -45,6 +45,7 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 const INGRESSES: &str = "ingresses";
 const CLASSES: &str = "ingressclasses";
+const MIDDLEWARES: &str = "middlewares";
 
 /// The objects to send to a node.
 #[derive(Debug, Default)]
@@ -293,7 +294,7 @@ impl Interest {
                 self.set_readers(context, readers, woken);
             }
             INGRESSES => self.sync_ingress(context, key, woken),
-            CLASSES => view.ingresses.iter().for_each(|(key, _)| self.sync_ingress(context, key, woken)),
+            CLASSES | MIDDLEWARES => view.ingresses.iter().for_each(|(key, _)| self.sync_ingress(context, key, woken)),
             VOLUMES => {
                 if let Some(claim) = view.persistent_volumes.get(key).and_then(|volume| claim_of(volume)) {
                     self.sync_object(context, CLAIMS, &claim, revision, woken);
@@ -503,6 +504,7 @@ fn known(change: &Change) -> Option<&'static str> {
         ("networking.k8s.io", POLICIES) => Some(POLICIES),
         ("networking.k8s.io", INGRESSES) => Some(INGRESSES),
         ("networking.k8s.io", CLASSES) => Some(CLASSES),
+        ("traefik.io" | "traefik.containo.us", MIDDLEWARES) => Some(MIDDLEWARES),
         ("", "configmaps") => Some("configmaps"),
         ("", "secrets") => Some("secrets"),
         ("", CLAIMS) => Some(CLAIMS),

@@ -1,6 +1,6 @@
 //! Finds the parts of an Ingress that cannot be served as written: its class, annotations, backends and TLS settings.
 
-use super::{claims, condition};
+use super::{claims, condition, harmless};
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use skiff_api::ingress::{CLASS, CONTROLLER, DEFAULT, READY, class_of, secrets};
@@ -36,7 +36,7 @@ pub fn missing_class(view: &View, ingress: &Ingress) -> Option<Problem> {
 
 /// The problems of an Ingress that the nodes serve.
 pub fn of_served(view: &View, key: &Key, ingress: &Ingress) -> Vec<Problem> {
-    let settings = Settings::of(&key.namespace, ingress.metadata.annotations.as_ref());
+    let settings = harmless::settings(view, &key.namespace, ingress);
     let reports = view.nodes.values().filter_map(|node| condition(node, READY)?.message.as_deref());
     let reports: Vec<_> = reports.collect::<BTreeSet<_>>().into_iter().map(Report::read).collect();
     let mut all: Vec<Problem> =

@@ -23,6 +23,8 @@ impl Controller for Ingresses {
         Reads::Only(&[
             ("networking.k8s.io", "ingresses"),
             ("networking.k8s.io", "ingressclasses"),
+            ("traefik.io", "middlewares"),
+            ("traefik.containo.us", "middlewares"),
             ("", "nodes"),
             ("", "services"),
         ])
@@ -92,7 +94,7 @@ impl Controller for Ingresses {
 }
 
 /// The event reasons and messages for parts of an Ingress that are not served.
-fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortConflict]) -> Vec<Problem> {
+pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortConflict]) -> Vec<Problem> {
     let ports = taken
         .iter()
         .map(|taken| ("PortTaken", format!("{taken}; nodes that use it serve no Ingress until it is free")));

@@ -16,12 +16,14 @@ mod gateway_status;
 mod gateway_tests;
 #[cfg(test)]
 mod gateway_tls_tests;
+pub mod harmless;
 mod ingress_problems;
 mod ingresses;
 mod pools;
 mod ports;
 #[cfg(test)]
 mod tests;
+mod unserved;
 
 use crate::action::Context;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Service};
@@ -33,6 +35,7 @@ use std::sync::Arc;
 pub(crate) use balancers::LoadBalancers;
 pub(crate) use gateway_status::Gateways;
 pub(crate) use ingresses::Ingresses;
+pub use unserved::unserved;
 
 fn condition<'n>(node: &'n Node, kind: &str) -> Option<&'n NodeCondition> {
     node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
