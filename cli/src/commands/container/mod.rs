@@ -6,6 +6,7 @@
 
 mod host;
 mod isolation;
+mod late_flags;
 mod list;
 mod network;
 mod options;

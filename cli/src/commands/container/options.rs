@@ -117,9 +117,10 @@ pub struct RunArgs {
     pub registries: RegistryArgs,
     #[command(flatten)]
     pub progress: crate::progress::ProgressArgs,
-    /// The image, and then a command and arguments that override the image's; flags must come before the image
+    /// The image, and then a command and arguments that override the image's; flags may follow only an image
+    /// without an entrypoint
     #[arg(required = true, trailing_var_arg = true, num_args = 1.., value_names = ["IMAGE", "COMMAND"])]
-    words: Vec<String>,
+    pub(super) words: Vec<String>,
     #[command(flatten)]
     pub cluster: KubeconfigArgs,
     #[command(flatten)]
@@ -186,8 +187,13 @@ fn lines_of(file: &Path) -> anyhow::Result<Vec<String>> {
     let rows = text.split(if text.contains('\n') { '\n' } else { '\r' }).map(str::trim).zip(1..);
     let check = |(line, number): (&str, usize)| {
         let name = line.split('=').next().unwrap_or_default();
-        let is_valid = !name.is_empty() && !name.contains(char::is_whitespace);
-        ensure!(is_valid, "{}:{number}: write NAME=VALUE, without `export` or spaces before the =", file.display());
+        ensure!(!name.is_empty(), "{}:{number}: write NAME=VALUE", file.display());
+        if name.contains(char::is_whitespace) {
+            eprintln!(
+                "warning: {}:{number}: the variable's name contains a space; write NAME=VALUE, without `export` or spaces before the =",
+                file.display()
+            );
+        }
         if (line.contains("=\"") || line.contains("='") || line.contains(" #")) && std::io::stderr().is_terminal() {
             eprintln!("warning: {}:{number}: as in Docker, quotes and # are part of the value", file.display());
         }
@@ -214,12 +220,15 @@ impl RunArgs {
         }
     }
 
+    /// The entrypoint in effect, which may be empty.
+    pub fn program(&self, image: &ImageConfig) -> Vec<String> {
+        let program = self.entrypoint.clone().map_or_else(|| image.entrypoint.clone(), |own| vec![own]);
+        if program == [""] { Vec::new() } else { program }
+    }
+
     /// Builds the container spec, except for its mounts, from the flags and the image configuration.
     pub fn container(&self, image: &ImageConfig) -> anyhow::Result<ContainerSpec> {
-        let mut program = self.entrypoint.clone().map_or_else(|| image.entrypoint.clone(), |own| vec![own]);
-        if program == [""] {
-            program.clear();
-        }
+        let program = self.program(image);
         let is_own = !self.command().is_empty() || self.entrypoint.is_some();
         let args = [program, if is_own { self.command().to_vec() } else { image.cmd.clone() }].concat();
         ensure!(!args.is_empty(), "the image {} specifies no command: add one after its name", self.image());
@@ -315,7 +324,8 @@ mod tests {
             lines_of(&path).map_err(|error| error.to_string())
         };
         assert_eq!(read("\u{feff}A=1 \r\n  # x\r\n\r\nB=\"2\"").unwrap(), ["A=1", "B=\"2\""]);
-        assert!(read("A=1\nexport B=2").unwrap_err().contains(":2: write NAME=VALUE"));
+        assert_eq!(read("my name=1").unwrap(), ["my name=1"]);
+        assert!(read("A=1\n=2").unwrap_err().contains(":2: write NAME=VALUE"));
         std::fs::remove_file(&path).unwrap();
     }
 

@@ -7,7 +7,7 @@ use super::options::RunArgs;
 use super::ports::{self, PublishedPort};
 use super::restart::{self, Policy};
 use super::volumes::Volumes;
-use super::{network, remove, streams};
+use super::{late_flags, network, remove, streams};
 use crate::commands::build;
 use crate::commands::kube::{image::PullStep, push};
 use anyhow::{Context as _, bail, ensure};
@@ -21,9 +21,39 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub async fn run(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
-    check(&args)?;
+    let line: Vec<_> = std::env::args_os().collect();
+    let Some(late) = late_flags::parse(&line, &args) else { return run_container(data_dir, args).await };
+
+    let find = async |data_dir: &Path, args: &RunArgs| image(&open_host(data_dir, args)?, args).await;
+    let found = match (find(data_dir, &args).await, &late) {
+        // The later flags may name the image's data directory or registry.
+        (Err(error), Ok(late)) => {
+            let found = find(late.data_dir.as_deref().unwrap_or(data_dir), &late.args).await?;
+            ensure!(args.program(&found.config).is_empty(), "{error:#}; put the flags before the image");
+            found
+        }
+        (found, _) => found?,
+    };
+    if !args.program(&found.config).is_empty() {
+        // The image has just been pulled if that was requested.
+        let mut args = args;
+        args.pull = "missing".into();
+        return run_container(data_dir, args).await;
+    }
+
+    let late = late.unwrap_or_else(|error| error.exit());
+    run_container(late.data_dir.as_deref().unwrap_or(data_dir), late.args).await
+}
+
+fn open_host(data_dir: &Path, args: &RunArgs) -> anyhow::Result<ContainerHost> {
+    check(args)?;
     let host = ContainerHost::open(data_dir, &args.registries.insecure)?;
     args.registries.apply(host.runtime.images())?;
+    Ok(host)
+}
+
+async fn run_container(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
+    let host = open_host(data_dir, &args)?;
     let existing = remove::prune_and_list(&host).await?;
     let name = args.name.clone().unwrap_or_else(|| format!("c{:08x}", rand::random::<u32>()));
     if existing.iter().any(|one| one.name() == name) {
