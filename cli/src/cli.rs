@@ -56,6 +56,9 @@ enum Command {
     LocalSupervisor {
         spec: std::path::PathBuf,
     },
+    /// Read objects as JSON lines, and print those that this binary would reject or not serve (for skiff upgrade)
+    #[command(hide = true)]
+    CheckObjects,
     /// Upload the demo image to the cluster of the current kubeconfig
     #[command(hide = true)]
     DemoImage,
@@ -129,6 +132,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Down(args) => return block_on(1, up::down(args)),
         Command::Status(args) => return block_on(1, status::status(args)),
         Command::Dashboard(args) => return block_on(2, dashboard::run(args)),
+        Command::CheckObjects => kube::upgrade::object_rules::run()?,
         Command::DemoImage => block_on(1, crate::workload::image::upload(&skiff_client::Api::from_environment()?))?,
         Command::Web(args) => block_on_this_thread(web::run(args))?,
         Command::Load(args) => block_on_this_thread(load::run(args))?,

@@ -88,6 +88,11 @@ impl Discovery {
         Ok(Discovery { resources })
     }
 
+    /// Every version of every resource, with a group's preferred version first.
+    pub fn resources(&self) -> &[Resource] {
+        &self.resources
+    }
+
     /// Adds the kinds of a CRD that may not exist yet.
     pub fn add_definition(&mut self, definition: &Value) {
         let spec = &definition["spec"];

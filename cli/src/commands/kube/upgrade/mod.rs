@@ -6,6 +6,8 @@
 mod binary;
 mod lock;
 mod machine;
+pub mod object_rules;
+mod stored_objects;
 
 use super::output::print_text;
 use super::target::ClusterArgs;
@@ -39,7 +41,7 @@ pub struct Options {
     /// Expected SHA-256, one per file [default: from a file SHA256SUMS beside the binary, if present]
     #[arg(long, value_name = "HEX")]
     sha256: Vec<String>,
-    /// Check the files and the machines and print the plan, without changing anything
+    /// Check the files, the machines and the stored objects and print the plan, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Leave out a node that is not a server, such as one that is switched off; may be repeated
@@ -88,11 +90,17 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
     let api = options.cluster.api()?;
     let (entry, servers) = list_servers(&api).await?;
     if options.dry_run {
-        return Ok(plan(&survey(&api, &servers, &binaries, &options).await?));
+        let targets = survey(&api, &servers, &binaries, &options).await?;
+        stored_objects::report(&api, &binaries, options.progress).await;
+        return Ok(plan(&targets));
     }
     let lock = UpgradeLock::acquire(&api, options.progress).await?;
     let rollout = async {
         let targets = survey(&api, &servers, &binaries, &options).await?;
+        if targets.iter().any(Target::is_pending) {
+            stored_objects::report(&api, &binaries, options.progress).await;
+        }
+
         let (timeout, min_ready) = (options.timeout.into(), options.min_ready.into());
         let trial = Trial { timeout: Duration::from_secs(timeout), min_ready: Duration::from_secs(min_ready) };
         Rollout { targets, trial, lock: &lock, progress: options.progress }.run(&api, &entry).await
