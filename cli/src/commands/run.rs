@@ -97,6 +97,10 @@ pub struct ServerArgs {
     /// Reject all anonymous requests
     #[arg(long, help_heading = "Authentication")]
     no_anonymous: bool,
+    /// Verb label of creates and updates in the request metrics: kubernetes (POST, PUT), legacy (CREATE, UPDATE), or
+    /// both, which counts them twice
+    #[arg(long, default_value = "both", value_name = "both|kubernetes|legacy", help_heading = "Server")]
+    metrics_verb_labels: skiff_apiserver::VerbLabels,
     /// Serve the API only, without controllers or scheduler
     #[arg(long, help_heading = "Server")]
     no_controllers: bool,
@@ -285,6 +289,7 @@ impl ServerArgs {
             stateful_failover: self.stateful_failover,
             certificate_life: self.certificate_life,
             anonymous: !self.no_anonymous,
+            verb_labels: self.metrics_verb_labels,
             controllers: !self.no_controllers,
             agent_flags: (!self.no_agent).then_some(agent_flags),
             sealed: self.seal.into_iter().filter(|kind| !kind.is_empty()).collect(),

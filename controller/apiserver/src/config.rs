@@ -9,6 +9,7 @@ use crate::environment::Environment;
 use crate::extra_service::Service;
 use crate::limits::ApiLimits;
 use crate::service_cidr::ServiceCidr;
+use crate::verb_labels::VerbLabels;
 use futures_util::future::BoxFuture;
 use skiff_api::status::Status;
 use skiff_api::usage::ClusterUsage;
@@ -61,6 +62,8 @@ pub struct Config {
     pub certificates: Option<CertificateCheck>,
     /// Other metrics of this process in the Prometheus text format, appended to `/metrics`.
     pub extra_metrics: Option<ExtraMetrics>,
+    /// The naming of creates and updates in the request metrics.
+    pub verb_labels: VerbLabels,
     /// Resource usage of nodes and pods, as reported to this server.
     pub usage: Option<UsageSource>,
     /// The heartbeats that this server receives, for the `renewTime` of node Leases.
@@ -154,6 +157,7 @@ impl Config {
             service_cidr: ServiceCidr::default(),
             node_port_range: (30000, 32767),
             anonymous: true,
+            verb_labels: VerbLabels::default(),
             tokens,
             audiences: Vec::new(),
             ca_pem: String::new(),

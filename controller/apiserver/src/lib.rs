@@ -71,6 +71,7 @@ mod state;
 mod storage;
 mod stream;
 mod subresources;
+mod verb_labels;
 mod verbs;
 
 pub use admission::AdmissionOptions;
@@ -93,5 +94,6 @@ pub use server::{ApiServer, GrpcService, PeerCertificate};
 pub use service_cidr::ServiceCidr;
 pub use storage::errors::store_status;
 pub use storage::objects::{EncryptionAtRest, ObjectStore, PlanGuard};
+pub use verb_labels::VerbLabels;
 pub use verbs::delete_options::DeleteOptions;
 pub use verbs::watch::WatchStream;

@@ -5,6 +5,7 @@ mod webhooks;
 pub use webhooks::{AdmissionSample, WebhookMetrics};
 
 use crate::http::request::RequestInfo;
+use crate::verb_labels::VerbLabels;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
 use skiff_api::kinds::Registry;
 use skiff_daemon::metrics::Labels;
@@ -26,6 +27,7 @@ pub struct Metrics {
     certificates: Histogram,
     inflight: Gauge,
     watches: Counter,
+    verb_labels: VerbLabels,
     pub webhooks: WebhookMetrics,
 }
 
@@ -55,6 +57,7 @@ impl Default for Metrics {
             certificates,
             inflight,
             watches,
+            verb_labels: VerbLabels::default(),
             webhooks,
         }
     }
@@ -125,6 +128,10 @@ fn sli_labels(kinds: &Registry, info: &RequestInfo) -> Option<Labels> {
 }
 
 impl Metrics {
+    pub fn new(verb_labels: VerbLabels) -> Metrics {
+        Metrics { verb_labels, ..Metrics::default() }
+    }
+
     /// Records the end of a request to the Kubernetes API.
     pub fn end_request(&self, kinds: &Registry, info: &RequestInfo, code: u16, took: Duration) {
         let (verb, resource) = labels(kinds, info);
@@ -152,8 +159,14 @@ impl Metrics {
         self.inflight.dec();
         // Clients can make up HTTP methods.
         let verb = if VERBS.contains(&verb) { verb } else { "other" };
-        // Existing dashboards select `CREATE` and `UPDATE`, so these count under both names.
-        for verb in [verb].into_iter().chain(Some(upstream_verb(verb)).filter(|other| *other != verb)) {
+        let upstream = upstream_verb(verb);
+        let names: &[&str] = match self.verb_labels {
+            VerbLabels::Both if upstream != verb => &[verb, upstream],
+            VerbLabels::Both | VerbLabels::Legacy => &[verb],
+            VerbLabels::Kubernetes => &[upstream],
+        };
+
+        for verb in names {
             let labels =
                 vec![("verb", verb.to_ascii_uppercase()), ("resource", resource.into()), ("code", code.to_string())];
             self.requests.get_or_create(&labels).inc();

@@ -86,7 +86,8 @@ impl ApiServer {
         let Context { config, store } = &*context;
         let selected = SelectorCache::default();
         let reach = Dialer::new(store.clone(), selected.clone(), config.outside.clone(), nodes);
-        let converter = Converter { context: context.clone(), reach: reach.clone(), metrics: Arc::default() };
+        let metrics = Arc::new(crate::metrics::Metrics::new(context.config.verb_labels));
+        let converter = Converter { context: context.clone(), reach: reach.clone(), metrics };
         let authorizer = Arc::new(AuthorizerChain::start(context.clone(), reach.clone())?);
         let (audit, delivery) = config.audit.as_ref().map(Audit::start).transpose()?.unzip();
         let state = Arc::new(State {

@@ -244,6 +244,7 @@ fn api_config(shared: &ServerState) -> anyhow::Result<ApiConfig> {
     config.second_service_cidr = shared.ranges.services.get(1).copied();
     config.balancer_pool = options.balancer_pool.clone();
     config.anonymous = options.anonymous;
+    config.verb_labels = options.verb_labels;
     config.ca_pem = shared.authority.bundle();
     config.trust = Some(shared.authority.trust().clone());
     // Pods cannot reach a loopback address, and the API rejects one in Endpoints.

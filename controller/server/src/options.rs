@@ -51,6 +51,8 @@ pub struct Options {
     /// Lifetime of the certificates that this server issues.
     pub certificate_life: jiff::SignedDuration,
     pub anonymous: bool,
+    /// The naming of creates and updates in the request metrics.
+    pub verb_labels: skiff_apiserver::VerbLabels,
     /// Run controllers and scheduler when this server leads.
     pub controllers: bool,
     /// Node flags for the agent that the server runs as a child process. `None` runs no agent.
