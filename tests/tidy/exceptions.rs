@@ -76,7 +76,10 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("tests/bench/src/api/webhook.rs", &["request.uid"]),
     // CNI plugin input and output.
     ("agent/network/src/cni/", &[]),
+    // Traefik's Middleware.
+    ("controller/reconcile/src/external/harmless.rs", &[]),
     // JWT claims.
+    ("agent/pods/src/steps/token_renewal.rs", &["iat"]),
     ("controller/apiserver/src/auth/authenticate.rs", &["jti"]),
     ("controller/apiserver/src/auth/jwt.rs", &["kid"]),
     ("controller/apiserver/src/auth/oidc/", &[]),

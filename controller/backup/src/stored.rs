@@ -47,14 +47,16 @@ impl Series {
         format!("{}{}{EXTENSION}{}", self.prefix, created.strftime(TIME), if is_encrypted { ENCRYPTED } else { "" })
     }
 
-    /// The series' backups among `all` with the times in their names, newest first.
+    /// The series' backups among `all` with the times in their names, newest first. Those from the future come last:
+    /// they were taken before the clock was set back.
     pub fn select<'s>(&self, all: &'s [Stored]) -> Vec<(Timestamp, &'s Stored)> {
         let created = |name: &str| {
             let time = name.strip_prefix(&self.prefix)?.trim_end_matches(ENCRYPTED).strip_suffix(EXTENSION)?;
             jiff::tz::Offset::UTC.to_timestamp(jiff::civil::DateTime::strptime(TIME, time).ok()?).ok()
         };
         let mut own: Vec<_> = all.iter().filter_map(|stored| Some((created(stored.name())?, stored))).collect();
-        own.sort_by_key(|(created, _)| std::cmp::Reverse(*created));
+        let now = Timestamp::now();
+        own.sort_by_key(|(created, _)| (*created > now, std::cmp::Reverse(*created)));
         own
     }
 

@@ -6,6 +6,7 @@ use crate::task;
 use crate::term::LeaderContext;
 use skiff_api::kinds;
 use skiff_apiserver::{ApiServer, PatchType, UserInfo};
+use skiff_daemon::clock::{ClockSteps, when_trusted};
 use skiff_daemon::supervise;
 use skiff_json::json;
 use skiff_reconcile::{CONTROLLERS, EndpointProgrammed, Liveness, Settings};
@@ -17,6 +18,9 @@ use tokio::task::JoinSet;
 
 /// Delay before retrying the barrier or the leader Lease write.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The controllers that start, fail or delete objects because of the date alone.
+const NEED_TRUSTED_CLOCK: [&str; 4] = ["cronjob", "job", "events", "tokens"];
 
 /// The state a server needs to act as leader.
 pub struct Candidate {
@@ -66,11 +70,12 @@ pub async fn run(candidate: Candidate, begin: impl Fn(&mut JoinSet<()>, &LeaderC
             settings,
             events: Arc::default(),
         };
+        let mut clock = ClockSteps::subscribe();
         let mut tasks = JoinSet::new();
         begin(&mut tasks, &leading, Arc::new(liveness_tx));
         tasks.spawn(publish_leader_lease(name.clone(), leading.clone()));
         spawn_controllers(&mut tasks, &leading);
-        let ca_changed = tokio::select! {
+        let still_leads = tokio::select! {
             ended = leadership.wait_for(|l| !l.is_leader() || l.term != term) => {
                 if ended.is_err() {
                     return;
@@ -79,8 +84,10 @@ pub async fn run(candidate: Candidate, begin: impl Fn(&mut JoinSet<()>, &LeaderC
             }
             // The CA bundle is in every namespace, so reconcile everything again.
             changed = bundles.changed() => changed.is_ok(),
+            // Queue deadlines and the times at which nodes were lost are from the old clock.
+            _ = clock.stepped() => true,
         };
-        if !ca_changed {
+        if !still_leads {
             tracing::info!(term, "this server no longer leads");
         }
         tasks.shutdown().await;
@@ -94,7 +101,12 @@ pub fn spawn_controllers(tasks: &mut JoinSet<()>, leading: &LeaderContext) {
     tasks.spawn(supervise::forever("figures", move || custom_metrics::run(for_metrics.clone())));
     for controller in CONTROLLERS {
         let leading = leading.clone();
-        tasks.spawn(supervise::forever(controller.name(), move || task::run(*controller, leading.clone())));
+        let run = supervise::forever(controller.name(), move || task::run(*controller, leading.clone()));
+        if NEED_TRUSTED_CLOCK.contains(&controller.name()) {
+            tasks.spawn(when_trusted(run));
+        } else {
+            tasks.spawn(run);
+        }
     }
 }
 

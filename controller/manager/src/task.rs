@@ -5,6 +5,7 @@ use crate::metrics::Reporter;
 use crate::runner::Outcome;
 use crate::term::LeaderContext;
 use crate::worker::{NeedsResync, WRITES_MAX, Worker};
+use skiff_daemon::clock::ClockSteps;
 use skiff_reconcile::Controller;
 use skiff_view::{Changes, Key};
 use std::time::Duration;
@@ -16,6 +17,8 @@ use tokio::time::{Instant, sleep_until};
 const RESYNC: Duration = Duration::from_secs(300);
 /// Resync delay after a change could not be mapped to keys.
 const RESYNC_AFTER_ERROR: Duration = Duration::from_secs(30);
+/// The pause after a step of the clock, in which the leader restarts its tasks.
+const PAUSE_AFTER_CLOCK_STEP: Duration = Duration::from_secs(5);
 
 struct Task {
     controller: &'static dyn Controller,
@@ -26,6 +29,7 @@ struct Task {
 
 /// Runs one controller while this server is leader.
 pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) {
+    let mut clock = ClockSteps::subscribe();
     let mut changes_rx = leading.changes.subscribe();
     let mut revision = leading.view.revision.clone();
     // Wait until the view includes all writes from before this term.
@@ -49,6 +53,11 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) {
         }
         while let Some(written) = task.writes.try_join_next() {
             task.wrote(written);
+        }
+        if clock.take().is_some() {
+            // A plan would take the step for elapsed time, and evict the pods of a node that was lost seconds ago.
+            tokio::time::sleep(PAUSE_AFTER_CLOCK_STEP).await;
+            task.resync_all();
         }
         let more = task.plan();
         reporter.report(task.worker.counts(), task.worker.load());

@@ -69,7 +69,7 @@ pub fn unready_reason(pod: &Pod) -> Option<&str> {
 pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), Option<Timestamp>> {
     let since = ready_since(pod).ok_or(None)?;
     let at = after(since, SignedDuration::from_secs(i64::from(min_seconds.max(0))));
-    if min_seconds > 0 && at > c.now {
+    if min_seconds > 0 && at > c.now && !crate::clock::is_from_future(since, c.now) {
         return Err(Some(at));
     }
     // A Service created later does not make the pod unavailable again. Times have one-second resolution, so revisions

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use skiff_api::suspicion;
 use skiff_apiserver::ApiServer;
 use skiff_csi_controller::Dial;
+use skiff_daemon::clock::when_trusted;
 use skiff_daemon::supervise;
 use skiff_fleet::{Heartbeats, Renewals};
 use skiff_manager::{Candidate, LeaderContext, LivenessSender, leadership};
@@ -41,10 +42,10 @@ pub async fn run(
             timeline::run(of.clone(), state.clone(), heartbeats.clone())
         }));
         let (shared, of) = (shared.clone(), leading.clone());
-        let certifying = move || csr_signer::run(of.clone(), shared.clone());
+        let certifying = move || when_trusted(csr_signer::run(of.clone(), shared.clone()));
         tasks.spawn(supervise::forever("certify", certifying));
         let (heartbeats, of) = (beats.clone(), leading.clone());
-        tasks.spawn(supervise::forever("acme", move || acme::run(of.clone(), heartbeats.clone())));
+        tasks.spawn(supervise::forever("acme", move || when_trusted(acme::run(of.clone(), heartbeats.clone()))));
         let (dial, of) = (dial.clone(), leading.clone());
         tasks.spawn(supervise::forever("drivers", move || skiff_csi_controller::run(of.clone(), dial.clone())));
         schedule(tasks, leading);

@@ -12,6 +12,7 @@
 mod acme;
 mod admin;
 pub mod backup;
+mod boot_clock;
 mod ca;
 mod cert_check;
 mod csr_signer;
@@ -97,6 +98,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let shared = Arc::new(start_member(&options, files, &subject, peer_listener, ranges).await?);
     tokio::spawn(join::report_missing_quorum(shared.store.clone(), options.data_dir.clone()));
     firewall::open(&shared)?;
+    boot_clock::start(&options.data_dir);
     let ready_api = tokio::sync::watch::Sender::new(None);
     let agent = options
         .agent_flags
@@ -228,7 +230,7 @@ fn spawn_api_tasks(shared: &Arc<ServerState>, stop: &CancellationToken) {
     let state = shared.clone();
     tokio::spawn(supervise::forever("token-keys", move || token_keys::run(state.clone())));
     let state = shared.clone();
-    tokio::spawn(supervise::forever("backups", move || backup::run(state.clone())));
+    tokio::spawn(supervise::forever("backups", move || skiff_daemon::clock::when_trusted(backup::run(state.clone()))));
 }
 
 /// Builds the API server configuration from the options and the cluster's files.

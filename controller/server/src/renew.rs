@@ -1,21 +1,27 @@
 //! Renews the server's certificate at half its lifetime, with the same key and the local CA. Open connections,
 //! including store peers, are unaffected; new ones use the new certificate.
+//!
+//! A step of the clock also renews it, because it was issued at startup, when the clock may have been wrong.
 
 use super::ServerState;
+use skiff_daemon::clock::ClockSteps;
 use skiff_identity::Subject;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum interval between checks, in case the clock jumps.
+/// Maximum interval between checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs for the life of the process. `subject` is the certificate's subject.
 pub async fn run(shared: Arc<ServerState>, subject: Subject) {
+    let mut clock = ClockSteps::subscribe();
     loop {
-        tokio::time::sleep(shared.own.pair().renewal_in().clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)).await;
+        let wait = shared.own.pair().renewal_in().clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL);
+        let has_stepped = tokio::time::timeout(wait, clock.stepped()).await.is_ok();
+
         let _turn = shared.authority.lock();
-        if !shared.own.pair().renewal_due() {
+        if !has_stepped && !shared.own.pair().renewal_due() {
             continue;
         }
         match renew(&shared, &subject) {

@@ -14,6 +14,8 @@ pub const SERVER_NAME: &str = "server.skiff.internal";
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 const CA_LIFE: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
+/// 2026-01-01. A clock that shows an earlier time is wrong.
+const EARLIEST_NOW: Timestamp = Timestamp::constant(1_767_225_600, 0);
 /// The default lifetime of server, node and user certificates: 365 days. [`Ca::with_leaf_life`] overrides it. They are
 /// renewed at half their lifetime (see [`CertPair::renewal_due`]).
 pub const LEAF_LIFE: SignedDuration = SignedDuration::from_hours(365 * 24);
@@ -71,6 +73,11 @@ pub(crate) fn validity(
     Ok((at(-(life / 10).min(DAY))?, at(life)?))
 }
 
+/// The validity period of a CA. It is not renewed like a leaf, so it must cover the real time even if `now` is wrong.
+fn ca_validity(now: Timestamp) -> Result<(time::OffsetDateTime, time::OffsetDateTime), Error> {
+    Ok((validity(now.min(EARLIEST_NOW), CA_LIFE)?.0, validity(now.max(EARLIEST_NOW), CA_LIFE)?.1))
+}
+
 impl Ca {
     /// Generates a new CA.
     pub fn generate() -> Result<Ca, Error> {
@@ -82,7 +89,7 @@ impl Ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages =
             vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-        (params.not_before, params.not_after) = validity(Timestamp::now(), CA_LIFE)?;
+        (params.not_before, params.not_after) = ca_validity(Timestamp::now())?;
         let certificate = params.self_signed(&key)?.pem();
         Ca::load(CertPair { certificate, key: key.serialize_pem() })
     }
@@ -183,29 +190,30 @@ impl CertPair {
         seconds_left(&x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?.1.contents)
     }
 
-    /// Whether half of the certificate's lifetime has passed. An unparsable certificate is due at once.
+    /// Whether half of the certificate's lifetime has passed. A certificate is due at once if it is unparsable, or
+    /// not valid yet because a clock that was ahead issued it.
     pub fn renewal_due(&self) -> bool {
         self.renewal_due_at(Timestamp::now())
     }
 
     fn renewal_due_at(&self, now: Timestamp) -> bool {
-        self.half_life().is_none_or(|half| now.as_second() > half)
+        self.first_half().is_none_or(|half| !half.contains(&now.as_second()))
     }
 
     /// The time until renewal, or zero if it is due or the certificate is unparsable.
     pub fn renewal_in(&self) -> std::time::Duration {
-        let left =
-            self.half_life().map_or(0, |half| half.saturating_sub(Timestamp::now().as_second()).saturating_add(1));
+        let now = Timestamp::now().as_second();
+        let left = self.first_half().filter(|half| half.contains(&now)).map_or(0, |half| half.end() - now + 1);
         std::time::Duration::from_secs(u64::try_from(left).unwrap_or(0))
     }
 
-    /// The midpoint of the certificate's lifetime, in Unix seconds.
-    fn half_life(&self) -> Option<i64> {
+    /// The first half of the certificate's lifetime, in Unix seconds.
+    fn first_half(&self) -> Option<std::ops::RangeInclusive<i64>> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;
         let validity = certificate.validity();
         let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-        Some(from.saturating_add(to.saturating_sub(from) / 2))
+        Some(from..=from.saturating_add(to.saturating_sub(from) / 2))
     }
 }
 
@@ -353,11 +361,19 @@ mod tests {
         let node = Subject::Node { name: "n1".into() };
         let made = Timestamp::now();
         let pair = ca.with_leaf_life(SignedDuration::from_secs(1000)).issue(&node).unwrap();
-        for (seconds, due) in [(0, false), (440, false), (470, true), (2000, true)] {
+        for (seconds, due) in [(-200, true), (0, false), (440, false), (470, true), (2000, true)] {
             let now = made.checked_add(SignedDuration::from_secs(seconds)).unwrap();
             assert_eq!(pair.renewal_due_at(now), due, "{seconds} s after it was made");
         }
         let unreadable = CertPair { certificate: String::new(), key: String::new() };
         assert!(unreadable.renewal_due());
+    }
+
+    #[test]
+    fn a_ca_from_a_wrong_clock_is_valid_at_the_real_time() {
+        for wrong_now in [0, 1_600_000_000, 4_000_000_000] {
+            let (from, to) = ca_validity(Timestamp::from_second(wrong_now).unwrap()).unwrap();
+            assert!((from.unix_timestamp()..to.unix_timestamp()).contains(&1_900_000_000), "{wrong_now}");
+        }
     }
 }

@@ -4,6 +4,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod address;
+pub mod clock;
 pub mod limiter;
 pub mod metrics;
 pub mod process;

@@ -98,7 +98,8 @@ impl Listener {
         let mut issued_with = String::new();
         loop {
             let own = self.link.identity().1.pair();
-            if own.certificate != issued_with {
+            // A server with a wrong clock may have issued this one alone.
+            if own.certificate != issued_with || self.certificate.pair().renewal_due() {
                 match self.request(&own).await.map(|pair| self.certificate.replace(pair)) {
                     Some(Ok(())) => issued_with = own.certificate,
                     _ if issued_with.is_empty() => {}

@@ -6,7 +6,7 @@ use crate::removed::RemovalAction;
 use skiff_proto::fleet as pb;
 use std::time::{Duration, Instant};
 
-/// Retry delay for a failed renewal, and the maximum interval between checks in case the clock jumps.
+/// Retry delay for a failed renewal, and the maximum interval between checks.
 const RENEW_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RENEW_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -21,12 +21,14 @@ impl Link {
     /// certificate can be renewed too, because the key is the identity.
     pub(super) async fn renew(self) {
         let mut issuer = self.inner.issuer.subscribe();
+        let mut clock = skiff_daemon::clock::ClockSteps::subscribe();
         loop {
             let another = self.has_outdated_issuer();
             let due_in = if another { RENEW_RETRY_DELAY } else { self.inner.own.pair().renewal_in() };
             tokio::select! {
                 () = tokio::time::sleep(due_in.clamp(RENEW_RETRY_DELAY, RENEW_CHECK_INTERVAL)) => {}
                 _ = issuer.changed() => {}
+                _ = clock.stepped() => {}
             }
             let another = self.has_outdated_issuer();
             if !another && !self.inner.own.pair().renewal_due() {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
+use skiff_daemon::clock::ClockSteps;
 use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -83,6 +84,7 @@ impl PodActor {
             input,
             current,
             paths,
+            created_ms: observed.start_ms,
             observed,
             sandbox: None,
             fencing: Default::default(),
@@ -175,6 +177,7 @@ impl PodActor {
 
     /// Runs until the pod is gone or the agent stops.
     pub async fn run(mut self) {
+        let mut clock = ClockSteps::subscribe();
         recover_from_status(&self.current.pod, &mut self.observed, now_ms());
         self.admit().await;
         self.init_allocation();
@@ -186,6 +189,9 @@ impl PodActor {
         loop {
             let begun = std::time::Instant::now();
             self.observe().await;
+            if let Some(step_ms) = clock.take() {
+                self.follow_clock(step_ms);
+            }
             let now = now_ms();
             self.resize(now).await;
             let input = self.current.clone();
@@ -217,6 +223,7 @@ impl PodActor {
                 () = changed(&mut self.states) => {}
                 () = self.allocation.freed(), if resize_is_pending => {}
                 Ok(()) = self.pressure_state.changed() => self.handle_disruption().await,
+                step_ms = clock.stepped() => self.follow_clock(step_ms),
                 () = sleep_until(wake_ms), if wake_ms < u64::MAX => {
                     if self.renew_ms <= now_ms() {
                         self.refresh(false);
@@ -227,6 +234,24 @@ impl PodActor {
                 self.handle(event).await;
             }
         }
+    }
+
+    /// Moves the timers along with a step of the wall clock, and renews the tokens, which may be invalid now.
+    fn follow_clock(&mut self, step_ms: i64) {
+        let shift = |at_ms: u64| at_ms.saturating_add_signed(step_ms);
+
+        // `activeDeadlineSeconds` must not count the step. A start from before this boot had the right time already.
+        if self.observed.start_ms == self.created_ms {
+            self.observed.start_ms = shift(self.created_ms);
+        }
+        self.created_ms = shift(self.created_ms);
+        self.report_ms = self.report_ms.map(shift);
+        self.stopping_since_ms = self.stopping_since_ms.map(shift);
+        self.replace_ms = 0;
+        self.resize_retry_ms = 0;
+
+        self.tokens = None;
+        self.refresh(false);
     }
 
     fn take_input(&mut self) {

@@ -98,6 +98,8 @@ pub struct PodActor {
     pub(super) resize_retry_ms: u64,
     /// When files must be rewritten to renew their tokens.
     pub(super) renew_ms: u64,
+    /// When this actor was created.
+    pub(super) created_ms: u64,
     /// When termination of the pod's first container started.
     pub(super) stopping_since_ms: Option<u64>,
     pub(super) refreshing: bool,

@@ -68,11 +68,16 @@ impl Plan {
     }
 
     /// Returns true if `at_ms` has passed, and otherwise schedules a wakeup.
-    fn due(&mut self, at_ms: u64, now_ms: u64) -> bool {
+    fn reached(&mut self, at_ms: u64, now_ms: u64) -> bool {
         if at_ms > now_ms {
             self.wake(at_ms);
         }
         at_ms <= now_ms
+    }
+
+    /// The same for a retry. One that is further away than any backoff dates from before the clock was set back.
+    fn due(&mut self, at_ms: u64, now_ms: u64) -> bool {
+        at_ms.saturating_sub(now_ms) > crate::life::backoff::RESET_AFTER_MS || self.reached(at_ms, now_ms)
     }
 }
 
@@ -102,7 +107,7 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
         && let Some(limit) = spec.active_deadline_seconds
     {
         let deadline = observed.start_ms.saturating_add((limit.max(0) as u64).saturating_mul(1000));
-        if plan.due(deadline, now_ms) {
+        if plan.reached(deadline, now_ms) {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
             plan.actions.push(Action::End(PodOutcome { failed: true, reason: "DeadlineExceeded".into(), message }));
             return plan;
@@ -454,6 +459,14 @@ mod tests {
         check(exited(7, 0), exited(137, 0), "startover");
         check(exited(7, 0), Stage::default(), "startover");
         check(exited(1, 0), exited(7, 0), "end failed");
+    }
+
+    #[test]
+    fn an_exit_in_the_future_does_not_delay_the_restart() {
+        let pod = pod(json!({"containers": [{"name": "a"}]}), false);
+        let observed = observed(&[("a", exited(1, 86_400_000), false)]);
+        let got = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 1000);
+        assert_eq!(describe(&got), "start a");
     }
 
     #[test]

@@ -10,4 +10,5 @@ pub mod prepare;
 pub mod pull;
 pub mod sizes;
 pub mod start;
+pub mod token_renewal;
 pub mod volume_files;

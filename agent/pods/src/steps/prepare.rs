@@ -29,9 +29,6 @@ use crate::storage::fs_group::apply_fs_group_to_dir;
 use crate::storage::projection::{self, Sources, fs_group};
 use crate::storage::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
 
-/// Tokens are renewed after four fifths of their lifetime, as in the kubelet.
-const TOKEN_RENEW_FRACTION: (u64, u64) = (4, 5);
-
 /// The event reason and message of a sandbox failure.
 pub type SandboxError = (&'static str, String);
 
@@ -147,8 +144,8 @@ async fn tokens(ctx: &Context, pod: &Pod) -> Result<Tokens, String> {
             .service_account_token(request)
             .await
             .map_err(|error| format!("get a service account token: {error}"))?;
+        renew_ms = renew_ms.min(super::token_renewal::renew_at_ms(&token, life_ms, now_ms()));
         tokens.insert(key, token);
-        renew_ms = renew_ms.min(now_ms().saturating_add(life_ms / TOKEN_RENEW_FRACTION.1 * TOKEN_RENEW_FRACTION.0));
     }
     Ok((tokens, renew_ms))
 }

@@ -53,6 +53,9 @@ impl ScaleHistory {
         let period = policies.map(|policy| i64::from(policy.period_seconds)).max().unwrap_or(0);
         self.scaled.retain(|(at, _)| *at > now.as_second() - period);
         self.recommended.retain(|(at, _)| *at > now.as_second() - window);
+        let is_from_future = |at: i64| Timestamp::from_second(at).is_ok_and(|at| crate::clock::is_from_future(at, now));
+        self.scaled.retain(|(at, _)| !is_from_future(*at));
+        self.recommended.retain(|(at, _)| !is_from_future(*at));
         let all = std::mem::take(&mut self.recommended);
         // An entry is redundant if later entries bound it from above and below.
         let is_redundant = |n: usize| {

@@ -1,6 +1,7 @@
 //! A CronJob's Jobs: tracks active and finished ones, and enforces the history limits.
 
 use crate::action::{Action, Plan};
+use crate::clock::is_from_future;
 use crate::parent::Parent;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJobSpec, CronJobStatus, JobStatus};
@@ -44,8 +45,8 @@ fn job_result(status: &JobStatus) -> Option<(Timestamp, JobResult)> {
     Some((at, if last.type_ == "Complete" { JobResult::Complete } else { JobResult::Failed }))
 }
 
-/// The CronJob's Jobs, oldest first.
-pub fn children(view: &View, parent: Parent<'_>) -> Vec<ChildJob> {
+/// The CronJob's Jobs, oldest first. Times from a clock that was ahead count as unknown, and thus as the oldest.
+pub fn children(view: &View, parent: Parent<'_>, now: Timestamp) -> Vec<ChildJob> {
     let controlled = view.dependents(parent.uid()).filter(|i| i.controller().is_some_and(|o| o.uid == parent.uid()));
     let read = |identity: &Arc<Identity>| {
         let job = view.jobs.get(&identity.key)?.read();
@@ -53,6 +54,7 @@ pub fn children(view: &View, parent: Parent<'_>) -> Vec<ChildJob> {
         let scheduled = job.metadata.annotations.as_ref().and_then(|all| parse_time(all.get(SCHEDULED)?));
         let status = job.status.unwrap_or_default();
         let started = status.start_time.as_ref().map(|time| time.0).or(created);
+        let [started, scheduled] = [started, scheduled].map(|at| at.filter(|at| !is_from_future(*at, now)));
         Some(ChildJob { identity: identity.clone(), started, scheduled, ended: job_result(&status) })
     };
     let mut all: Vec<_> = controlled.filter_map(read).collect();
@@ -61,7 +63,12 @@ pub fn children(view: &View, parent: Parent<'_>) -> Vec<ChildJob> {
 }
 
 /// Updates the status from the Jobs. Returns events for those that finished or went missing.
-pub fn update_status(parent: Parent<'_>, children: &[ChildJob], status: &mut CronJobStatus) -> Vec<Action> {
+pub fn update_status(
+    parent: Parent<'_>,
+    children: &[ChildJob],
+    status: &mut CronJobStatus,
+    now: Timestamp,
+) -> Vec<Action> {
     let mut events = Vec::new();
     let listed = status.active.take().unwrap_or_default();
     for one in &listed {
@@ -83,7 +90,8 @@ pub fn update_status(parent: Parent<'_>, children: &[ChildJob], status: &mut Cro
         status.last_schedule_time = scheduled.map(crate::action::time);
     }
     let successes = children.iter().filter_map(|child| child.ended.filter(|(_, how)| *how == JobResult::Complete));
-    let last = successes.map(|(at, _)| at).max();
+    let last = successes.map(|(at, _)| at).filter(|at| !is_from_future(*at, now)).max();
+    status.last_successful_time.take_if(|time| is_from_future(time.0, now));
     if last > status.last_successful_time.as_ref().map(|time| time.0) {
         status.last_successful_time = last.map(crate::action::time);
     }

@@ -8,7 +8,7 @@ mod history;
 mod tests;
 
 use crate::action::{Action, Context, Plan, value};
-use crate::clock::after;
+use crate::clock::{after, is_from_future};
 use crate::parent::{Parent, Workload};
 use crate::{Controller, Reads};
 use history::ChildJob;
@@ -59,9 +59,18 @@ impl Controller for CronJobs {
         if parent.is_deleting() {
             return plan;
         }
-        let children = history::children(c.view, parent);
+        let children = history::children(c.view, parent, c.now);
         let mut status = cron.status.clone().unwrap_or_default();
-        let seen = history::update_status(parent, &children, &mut status);
+        let mut seen = history::update_status(parent, &children, &mut status, c.now);
+
+        let last = status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
+        if let Some(last) = last.map(|time| time.0).filter(|last| is_from_future(*last, c.now)) {
+            let message =
+                format!("the schedule had advanced to {last:.0}, which is in the future; continuing from now");
+            seen.extend(parent.warning_once(c.view, "ClockSetBack", message));
+            status.last_schedule_time = Some(crate::action::time(c.now));
+        }
+
         history::prune(parent, &cron.spec, &children, &mut plan);
         if cron.spec.suspend != Some(true) {
             Scheduler { c, parent, cron }.run(&children, &status, &mut plan);

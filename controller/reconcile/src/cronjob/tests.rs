@@ -114,3 +114,18 @@ fn updates_status_and_prunes_old_jobs() {
     ];
     is("it has ended", vec![running, job(4, "Complete")], &seen);
 }
+
+#[test]
+fn a_run_under_a_clock_that_was_ahead_does_not_suspend_the_schedule() {
+    let planned = |last_minute| {
+        let world = World::of(vec![cron("* * * * *", last(last_minute)), job(59, "Complete")]);
+        world.lines(&world.plan(&CronJobs, "d/c")).join("\n")
+    };
+
+    let reset = planned(59);
+    assert!(
+        reset.contains("ClockSetBack") && reset.contains("again +20s") && !reset.contains("create jobs"),
+        "{reset}"
+    );
+    assert!(planned(15).contains("create jobs d/c-16"));
+}

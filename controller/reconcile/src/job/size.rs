@@ -38,6 +38,11 @@ fn after_failures(pods: &[Arc<Pod>]) -> Option<Timestamp> {
     Some(next_try(*last, i32::try_from(failures.len()).unwrap_or(i32::MAX)))
 }
 
+/// A retry that is later than the longest backoff follows a failure that a wrong clock recorded.
+fn is_backing_off(retry_at: Timestamp, now: Timestamp) -> bool {
+    retry_at > now && !crate::clock::is_from_future(retry_at, next_try(now, i32::MAX))
+}
+
 fn count(n: usize) -> i32 {
     i32::try_from(n).unwrap_or(i32::MAX)
 }
@@ -92,7 +97,7 @@ impl JobState<'_> {
         let missing = missing.min(count(create_burst(&self.spec.template)));
         if self.spec.backoff_limit_per_index.is_some() {
             self.create_by_index(c, tally, missing, plan);
-        } else if let Some(at) = after_failures(&self.pods).filter(|at| *at > c.now) {
+        } else if let Some(at) = after_failures(&self.pods).filter(|at| is_backing_off(*at, c.now)) {
             plan.requeue_at(at);
         } else if self.is_indexed() {
             let free_indexes = self.free_indexes(tally).take(usize::try_from(missing).unwrap_or(0));
@@ -128,7 +133,7 @@ impl JobState<'_> {
         for index in self.free_indexes(tally) {
             let before = tally.held.get(&index).map(|pod| (failures(self, pod), ended_at(pod)));
             match before.map(|(failures, last)| next_try(last, failures)) {
-                Some(at) if at > c.now => plan.requeue_at(at),
+                Some(at) if is_backing_off(at, c.now) => plan.requeue_at(at),
                 _ => {
                     self.create(Some(index), before.map_or(0, |(failures, _)| failures), plan);
                     created += 1;

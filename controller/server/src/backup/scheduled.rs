@@ -6,13 +6,14 @@ use super::{folder, status};
 use crate::ServerState;
 use jiff::{SignedDuration, Timestamp};
 use skiff_backup::{Bucket, list_folder};
+use skiff_daemon::clock::ClockSteps;
 use std::sync::Arc;
 use std::time::Duration;
 
 const REASON: &str = "scheduled";
 /// The longest time from a new server's start to its first backup.
 const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
-/// The longest time until a failure is retried, or a change of the clock is noticed.
+/// The longest time until a failure is retried.
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 
 pub(crate) async fn run(shared: Arc<ServerState>) {
@@ -25,7 +26,9 @@ pub(crate) async fn run(shared: Arc<ServerState>) {
 }
 
 async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
-    let (started, schedule) = (Timestamp::now(), &shared.options.backup);
+    let schedule = &shared.options.backup;
+    let mut clock = ClockSteps::subscribe();
+    let mut started = Timestamp::now();
     // The volumes that the newest backup lacks, and whether the bucket has it.
     let (mut incomplete, mut is_uploaded) = (None, false);
     let mut next = update_status(shared, started, interval, None).await;
@@ -47,8 +50,10 @@ async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
         let longest = interval.min(POLL_INTERVAL);
         let left = next.duration_since(Timestamp::now());
         let has_failed = left.is_negative() && shared.backups.borrow().error.is_some();
-        tokio::time::sleep(if has_failed { longest } else { left.clamp(SignedDuration::ZERO, longest) }.unsigned_abs())
-            .await;
+        let wait = if has_failed { longest } else { left.clamp(SignedDuration::ZERO, longest) };
+        if tokio::time::timeout(wait.unsigned_abs(), clock.stepped()).await.is_ok() {
+            started = Timestamp::now();
+        }
     }
 }
 
@@ -96,8 +101,8 @@ async fn upload(shared: &ServerState, bucket: &Bucket) -> anyhow::Result<()> {
     let (schedule, series) = (&shared.options.backup, folder::series(shared, REASON));
     let (local, remote) = (list_folder(&schedule.dir)?, bucket.list().await?);
     // Files from before the bucket was configured may not be encrypted.
-    let newest = series.select(&local).into_iter().map(|(_, file)| file).filter(|file| file.name().ends_with(".age"));
-    let Some(newest) = newest.max_by_key(|file| file.modified) else { return Ok(()) };
+    let newest = series.select(&local).into_iter().map(|(_, file)| file).find(|file| file.name().ends_with(".age"));
+    let Some(newest) = newest else { return Ok(()) };
     if !remote.iter().any(|object| object.name() == newest.name()) {
         bucket.upload(newest).await?;
     }
