@@ -1,6 +1,7 @@
 """Format versions of data directories, and rollbacks.
 
 $SKIFF_PREVIOUS is a release of format 2 (commit 41769933), $SKIFF_FORMAT_1 one of format 1 (commit e895655).
+$SKIFF_RELEASE_0_2 is the last build of 0.2.0 (commit 73cae4fe).
 """
 
 import os
@@ -51,8 +52,9 @@ def test_newer_format_is_rejected_before_anything_changes(module_bench, part, co
     assert (snapshot(machine.var_lib), sorted(machine.var_lib.rglob("*"))) == before
 
 
-def test_rollback_to_the_previous_release_loses_nothing(bench):
-    previous = release("SKIFF_PREVIOUS")
+@pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"])
+def test_rollback_to_the_previous_release_loses_nothing(bench, variable):
+    previous = release(variable)
     cluster = Cluster(bench, agents=0, binary=previous)
     server = cluster["s1"]
     server.restart(binary=BINARY)

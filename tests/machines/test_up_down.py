@@ -92,10 +92,11 @@ def test_nodes_and_pods_use_a_loopback_resolver_and_pass_the_firewall(bench, lap
         wait_until(f"{pod} resolves", lambda lookup=lookup: GATEWAY in kubectl(laptop, *lookup))
 
 
-def test_cluster_of_the_previous_release_is_recognised(laptop):
-    previous = os.environ.get("SKIFF_PREVIOUS") or pytest.skip("needs $SKIFF_PREVIOUS")
-    laptop.sh(f"mkdir -p {FOLDER}; echo mine >{FOLDER}/thesis.txt")
+@pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"])
+def test_cluster_of_the_previous_release_is_recognised(laptop, variable):
+    previous = os.environ.get(variable) or pytest.skip(f"needs ${variable}")
     laptop.run(previous, "up", "--agents", "1")
+    laptop.sh(f"echo mine >{FOLDER}/thesis.txt")
     laptop.sh(f"cp {FOLDER}/kubeconfig /var/lib/copy")
     assert "1 servers and 1 agents are ready" in laptop.skiff("up").stdout
     reboot(laptop)

@@ -11,7 +11,7 @@ from bench import BINARY, Cluster, Traffic, http_get, network_of, service, wait_
 pytestmark = pytest.mark.long
 
 NODE_PORT = 30080
-RELEASES = ["SKIFF_FORMAT_1", "SKIFF_PREVIOUS"]
+RELEASES = ["SKIFF_FORMAT_1", "SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"]
 
 
 def fill(cluster):
