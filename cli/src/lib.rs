@@ -5,11 +5,13 @@
 
 mod allocator;
 mod cli;
+mod cluster_flags;
 pub mod commands;
 mod config_file;
 mod confirm;
 mod data_dir;
 mod help;
+mod machine_name;
 mod progress;
 mod secrets;
 pub mod workload;

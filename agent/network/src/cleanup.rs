@@ -1,4 +1,4 @@
-//! Removes a stopped node's network from the kernel, for `skiff uninstall`.
+//! Removes a stopped node's network from the kernel, for `skiff uninstall` or a change of its pod range.
 //!
 //! Everything is found by its mark (route protocol, device alias, table name), so the data directory may be gone.
 
@@ -48,4 +48,30 @@ pub fn remove_node(own: &[Cidr], other: &[Cidr]) -> Result<()> {
     }
     routes.iter().try_for_each(|route| rt.delete_route(route))?;
     firewall::remove()
+}
+
+/// Removes the pod devices, addresses and routes of ranges that the node no longer has.
+///
+/// # Errors
+/// The kernel rejects a change. The call can be repeated.
+pub fn remove_pod_ranges(ranges: &[Cidr]) -> Result<()> {
+    let is_inside = |ip| ranges.iter().any(|range| range.contains(ip));
+    let mut rt = Rt::open()?;
+
+    for link in rt.links()? {
+        if pods::parse_label(&link).is_some_and(|(_, ips)| is_inside(ips[0])) {
+            rt.delete_link(link.index)?;
+        }
+    }
+
+    for route in rt.routes()? {
+        if route.protocol == pods::PROTOCOL && is_inside(route.to.base()) && is_inside(route.to.last()) {
+            rt.delete_route(&route)?;
+        }
+    }
+
+    for address in rt.addresses()?.into_iter().filter(|address| is_inside(address.ip)) {
+        rt.delete_address(address)?;
+    }
+    Ok(())
 }

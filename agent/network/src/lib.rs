@@ -58,7 +58,7 @@ mod stale_flows;
 mod sysctl;
 
 pub use announce::ANNOUNCE_INTERVAL;
-pub use cleanup::remove_node;
+pub use cleanup::{remove_node, remove_pod_ranges};
 pub use config::{Config, HostPort, Overlay, Peer, PodNetworkOptions, Protocol, Ranges};
 pub use network::{AttachedPod, Network};
 pub use ranges::{check_ranges, has_other_network};

@@ -149,7 +149,8 @@ pub fn remember_servers(dir: &Path, servers: &[String]) -> anyhow::Result<()> {
     write(&dir.join("servers.json"), &skiff_json::to_string(&KnownServers { servers: servers.to_vec() })?)
 }
 
-fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {
+/// Replaces a private file atomically and durably.
+pub fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {
     let unfinished = path.with_extension("tmp");
     let run = || -> std::io::Result<()> {
         use std::io::Write as _;

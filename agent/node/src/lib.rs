@@ -22,6 +22,7 @@ mod dns;
 mod encryption;
 mod enrol;
 mod flags_check;
+pub mod identity;
 mod images;
 mod isolation;
 mod kubelet;
@@ -32,6 +33,7 @@ mod mirror;
 pub mod network_args;
 mod options;
 mod peers;
+mod pod_range;
 mod policy_revision;
 pub mod pressure_args;
 mod probes;
@@ -144,6 +146,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     tokio::spawn(skiff_daemon::process::reap_inherited_children()?);
     let _only_one = machine::lock(&dir)?;
+    if let Some(notice) = identity::duplicate_notice(&options.data_dir) {
+        anyhow::bail!(notice);
+    }
+    pod_range::finish_move(&dir)?;
     let enrolled = enrol::enrol(&dir, &options).await?;
     let servers = [&enrolled.servers[..], std::slice::from_ref(&enrolled.given)].concat();
     let node_ips = machine::addresses(&options.network.node_ip, &servers)?;
@@ -191,8 +197,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     tokio::spawn(images::report(runtime.images().clone(), link.clone()));
     let addresses = node_ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     tracing::info!(node = %options.node, node_ips = %addresses, pod_cidr = %welcome.pod_cidr, "node is running");
-    wait_for_stop(&options, node_ips[0], &pods, &link).await;
-    Ok(())
+    tokio::select! {
+        () = wait_for_stop(&options, node_ips[0], &pods, &link) => Ok(()),
+        halted = link.halted(&options.data_dir) => halted,
+    }
 }
 
 /// Waits for a signal or an address change, then notifies the servers of the stop.

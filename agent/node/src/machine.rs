@@ -155,6 +155,11 @@ impl Machine {
         &self.node
     }
 
+    /// Distinguishes this machine from a clone, which has the same key.
+    pub fn instance(&self) -> String {
+        self.addresses.first().map(|address| format!("{}/{address}", self.boot_id)).unwrap_or_default()
+    }
+
     /// The taints to join with.
     pub fn taints(&self) -> &[String] {
         &self.taints

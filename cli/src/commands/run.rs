@@ -1,13 +1,14 @@
 //! Command-line flags of `skiff server` and `skiff agent`.
 
 use crate::commands::access::AccessArgs;
+use crate::{cluster_flags, machine_name};
 use anyhow::Context as _;
 use skiff_client::registries::PullArgs;
 use skiff_identity::Redacted;
 use skiff_ingress::Ports;
 use skiff_node::network_args::NetworkArgs;
 use skiff_node::pressure_args::PressureArgs;
-use skiff_server::HostNetwork;
+use skiff_server::{ClusterSettings, HostNetwork};
 use skiff_types::taints;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +22,7 @@ const POOL_MAX: u64 = 4096;
 pub struct ServerArgs {
     #[command(flatten)]
     config: crate::config_file::ConfigArgs,
-    /// Server name [default: the host name]
+    /// Server name [default: the host name at the first start]
     #[arg(long, help_heading = "Server")]
     name: Option<String>,
     /// Directory for all state
@@ -61,8 +62,7 @@ pub struct ServerArgs {
     /// Prefix length of a new node's IPv6 pod CIDR
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u8).range(8..=126), help_heading = "Cluster network")]
     node_cidr_mask_size_ipv6: u8,
-    /// Unused ranges of the nodes' subnet, for Services with loadBalancerClass skiff.dev/pool; must be the same on
-    /// every server
+    /// Unused ranges of the nodes' subnet, for Services with loadBalancerClass skiff.dev/pool; cluster-wide
     #[arg(long, value_delimiter = ',', value_name = "CIDR", help_heading = "Cluster network")]
     load_balancer_pool: Vec<skiff_network::Cidr>,
     /// Static token file, with lines of token,user,uid,"group1,group2"
@@ -91,7 +91,7 @@ pub struct ServerArgs {
     #[arg(long, default_value = "50s", value_name = "DURATION", value_parser = skiff_types::duration::parse_or_seconds, help_heading = "Failover")]
     node_monitor_grace_period: std::time::Duration,
     /// Default failover for stateful pods on a lost node: wait for the node, or fence (run under a lease and move);
-    /// must be the same on every server
+    /// cluster-wide
     #[arg(long, default_value = "wait", value_name = "wait|fence", help_heading = "Failover")]
     stateful_failover: skiff_api::fencing::Failover,
     /// Reject all anonymous requests
@@ -104,7 +104,7 @@ pub struct ServerArgs {
     /// Serve the API only, without controllers or scheduler
     #[arg(long, help_heading = "Server")]
     no_controllers: bool,
-    /// Resources to encrypt at rest, as resource or resource.group; must be the same on every server. Empty for none
+    /// Resources to encrypt at rest, as resource or resource.group; cluster-wide. Empty for none
     #[arg(
         long = "encrypt-resources",
         alias = "seal",
@@ -118,8 +118,7 @@ pub struct ServerArgs {
     /// Do not run pods on this machine
     #[arg(long, help_heading = "Server")]
     no_agent: bool,
-    /// Additional name (host:port) by which clients reach the cluster's image registry; must be the same on every
-    /// server
+    /// Additional name (host:port) by which clients reach the cluster's image registry; cluster-wide
     #[arg(long, help_heading = "Images")]
     registry_name: Vec<String>,
     #[command(flatten, next_help_heading = "Scheduled backups")]
@@ -205,7 +204,7 @@ pub struct AgentArgs {
     /// Agent join token (skiff token create); needed only for the first start
     #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true, help_heading = "Agent")]
     token: Option<Redacted>,
-    /// Node name [default: the host name]
+    /// Node name [default: the host name at the first start]
     #[arg(long, help_heading = "Agent")]
     node_name: Option<String>,
     /// Directory for all state
@@ -228,9 +227,17 @@ fn taint(text: &str) -> Result<String, String> {
     taints::parse(text).map(|taint| taints::format(&taint))
 }
 
-fn host_name() -> anyhow::Result<String> {
-    let name = nix::unistd::gethostname().context("reading the host name; set --name")?;
-    Ok(name.to_string_lossy().to_lowercase())
+/// Returns the cluster-wide flags in `matches`, and the means to replace them with the cluster's values.
+fn cluster_settings(matches: &clap::ArgMatches) -> ClusterSettings {
+    let command = || <ServerArgs as clap::Args>::augment_args(clap::Command::new("server"));
+    let flags = cluster_flags::read(&command(), matches);
+
+    let matches = matches.clone();
+    let rebuild = move |values: &skiff_server::settings::Values| {
+        let replaced = cluster_flags::replace(command(), &matches, values)?;
+        <ServerArgs as clap::FromArgMatches>::from_arg_matches(&replaced)?.options(&matches)
+    };
+    ClusterSettings { running: flags.given.clone(), flags, rebuild: std::sync::Arc::new(rebuild) }
 }
 
 impl ServerArgs {
@@ -258,7 +265,8 @@ impl ServerArgs {
         let open_firewall =
             (!self.node.network.no_firewall_rules).then_some(skiff_network::firewall::start_for_server as _);
         Ok(skiff_server::Options {
-            name: self.name.map_or_else(host_name, Ok)?,
+            name: machine_name::resolve(&self.data_dir, self.name, !self.no_agent)?,
+            settings: cluster_settings(matches),
             backup: self.backup.schedule(&self.data_dir)?,
             data_dir: self.data_dir,
             listen,
@@ -303,7 +311,7 @@ impl AgentArgs {
     pub fn options(self) -> anyhow::Result<skiff_node::Options> {
         taints::parse_all(&self.node.node_taint).map_err(anyhow::Error::msg).context("--node-taint")?;
         Ok(skiff_node::Options {
-            node: self.node_name.map_or_else(host_name, Ok)?,
+            node: machine_name::resolve(&self.data_dir, self.node_name, true)?,
             server: self.server,
             token: self.token.map(|token| token.0),
             data_dir: self.data_dir,
@@ -329,6 +337,24 @@ mod tests {
     fn parse<T: Args + FromArgMatches>(flags: impl IntoIterator<Item = OsString>) -> (T, clap::ArgMatches) {
         let matches = T::augment_args(clap::Command::new("skiff").no_binary_name(true)).get_matches_from(flags);
         (T::from_arg_matches(&matches).unwrap(), matches)
+    }
+
+    #[test]
+    fn the_clusters_settings_replace_only_cluster_wide_flags() {
+        let typed = "--name m --advertise 192.0.2.1 --no-agent --tls-san a --tls-san b --registry-name old:1";
+        let (server, matches) = parse::<ServerArgs>(typed.split(' ').map(Into::into));
+        let settings = server.options(&matches).unwrap().settings;
+        for setting in skiff_server::settings::SETTINGS {
+            assert!(settings.flags.defaults.contains_key(setting.flag), "--{} is not a flag", setting.flag);
+        }
+
+        let values = [("registry-name", "new:1"), ("no-anonymous", "true"), ("encrypt-resources", "")];
+        let options =
+            (settings.rebuild)(&values.map(|(flag, value)| (flag.into(), vec![value.into()])).into()).unwrap();
+        assert_eq!(options.registry_names, ["new:1"]);
+        assert_eq!(options.tls_san, ["a", "b"]);
+        assert!(!options.anonymous && options.sealed.is_empty() && options.agent_flags.is_none());
+        assert_eq!(options.settings.flags.given, settings.flags.given);
     }
 
     #[test]

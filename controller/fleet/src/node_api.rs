@@ -13,6 +13,9 @@ pub enum NodeApiError {
     /// A temporary failure that can be retried.
     #[error("{0}")]
     Unavailable(String),
+    /// Another machine runs as this node.
+    #[error("{0}")]
+    Duplicate(String),
 }
 
 /// The cluster settings that a node receives when its session starts.
@@ -33,6 +36,8 @@ type ApiFuture<T> = BoxFuture<'static, Result<T, NodeApiError>>;
 
 /// The API operations that agents need. `node` is the name in the agent's certificate.
 pub trait NodeApi: Send + Sync + 'static {
+    /// Records which machine sent a node's heartbeat.
+    fn record_instance(&self, node: &str, instance: &str);
     fn join(&self, request: pb::JoinRequest) -> ApiFuture<pb::JoinAnswer>;
     /// Creates or updates the Node object.
     fn register(&self, node: String, object: Vec<u8>) -> ApiFuture<()>;

@@ -69,6 +69,7 @@ impl From<NodeApiError> for Status {
         match error {
             NodeApiError::Rejected(why) => Status::failed_precondition(why),
             NodeApiError::Unavailable(why) => Status::unavailable(why),
+            NodeApiError::Duplicate(why) => Status::already_exists(why),
         }
     }
 }
@@ -111,6 +112,7 @@ impl Fleet for FleetService {
         let (beats, usage_reports, mut stream) = (self.beats.clone(), self.usage_reports.clone(), request.into_inner());
         let (traffic, mut cursor) = (self.traffic.clone(), Cursor::default());
         let (send, receive) = mpsc::channel(4);
+        let api = self.sessions.api.clone();
         // Renewals run in a separate task, so that they never delay heartbeats.
         let (renewal_requests, requested) = watch::channel(0);
         let renewing = renew(self.clone(), node.clone(), requested, send.clone());
@@ -125,6 +127,7 @@ impl Fleet for FleetService {
                 }
                 beat.reached.iter().for_each(|target| beats.probes.record(target, Instant::now()));
                 beats.set_trust_state(&node, beat.stance);
+                api.record_instance(&node, &beat.instance);
                 if let Some(usage) = beat.usage {
                     usage_reports.record(&node, usage, Timestamp::now());
                 }

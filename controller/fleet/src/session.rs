@@ -209,7 +209,7 @@ async fn apply_in_order(
             Ok(None) => {}
             Err(NodeApiError::Rejected(why)) => tracing::info!("rejected a node report: {why}"),
             // The agent resends everything after reconnecting.
-            Err(NodeApiError::Unavailable(why)) => return Err(Status::unavailable(why)),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! Routes the administration API under `/skiff/admin/`: backups, upgrades and signing key rotation.
+//! Routes the administration API under `/skiff/admin/`: backups, settings, upgrades and signing key rotation.
 //!
 //! These requests hand out the cluster's keys or run code on every machine, so they need every permission, as the role
 //! `cluster-admin` has. A rule for non-resource URLs is not enough.
 
-use crate::{ServerState, backup, token_keys, upgrade};
+use crate::{ServerState, backup, settings, token_keys, upgrade};
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
@@ -42,6 +42,7 @@ impl ExtraService for AdminService {
 async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
     match request.uri().path()[PREFIX.len()..].split('/').next() {
         Some("backup") => backup::handle(shared, request).await,
+        Some("settings") => settings::sync::handle(&shared).await,
         Some("token-keys") => token_keys::handle(shared, request).await,
         Some("upgrade") => upgrade::handle(shared, request).await,
         _ => Err(Status::failure(404, "NotFound", "this server does not support the request; upgrade it")),

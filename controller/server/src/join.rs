@@ -70,8 +70,9 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
             continue;
         }
         tracing::warn!(
-            "no quorum: the API is unavailable until a majority of the servers runs (the others: {}). If they are lost for good, \
-             run `skiff recover --data-dir {}` on this machine",
+            "no quorum: the API is unavailable until a majority of the servers runs (the others: {}). If their \
+             addresses have changed, run `skiff install server --join ADDRESS` here, with the new address of one. If \
+             they are lost for good, run `skiff recover --data-dir {}` on this machine",
             others.join(", "),
             dir.display()
         );

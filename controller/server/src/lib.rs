@@ -19,13 +19,16 @@ mod csr_signer;
 mod descriptors;
 mod elections;
 pub mod encryption;
+mod events;
 mod failure_detector;
 mod fencing;
 mod files;
 mod firewall;
 mod grpc_auth;
+pub mod identity;
 mod images;
 mod join;
+mod join_check;
 mod join_limiter;
 mod kubelet_certificate;
 mod leader;
@@ -34,14 +37,17 @@ mod members;
 mod node;
 mod node_admin;
 mod node_api;
+mod node_instances;
 mod nodes;
 mod options;
 mod placer;
+mod promotion;
 mod ranges;
 mod renew;
 mod reports;
 mod revoked;
 mod scheduling;
+pub mod settings;
 mod shared;
 mod timeline;
 pub mod token_keys;
@@ -68,8 +74,9 @@ use tokio_util::sync::CancellationToken;
 pub use descriptors::raise as raise_descriptors;
 pub use failure_detector::{DETECT_INTERVAL, NodeMonitor, NodeTimeouts};
 pub use files::ServerFiles;
+pub use join_check::{JoinConflict, check_join};
 pub use leader::run_without_agents;
-pub use options::{HostNetwork, Options, PeerAddresses};
+pub use options::{ClusterSettings, HostNetwork, Options, PeerAddresses};
 pub use placer::{Placement, PlacementOutcome, Placer};
 pub(crate) use shared::{ServerState, write_admin_kubeconfig};
 use shared::{listen, peer_pem};
@@ -83,6 +90,7 @@ const BOOTSTRAP_TOKEN_TTL: jiff::SignedDuration = jiff::SignedDuration::from_hou
 /// Runs a server until it is stopped.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
+    let options = join_check::adopt_settings(options).await?;
     let ranges = ranges::ClusterCidrs::read(
         &options.cluster_cidr,
         &options.service_cidr,
@@ -108,7 +116,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     write_admin_kubeconfig(&shared)?;
     spawn_credential_tasks(&shared, &subject);
     let serve = async {
-        become_ready(&shared, &api, &stop).await?;
+        if !become_ready(&shared, &api, &stop).await? {
+            tracing::info!("restarting to apply the cluster's settings");
+            skiff_daemon::process::request_restart();
+            return Ok(());
+        }
         ready_api.send_replace(Some(api.client(UserInfo::apiserver())));
         node::follow_address(&options).await;
         anyhow::Ok(())
@@ -125,14 +137,16 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         backup::restored::recover_and_restart(&options).await?;
     }
     stop.cancel();
+    drop(ready_api);
     if let Some(agent) = agent {
         let _ = agent.await;
     }
-    Ok(())
+    identity::check_stopped(&options, &shared.files, &shared.store)
 }
 
-/// Waits for the API, then accepts joins and starts the tasks that use it.
-async fn become_ready(shared: &Arc<ServerState>, api: &ApiServer, stop: &CancellationToken) -> anyhow::Result<()> {
+/// Waits for the API, then accepts joins and starts the tasks that use it. Returns false if the server has outdated
+/// settings.
+async fn become_ready(shared: &Arc<ServerState>, api: &ApiServer, stop: &CancellationToken) -> anyhow::Result<bool> {
     let (options, client) = (&shared.options, api.client(UserInfo::apiserver()));
     api.ready().await;
     shared.api.get_or_init(|| api.clone());
@@ -145,6 +159,9 @@ async fn become_ready(shared: &Arc<ServerState>, api: &ApiServer, stop: &Cancell
     if let Err(error) = backup::restored::finish(shared).await {
         tracing::error!("cannot complete the restore; restart this server to try again: {error:#}");
     }
+    if !settings::sync::confirm(shared).await? {
+        return Ok(false);
+    }
     shared.accepts_joins.store(true, std::sync::atomic::Ordering::Release);
     tracing::info!(
         name = options.name,
@@ -153,7 +170,7 @@ async fn become_ready(shared: &Arc<ServerState>, api: &ApiServer, stop: &Cancell
         "this server is ready"
     );
     spawn_api_tasks(shared, stop);
-    Ok(())
+    Ok(true)
 }
 
 /// Loads or obtains this server's identity, joining a cluster if configured, and starts its store member.
@@ -169,6 +186,7 @@ async fn start_member(
     let own = authority.ca().issue_for(subject, &files.server_key()?).context("issuing this server's certificate")?;
     let shown = skiff_identity::ReloadableCert::new(own.clone())?;
     let peer_tls = PeerTls::new(&peer_pem(&authority.bundle(), own), SERVER_NAME)?.with_own_keys();
+    identity::claim(options, &files, &peer_tls).await?;
     let store = Store::start(skiff_store::Config {
         dir: Some(files.store()),
         name: options.name.clone(),
@@ -177,6 +195,8 @@ async fn start_member(
         listener: Some(peer_listener),
         tls: Some(peer_tls.clone()),
         join: peers,
+        learner: true,
+        contact_host: identity::contact_host(options),
         ..Default::default()
     })
     .await?;
@@ -227,6 +247,9 @@ fn spawn_api_tasks(shared: &Arc<ServerState>, stop: &CancellationToken) {
     tokio::spawn(supervise::forever("images", move || images::keep(state.clone(), until.clone())));
     let state = shared.clone();
     tokio::spawn(supervise::forever("manifests", move || manifests::run(state.clone())));
+    let state = shared.clone();
+    tokio::spawn(supervise::forever("settings", move || settings::sync::follow(state.clone())));
+    tokio::spawn(promotion::run(shared.clone()));
     let state = shared.clone();
     tokio::spawn(supervise::forever("token-keys", move || token_keys::run(state.clone())));
     let state = shared.clone();

@@ -7,11 +7,14 @@ use super::ServerState;
 use skiff_client::grpc;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
-use skiff_store::{Error, Member, MemberChange, MemberId};
+use skiff_store::{Error, KeyRange, Member, MemberChange, MemberId, Op, RangeRequest, Txn};
 use std::time::Duration;
 
 /// How long a server may take to respond before it is listed as down.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Followed by the name or ID of a server whose removal was requested. `skiff uninstall` removes a server too, so a
+/// second removal succeeds, while a mistyped name does not.
+const REMOVED_KEYS: &str = "/skiff/cluster/removed-servers/";
 
 fn failed(error: Error) -> NodeApiError {
     match error {
@@ -71,7 +74,13 @@ fn record(member: &Member, leader: Option<MemberId>, is_up: bool) -> pb::Member 
 pub async fn remove(shared: &ServerState, name: &str) -> Result<pb::MemberList, NodeApiError> {
     let store = &shared.store;
     store.barrier().await.map_err(failed)?;
-    let id = find(&store.members(), name).map_err(NodeApiError::Rejected)?;
+    let id = match find(&store.members(), name) {
+        Ok(id) => id,
+        Err(_) if was_removed(shared, name).await? => return Ok(list(shared).await),
+        Err(problem) => return Err(NodeApiError::Rejected(problem)),
+    };
+
+    record_removal(shared, id).await;
     let exit_delay = (id == store.id()).then(|| shared.delay_exit());
     store.change_members(MemberChange::Remove(id)).await.map_err(failed)?;
     tracing::info!(server = name, "a server was removed from the cluster");
@@ -82,6 +91,21 @@ pub async fn remove(shared: &ServerState, name: &str) -> Result<pb::MemberList, 
     let others = store.members().into_iter().filter(|member| member.id != id);
     let unknown = |member| pb::Member { status: String::new(), ..record(&member, None, false) };
     Ok(pb::MemberList { members: others.map(unknown).collect() })
+}
+
+async fn was_removed(shared: &ServerState, name: &str) -> Result<bool, NodeApiError> {
+    let request = RangeRequest { range: KeyRange::key(format!("{REMOVED_KEYS}{name}")), ..Default::default() };
+    Ok(!shared.store.range(request).await.map_err(failed)?.kvs.is_empty())
+}
+
+/// Runs before the removal, because a server that removes itself cannot write afterwards.
+async fn record_removal(shared: &ServerState, id: MemberId) {
+    let member = shared.store.members().into_iter().filter(|member| member.id == id);
+    let names = member.flat_map(|member| [member.name, format!("{id:x}")]);
+    let success = names.map(|name| Op::put(format!("{REMOVED_KEYS}{name}"), "")).collect();
+    if let Err(error) = shared.store.txn(Txn { success, ..Txn::default() }).await {
+        tracing::warn!("cannot record the removal of member {id:x}: {error}");
+    }
 }
 
 /// Finds a server by name or ID.

@@ -76,9 +76,13 @@ async fn watch_role(options: &Options, client: &Client) -> anyhow::Result<()> {
 
 /// Whether this machine's agent has claimed the Node. The name proves nothing, since any agent can choose it.
 pub fn is_own(options: &Options, node: &Value) -> anyhow::Result<bool> {
+    Ok(meta::annotation(node, NODE_KEY_HASH) == Some(&key_hash(options)?))
+}
+
+/// Returns the hash of the key of this machine's agent.
+pub fn key_hash(options: &Options) -> anyhow::Result<String> {
     let key = std::fs::read_to_string(options.data_dir.join("agent/node.key"))?;
-    let hash = skiff_identity::request_key_hash(&skiff_identity::request(Some(&key))?.1)?;
-    Ok(meta::annotation(node, NODE_KEY_HASH) == Some(&hash))
+    Ok(skiff_identity::request_key_hash(&skiff_identity::request(Some(&key))?.1)?)
 }
 
 /// Completes when the host's address has changed and the server must restart. The agent inherits the new address.

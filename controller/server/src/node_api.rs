@@ -3,7 +3,8 @@
 //! Requests from a node's stream run as `system:node:NAME`, through the same authorization and admission as its HTTPS
 //! requests. Only joining runs as the server, which checks a token before the node exists.
 
-use super::{ServerState, ca, images, kubelet_certificate, members, reports};
+use super::node_instances::{Instance, NodeInstances};
+use super::{ServerState, ca, images, join_check, kubelet_certificate, members, reports};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -21,6 +22,7 @@ use skiff_types::read::Decode as _;
 use skiff_view::Key;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::Semaphore;
 
 /// Maximum attempts of a write that conflicts.
@@ -36,6 +38,7 @@ pub struct NodeClients {
     rotation: ca::RotationHandler,
     pod_writes: Arc<Semaphore>,
     event_writes: Arc<Semaphore>,
+    instances: Arc<NodeInstances>,
 }
 
 type ApiFuture<T> = BoxFuture<'static, Result<T, NodeApiError>>;
@@ -60,7 +63,8 @@ fn parse(json: &[u8]) -> Result<Value, NodeApiError> {
 impl NodeClients {
     pub fn new(shared: Arc<ServerState>, api: ApiServer, rotation: ca::RotationHandler) -> Self {
         let [pod_writes, event_writes] = [WRITES_MAX; 2].map(|permits| Arc::new(Semaphore::new(permits)));
-        NodeClients { shared, api, rotation, pod_writes, event_writes }
+        let instances = Arc::new(NodeInstances::new(Instant::now()));
+        NodeClients { shared, api, rotation, pod_writes, event_writes, instances }
     }
 
     /// Returns an API client that acts as the node.
@@ -136,6 +140,8 @@ impl NodeClients {
                 response.token_key = shared.files.token_key().map_err(|e| rejected(&e))?;
                 response.sealing_keys = shared.sealing.ring.keys().text();
                 response.peers = shared.store.members().into_iter().map(|m| m.peer_addr).collect();
+                let described = join_check::describe_cluster(shared, &request.name, &mut response).await;
+                described.map_err(|error| NodeApiError::Unavailable(format!("{error:#}")))?;
             }
         }
         Ok(response)
@@ -240,6 +246,24 @@ impl NodeClients {
         }
     }
 
+    /// Rejects the status of a machine while another one runs as the same node.
+    async fn check_instance(&self, node: &str, status: &Value) -> Result<(), NodeApiError> {
+        let Some(claimant) = Instance::of(status) else { return Ok(()) };
+        let object = self.registrar().find(&*kind("nodes")?, "", node).await.map_err(failed)?;
+        let Some(holder) = object.and_then(|object| Instance::of(&object["status"])) else { return Ok(()) };
+        if holder == claimant || !self.instances.is_running(node, &holder, &claimant).await {
+            return Ok(());
+        }
+
+        let message = format!(
+            "the machine at {} is rejected, because another machine, at {}, runs with the identity of node {node}: one \
+             is a clone of the other",
+            claimant.address, holder.address
+        );
+        super::events::warn_about(&self.shared, node, "DuplicateNode", &message).await;
+        Err(NodeApiError::Duplicate(message))
+    }
+
     async fn do_register(self, node: String, object: Vec<u8>) -> Result<(), NodeApiError> {
         let (nodes, mut wanted) = (kind("nodes")?, parse(&object)?);
         let client = self.node(&node);
@@ -248,6 +272,7 @@ impl NodeClients {
         if client.find(&nodes, "", &node).await.map_err(failed)?.is_none() {
             return Err(NodeApiError::Rejected(skiff_fleet::removed(&node)));
         }
+        self.check_instance(&node, &status).await?;
         // Null in a merge patch would delete all labels or annotations.
         let mut take_map = |field: &str| Some(wanted["metadata"][field].take()).filter(Value::is_object);
         let metadata: skiff_json::Map = ["labels", "annotations"]
@@ -373,6 +398,9 @@ fn lifetime(expiration: &str, now: Timestamp) -> TokenValidity {
 }
 
 impl NodeApi for NodeClients {
+    fn record_instance(&self, node: &str, instance: &str) {
+        self.instances.record(node, instance, Instant::now());
+    }
     fn join(&self, request: pb::JoinRequest) -> ApiFuture<pb::JoinAnswer> {
         self.run(|u| u.do_join(request))
     }
@@ -380,7 +408,11 @@ impl NodeApi for NodeClients {
         self.run(|u| u.do_register(node, object))
     }
     fn node_status(&self, node: String, status: Vec<u8>) -> ApiFuture<()> {
-        self.run(|u| async move { u.do_node_status(node, parse(&status)?).await })
+        self.run(|u| async move {
+            let status = parse(&status)?;
+            u.check_instance(&node, &status).await?;
+            u.do_node_status(node, status).await
+        })
     }
     fn pod_status(&self, node: String, status: pb::PodStatus) -> ApiFuture<()> {
         self.run(|u| u.do_pod_status(node, status))

@@ -1,9 +1,11 @@
 //! Startup options of a server.
 
+use crate::settings::table::{Flags, Values};
 use skiff_apiserver::{AdmissionOptions, AuditOptions, AuthenticationOptions, AuthorizerOptions};
 use skiff_client::registries::PullArgs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// Server startup options.
 #[derive(Clone)]
@@ -21,6 +23,7 @@ pub struct Options {
     pub join: Option<(String, Option<String>)>,
     /// Additional SANs for the API certificate.
     pub tls_san: Vec<String>,
+    pub settings: ClusterSettings,
     pub cluster_cidr: String,
     pub service_cidr: String,
     /// Prefix lengths of a node's IPv4 and IPv6 pod CIDRs.
@@ -66,6 +69,18 @@ pub struct Options {
     pub registry_names: Vec<String>,
     pub backup: skiff_backup::Schedule,
 }
+
+/// The cluster-wide flags from which the options were built.
+#[derive(Clone)]
+pub struct ClusterSettings {
+    pub flags: Flags,
+    /// The values in effect.
+    pub running: Values,
+    pub rebuild: Arc<RebuildOptions>,
+}
+
+/// Builds the same server's options with other values of the cluster-wide flags.
+pub type RebuildOptions = dyn Fn(&Values) -> anyhow::Result<Options> + Send + Sync;
 
 /// The server's operations on the host's network. The agent's crates implement them, and the controller may not import
 /// those.

@@ -38,6 +38,8 @@ pub struct Config {
     pub tls: Option<PeerTls>,
     /// Peer addresses of a running group to join. If empty, a member without data creates a new group.
     pub join: Vec<String>,
+    /// A host at which to look for members whose recorded addresses fail. It needs members that are bound to keys.
+    pub contact_host: Option<String>,
     /// All initial members of a new group, including this one; every member must get the same list. Empty for a single
     /// member.
     pub initial: Vec<Peer>,

@@ -5,6 +5,7 @@ use crate::config::{Config, Identity};
 use crate::disk::dir_lock::DirLock;
 use crate::disk::files::{Disk, MemoryDisk, RealDisk};
 use crate::disk::log::Log;
+use crate::group::discovery;
 use crate::group::maintenance;
 use crate::group::membership;
 use crate::group::reconfigure;
@@ -80,7 +81,7 @@ impl Store {
         let shared = Arc::new(initial_state(id, data.cluster_id, disk, machine, inbox));
         lock(&shared.pending).set_runtime(tokio::runtime::Handle::current());
         let bound = config.tls.as_ref().is_some_and(|tls| tls.bound_key().is_some());
-        let transport = Transport::new(config.tls.clone(), seeds);
+        let transport = Transport::new(config.tls.clone(), config.peer_addr.clone(), seeds);
         transport.attach(&shared);
         let outbox: Arc<dyn Outbox> = Arc::new(transport.clone());
         driver::start(shared.clone(), replica, log, wakes, outbox, TICK, claim)
@@ -89,6 +90,9 @@ impl Store {
         tokio::spawn(transport::deliver_proposals(shared, transport, store.stopped()));
         if let Some(listener) = config.listener {
             store.serve_peers(listener, config.tls)?;
+        }
+        if bound {
+            tokio::spawn(discovery::run(store.clone(), config.contact_host));
         }
         tokio::spawn(reconfigure::auto_promote(store.clone()));
         tokio::spawn(membership::stop_when_removed(store.clone()));

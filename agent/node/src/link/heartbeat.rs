@@ -115,6 +115,7 @@ impl Link {
             let has_new_usage = usage.has_changed().unwrap_or(false);
             let beat = pb::Beat {
                 node: String::new(),
+                instance: self.inner.machine.instance(),
                 sequence,
                 shutting_down: self.inner.stopping.load(Ordering::Acquire),
                 applied: self.inner.applied.load(Ordering::Acquire),

@@ -6,6 +6,7 @@
 
 mod credentials;
 mod gateway;
+mod halt;
 mod heartbeat;
 mod indirect_probe;
 mod outage;
@@ -13,6 +14,7 @@ mod outbox;
 mod status;
 
 use super::enrol::{Enrolled, remember_servers};
+use super::identity::Halt;
 use super::machine::{Machine, NodeState};
 use super::policy_revision;
 use super::removed::{NodeRemoved, RejectionTracker};
@@ -66,6 +68,7 @@ struct Inner {
     tables: watch::Sender<Arc<Tables>>,
     outbox: Mutex<Outbox>,
     wake: Notify,
+    halt: watch::Sender<Option<Halt>>,
     applied: AtomicU64,
     beat_now: watch::Sender<u64>,
     /// Resource usage to send with the next heartbeat.
@@ -133,6 +136,7 @@ impl Link {
             tables: watch::Sender::new(Arc::new(tables)),
             outbox: Mutex::default(),
             wake: Notify::new(),
+            halt: watch::Sender::new(None),
             applied: AtomicU64::new(0),
             beat_now: watch::Sender::new(0),
             usage: watch::Sender::new(None),
@@ -385,6 +389,7 @@ impl Link {
         let mut client = grpc::client(self.channel(addr)?);
         let ended = |status: &tonic::Status| match status.code() {
             tonic::Code::Unauthenticated => NodeRemoved(status.message().to_owned()).into(),
+            tonic::Code::AlreadyExists => self.halt_as_duplicate(status),
             tonic::Code::OutOfRange => grpc::status_to_error(addr, status).context(ServerBehind),
             _ => grpc::status_to_error(addr, status),
         };
@@ -426,9 +431,11 @@ impl Link {
                     self.inner.servers.send_replace(welcome.servers.clone());
                 }
                 self.update_trust(&welcome);
+                self.check_pod_range(&welcome);
                 lock(&self.inner.rejections).accepted();
                 self.inner.welcome.send_replace(Some(welcome));
             }
+            Some(Message::Objects(_)) if self.is_halted() => {}
             Some(Message::Objects(part)) => {
                 decoder.push(part)?.into_iter().for_each(|update| self.apply_update(&update))
             }

@@ -480,18 +480,17 @@ impl PodActor {
 
     /// Reattaches the pod to the network after an agent restart.
     fn reattach(&self) {
-        let (Some(sandbox), Some(_)) = (self.sandbox.clone(), self.observed.ip.as_ref()) else { return };
+        let (Some(sandbox), Some(PodIps(known))) = (self.sandbox.clone(), self.ip()) else { return };
         let (ctx, pod) = (self.ctx.clone(), self.pod().clone());
+        let sender = self.sender.clone();
         tokio::spawn(async move {
-            if let Err(restart_reason) = prepare::attach(&ctx, &pod, &sandbox).await {
-                ctx.event(
-                    &pod,
-                    None,
-                    true,
-                    "NetworkNotReady",
-                    format!("reattach the pod to the network: {restart_reason}"),
-                )
-                .await;
+            match prepare::attach(&ctx, &pod, &sandbox).await {
+                Ok(ips) if known.iter().all(|ip| ips.contains(ip)) => {}
+                Ok(_) => drop(sender.send(Event::AddressLost(known)).await),
+                Err(reason) => {
+                    let message = format!("reattach the pod to the network: {reason}");
+                    ctx.event(&pod, None, true, "NetworkNotReady", message).await;
+                }
             }
         });
     }

@@ -170,6 +170,14 @@ impl PodActor {
                 self.observed.sandbox = Sandbox::Failed { message: message.clone(), retry_ms };
                 self.event(None, true, reason, message).await;
             }
+            Event::AddressLost(ips) => {
+                // Containers may have read the address, so they start again with the new one.
+                if self.observed.sandbox == (Sandbox::Ready { ip: Some(PodIps(ips)) }) {
+                    self.observed.sandbox = Sandbox::Lost;
+                    let message = "The pod has lost its address, it will be killed and re-created.";
+                    self.event(None, true, "SandboxChanged", message.into()).await;
+                }
+            }
             Event::TornDown => self.torn_down(),
             Event::Files { first, result } => self.files_written(first, result, now).await,
             Event::Started { name, attempt, result } => self.started(&name, attempt, result, now).await,

@@ -36,6 +36,8 @@ pub struct PodInput {
 pub(super) enum Event {
     Sandbox(Result<(RuntimePod, Option<Vec<IpAddr>>), prepare::SandboxError>),
     TornDown,
+    /// The pod has lost this address, as when the node gets another pod range.
+    AddressLost(Vec<IpAddr>),
     Files {
         first: bool,
         result: Result<u64, String>,

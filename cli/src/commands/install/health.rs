@@ -3,7 +3,7 @@
 use super::settings::{Role, Settings};
 use crate::commands::cluster::is_ready;
 use anyhow::{Context as _, bail, ensure};
-use skiff_client::{Api, grpc, kubeconfig};
+use skiff_client::{Api, ApiError, grpc, kubeconfig};
 use skiff_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -59,19 +59,34 @@ pub fn check_node(node: &Value) -> anyhow::Result<()> {
     bail!("the node is not Ready: {}", message.unwrap_or("it has not reported its status"))
 }
 
+/// Returns where a server differs from the cluster's settings. An older server reports nothing.
+pub async fn settings_problems(api: &Api) -> anyhow::Result<Vec<String>> {
+    match in_time(api.get("/skiff/admin/settings")).await {
+        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 404) => Ok(Vec::new()),
+        response => Ok(skiff_json::from_value(response?["problems"].take())?),
+    }
+}
+
 /// Fails with the reason unless the server is a voter with a quorum, and the node is Ready.
 pub async fn check(settings: &Settings) -> anyhow::Result<()> {
     let apis = if settings.role == Role::Server { vec![server_api(settings)?] } else { agent_apis(settings)? };
     if settings.role == Role::Server {
         in_time(apis[0].get("/api/v1/namespaces/default")).await.context("the API does not serve yet")?;
-        let (members, name) = (in_time(apis[0].members()).await?, settings.name());
-        let is_learner = members.iter().any(|member| member.name == name && member.role == "learner");
-        ensure!(!is_learner, "the server is still catching up with the others");
+        settings_problems(&apis[0]).await.context("the server has not confirmed its settings yet")?;
     }
     if settings.runs_pods() {
         // The Node may be Ready from before a restart.
         ensure!(skiff_node::shutdown::is_agent_running(&settings.data_dir()), "the agent is not running yet");
-        check_node(&node(&apis, &settings.name()).await.context("cannot read this machine's Node")?)?;
+        let node = node(&apis, &settings.name()).await.context("cannot read this machine's Node")?;
+        check_node(&node)?;
+        let is_this_machine = node["status"]["nodeInfo"]["bootID"] == skiff_runtime::boot_id().trim();
+        ensure!(is_this_machine, "the Node's status is from an earlier boot or another machine");
+    }
+    if settings.role == Role::Server {
+        let name = settings.name();
+        let members = in_time(apis[0].members()).await?;
+        let is_learner = members.iter().any(|member| member.name == name && member.role == "learner");
+        ensure!(!is_learner, "the server is still catching up with the others");
     }
     Ok(())
 }

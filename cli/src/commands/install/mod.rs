@@ -8,6 +8,7 @@
 mod config_edit;
 mod data;
 pub(crate) mod health;
+mod membership;
 mod mounts;
 mod plan;
 pub(crate) mod settings;

@@ -23,6 +23,8 @@ pub struct FileChange {
 
 pub struct Plan {
     pub settings: Settings,
+    /// The configuration file after the installation.
+    pub config: Vec<u8>,
     /// The service before the installation.
     pub unit: Unit,
     pub copies_binary: bool,
@@ -52,7 +54,7 @@ impl Plan {
         let reloads = unit.needs_reload || !files.is_empty();
         let is_changed = before.as_ref() != Some(&config);
         if is_changed || std::fs::metadata(DEFAULT_PATH).is_ok_and(|file| file.mode() & 0o777 != 0o600) {
-            files.push(FileChange { path: DEFAULT_PATH.into(), before, after: Some(config), mode: 0o600 });
+            files.push(FileChange { path: DEFAULT_PATH.into(), before, after: Some(config.clone()), mode: 0o600 });
         }
         let has_new_unit = unit.needs_reload || files.iter().any(|file| file.path.ends_with(role.unit()));
         let restarts = is_changed || has_new_unit || is_outdated(&unit, role);
@@ -65,7 +67,7 @@ impl Plan {
             start.extend((!shutdown.is_active).then_some(SHUTDOWN_UNIT));
         }
         let copies_binary = !is_package && !is_same_file(RUNNING_BINARY.as_ref(), BINARY.as_ref());
-        Ok(Plan { settings, unit, copies_binary, files, enable, start })
+        Ok(Plan { settings, config, unit, copies_binary, files, enable, start })
     }
 
     /// One line for each change.
@@ -118,6 +120,9 @@ fn spelled_as_in(installed: &Settings, given: Keys) -> Keys {
 /// Rejects settings that would abandon the machine's identity in its cluster.
 fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> anyhow::Result<()> {
     let (old, new) = (installed.data_dir(), wanted.data_dir());
+    if let Some(notice) = crate::machine_name::duplicate_notice(&new) {
+        bail!(notice);
+    }
     if is_installed && Role::of_data(&old).is_some() {
         ensure!(
             old == new || old.canonicalize().ok() == new.canonicalize().ok(),
@@ -126,7 +131,7 @@ fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> an
             old.display()
         );
         let name = installed.name();
-        let is_renamed = name != wanted.name() && old.join("agent/node.crt").exists();
+        let is_renamed = wanted.given_name().is_some_and(|given| given != name) && old.join("agent/node.crt").exists();
         ensure!(!is_renamed, "this machine has joined as {name}; to rename it, run `skiff uninstall` first");
     }
     match Role::of_data(&new) {

@@ -70,14 +70,23 @@ impl Role {
         config_file::flags(&Command::new("skiff").subcommands(Role::ALL.map(Role::command)), self.name(), file, given)
     }
 
-    /// Checks that the service would accept this configuration file.
-    pub fn validate(self, file: &[u8]) -> anyhow::Result<()> {
+    /// Parses the flags that the service would have with this configuration file.
+    fn service_matches(self, file: &[u8]) -> anyhow::Result<ArgMatches> {
         let mut flags = self.env_flags()?;
         flags.extend(self.flags_of(file, &self.parse_partial(&flags)?).context(DEFAULT_PATH)?);
-        let matches = self.service_command().try_get_matches_from(flags).map_err(summary)?;
+        self.service_command().try_get_matches_from(flags).map_err(summary)
+    }
+
+    pub fn server_options(file: &[u8]) -> anyhow::Result<skiff_server::Options> {
+        let matches = Role::Server.service_matches(file)?;
+        ServerArgs::from_arg_matches(&matches)?.options(&matches)
+    }
+
+    /// Checks that the service would accept this configuration file.
+    pub fn validate(self, file: &[u8]) -> anyhow::Result<()> {
         match self {
-            Role::Server => ServerArgs::from_arg_matches(&matches)?.options(&matches).map(drop),
-            Role::Agent => AgentArgs::from_arg_matches(&matches)?.options().map(drop),
+            Role::Server => Role::server_options(file).map(drop),
+            Role::Agent => AgentArgs::from_arg_matches(&self.service_matches(file)?)?.options().map(drop),
         }
     }
 }
@@ -179,8 +188,11 @@ impl Settings {
 
     /// The name of the server or the node.
     pub fn name(&self) -> String {
-        let host = || nix::unistd::gethostname().unwrap_or_default().to_string_lossy().to_lowercase();
-        self.get(if self.role == Role::Server { "name" } else { "node-name" }).unwrap_or_else(host)
+        crate::machine_name::resolve(&self.data_dir(), self.given_name(), self.runs_pods()).unwrap_or_default()
+    }
+
+    pub fn given_name(&self) -> Option<String> {
+        self.get(if self.role == Role::Server { "name" } else { "node-name" })
     }
 
     pub fn runs_pods(&self) -> bool {

@@ -1,5 +1,6 @@
 //! `skiff install`: applies a plan, and waits until the machine is ready.
 
+use super::membership::{self, Membership};
 use super::plan::{self, FileChange, Plan, RUNNING_BINARY};
 use super::settings::{self, DEFAULT_DATA_DIR, Role, Settings};
 use super::systemd::{self, BINARY, SHUTDOWN_UNIT, Unit, systemctl};
@@ -100,6 +101,7 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
         let _step = options.progress.step("checking this machine");
         check_host(&plan.settings)?;
     }
+    membership::check_join(&plan.settings, &plan.config).await?;
     if options.dry_run {
         print_plan(&plan, &changes);
         return Ok(ExitCode::SUCCESS);
@@ -113,7 +115,7 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
     if let Err(error) = outcome {
         let log = systemd::log_since(role.unit(), since);
         let log = if log.is_empty() { log } else { format!("\nThe service's last log lines:\n{}", log.trim_end()) };
-        let next = if error.is::<TimedOut>() { Ok("The service keeps trying.") } else { undo(&plan) };
+        let next = if error.is::<TimedOut>() { Ok("The service keeps trying.") } else { undo(&plan).await };
         let next = next.map_or_else(|error| format!("Undoing the installation failed too: {error:#}"), String::from);
         bail!("{error:#}{log}\n{next} `journalctl -u skiff-{}` shows the full log.", role.name());
     }
@@ -129,9 +131,10 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
 fn check_host(settings: &Settings) -> anyhow::Result<()> {
     let port = |key| settings.get(key)?.rsplit(':').next()?.parse().ok();
     let (data_dir, runs_pods) = (settings.data_dir(), settings.runs_pods());
-    // An agent learns the ranges when it joins. A node that has run may have routes of CNI plugins in them.
+    // A machine learns the ranges when it joins. A node that has run may have routes of CNI plugins in them.
     let is_new_server = settings.role == Role::Server && Role::of_data(&data_dir).is_none();
-    let ranges = |key| match settings.get(key).filter(|_| is_new_server) {
+    let is_known = |key: &str| settings.keys.contains_key(key) || !settings.keys.contains_key("join");
+    let ranges = |key| match settings.get(key).filter(|_| is_new_server && is_known(key)) {
         Some(list) => skiff_network::Cidr::list(&list).with_context(|| format!("--{key}")),
         None => Ok(Vec::new()),
     };
@@ -189,9 +192,12 @@ fn apply(plan: &Plan, progress: ProgressArgs) -> anyhow::Result<()> {
 }
 
 /// Restores the files of a service that was running, or stops one that never started. Returns what to tell the user.
-fn undo(plan: &Plan) -> anyhow::Result<&'static str> {
+async fn undo(plan: &Plan) -> anyhow::Result<&'static str> {
     let unit = plan.settings.role.unit();
     if !plan.unit.is_in_use() {
+        if Membership::query(&plan.settings).await.is_some_and(|membership| membership.shares_quorum()) {
+            return Ok("The service keeps trying, because this server counts towards the quorum.");
+        }
         if Unit::read(unit)?.is_in_use() {
             systemctl(&["disable", "--now", unit])?;
         }

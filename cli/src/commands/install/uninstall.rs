@@ -4,7 +4,7 @@
 //! settings are removed last, because they name the data directory.
 
 use super::data::Data;
-use super::health;
+use super::membership::{self, Departure};
 use super::mounts::{Remover, remove_if_empty};
 use super::settings::{DEFAULT_DATA_DIR, Role, Settings};
 use super::systemd::{self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit, systemctl};
@@ -25,6 +25,9 @@ pub struct UninstallArgs {
     /// Also delete this machine's volumes and backups
     #[arg(long)]
     purge: bool,
+    /// Uninstall a server even if the other servers lose their quorum
+    #[arg(long)]
+    force: bool,
     /// Data directory [default: that of the installed service, or /var/lib/skiff]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -40,8 +43,16 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     let all = installed(args.data_dir.as_deref())?;
     let data: Vec<_> = all.iter().map(Data::of).collect();
     tell!("This stops the pods on this machine, and removes Skiff's services, settings, images and logs.");
+    let mut leaving = Vec::new();
     for (settings, data) in all.iter().zip(&data) {
-        consequences(settings, data, args.purge).await?.iter().for_each(|line| tell!("{line}"));
+        let is_server = Role::of_data(&data.dir) == Some(Role::Server);
+        let departure = if is_server { Some(membership::departure(settings).await) } else { None };
+        match &departure {
+            Some(Departure::Needed(fix)) if !args.force => return Err(membership::needed(fix)),
+            Some(Departure::Leave) => leaving.push(settings),
+            _ => {}
+        }
+        consequences(settings, data, departure.as_ref(), args.purge)?.iter().for_each(|line| tell!("{line}"));
     }
     args.confirm.ask()?;
 
@@ -49,6 +60,13 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     for data in data.iter().filter(|data| skiff_node::shutdown::is_agent_running(&data.dir)) {
         // Pods that do not terminate in time are killed below.
         let _ = skiff_daemon::process::self_command().args(["node-shutdown", "--data-dir"]).arg(&data.dir).output();
+    }
+    for settings in leaving {
+        step.set_message("leaving the cluster");
+        match membership::leave(settings).await {
+            Err(error) if args.force => tell!("continuing because of --force: {error:#}"),
+            left => left?,
+        }
     }
     step.set_message("stopping the services");
     stop_units()?;
@@ -89,22 +107,39 @@ fn installed(data_dir: Option<&Path>) -> anyhow::Result<Vec<Settings>> {
 }
 
 /// What the user loses and keeps.
-async fn consequences(settings: &Settings, data: &Data, purge: bool) -> anyhow::Result<Vec<String>> {
+fn consequences(
+    settings: &Settings,
+    data: &Data,
+    departure: Option<&Departure>,
+    purge: bool,
+) -> anyhow::Result<Vec<String>> {
     let (mut lines, name, backups) = (Vec::new(), settings.name(), data.backups());
     let keeps_backups = !purge || !data.purges_backups()?;
-    if Role::of_data(&data.dir) == Some(Role::Server) {
-        let members = async { health::in_time(health::server_api(settings)?.members()).await }.await;
-        let count = members.map_or(0, |members| members.len());
+    if crate::machine_name::duplicate_notice(&data.dir).is_some() {
+        lines.push(format!("Another machine runs as {name}, and stays in the cluster."));
+    } else if let Some(departure) = departure {
         let what = "the cluster's objects, Secrets and CA";
-        lines.push(match count {
-            0 => format!("It deletes this server's copy of {what}. If it is the only server, the cluster is lost."),
-            1 => format!("This is the only server, so it DELETES THE CLUSTER: {what}."),
-            2 => format!("The other server will LOSE ITS QUORUM, unless you run `skiff member rm {name}` first."),
-            _ => format!(
-                "The cluster continues on {} servers. Afterwards, run `skiff member rm {name}` on one.",
-                count - 1
+        lines.push(match departure {
+            Departure::Unknown => {
+                format!("It deletes this server's copy of {what}. If it is the only server, the cluster is lost.")
+            }
+            Departure::OnlyServer => format!("This is the only server, so it DELETES THE CLUSTER: {what}."),
+            Departure::NotMember => {
+                "The cluster has no server at this machine's address; see `skiff member ls`.".into()
+            }
+            Departure::Leave => "This server leaves the cluster first, so the cluster does not LOSE ITS QUORUM.".into(),
+            Departure::Needed(_) => {
+                "The cluster will LOSE ITS QUORUM, until you run `skiff recover` on a server.".into()
+            }
+            Departure::NoQuorum => format!(
+                "The cluster has no quorum, and this may be the LAST COPY of {what}. To keep the cluster, start the \
+                 other servers or run `skiff recover` instead."
             ),
         });
+        if *departure == Departure::Leave && settings.runs_pods() {
+            lines
+                .push(format!("The cluster keeps the Node; afterwards, run `kubectl delete node {name}` on a server."));
+        }
         let newest = backups.iter().flat_map(|file| file.metadata()?.modified()).max().filter(|_| keeps_backups);
         let state = match newest.and_then(|time| time.elapsed().ok()) {
             Some(age) => format!("Changes since the last backup, {} minutes ago, are in no backup", age.as_secs() / 60),
@@ -112,7 +147,8 @@ async fn consequences(settings: &Settings, data: &Data, purge: bool) -> anyhow::
             None => "No backup will remain on this machine".into(),
         };
         lines.extend(
-            (count < 2).then(|| format!("{state}; to save the cluster, run `skiff backup create FILE` first.")),
+            matches!(departure, Departure::Unknown | Departure::OnlyServer)
+                .then(|| format!("{state}; to save the cluster, run `skiff backup create FILE` first.")),
         );
     } else if data.dir.join("agent/node.crt").exists() {
         lines.push(format!("The cluster keeps the Node; afterwards, run `kubectl delete node {name}` on a server."));

@@ -67,6 +67,10 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
         backup: None,
         problems: Vec::new(),
     };
+    if let Some(notice) = crate::machine_name::duplicate_notice(&status.data_dir) {
+        status.problems.push(notice);
+        return Ok(Some(status));
+    }
     let service = format!("skiff-{}", settings.role.name());
     if unit.is_in_use() && unit.pid.is_none() {
         status.problems.push(format!("the service is not running: see `journalctl -u {service}`"));
@@ -121,6 +125,7 @@ impl MachineStatus {
                 Err(error) => self.problems.push(format!("cannot read the state of backups: {error:#}")),
             }
             self.problems.extend(self.backup.as_ref().and_then(|backup| backup.problem.clone()));
+            self.problems.extend(health::settings_problems(&api).await?);
         }
         if settings.runs_pods() {
             let pods = in_time(api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name))).await?;

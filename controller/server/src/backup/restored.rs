@@ -17,7 +17,7 @@ use std::path::Path;
 /// The marker, in `server/`.
 const FILE: &str = "restored.json";
 /// Followed by the name of a former server that has not started since.
-const FORMER_SERVER_KEYS: &str = "/skiff/backup/former-servers/";
+pub(crate) const FORMER_SERVER_KEYS: &str = "/skiff/backup/former-servers/";
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -1,5 +1,6 @@
 //! Communication between store members: transport, gRPC service, mTLS and authorization.
 
+mod addresses;
 pub mod keys;
 pub mod role;
 pub mod service;

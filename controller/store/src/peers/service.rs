@@ -52,6 +52,14 @@ impl PeerService {
         self.check(key, |keys, key| keys.authorize_member(key))
     }
 
+    /// Rejects a message for the member that had this address before. Raft does not check the recipient.
+    fn check_recipient(&self, message: &Message) -> Result<(), Status> {
+        if message.to == self.store.id() {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!("this address now belongs to member {:x}", self.store.id())))
+    }
+
     fn check(
         &self,
         key: Option<&PeerKey>,
@@ -114,6 +122,7 @@ impl PeerService {
         let offer = SnapshotOffer::from_pb(&offer)
             .map_err(|e| Status::invalid_argument(format!("not an offer of a snapshot: {e}")))?;
         self.check_acts_as(key, offer.message.from)?;
+        self.check_recipient(&offer.message)?;
         receive(self.store.shared(), offer, stream, replies).await
     }
 }
@@ -202,6 +211,7 @@ impl Peer for PeerService {
                         // Raft forwards some messages under their original sender's id. Those are dropped here, and the
                         // sender retries directly.
                         if key.is_none() || message.from == from {
+                            self.check_recipient(&message)?;
                             self.shared().input(Input::Message(message));
                         }
                     }
@@ -279,11 +289,27 @@ impl Peer for PeerService {
                 if known {
                     self.check_acts_as(key.as_ref(), member.id)?;
                     check_announced_key(key.as_ref(), &member.key_hash)?;
+                    if key.is_some()
+                        && let Some(address) = self.store.runs_elsewhere(member.id, &member.peer_addr).await
+                    {
+                        return Err(Status::already_exists(format!("this member already runs at {address}")));
+                    }
                 }
             }
             _ => self.check_member(key.as_ref())?,
         }
         Ok(Response::new(self.store.handle_change(request).await))
+    }
+
+    async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateAnswer>, Status> {
+        let key = key_of(&request).ok_or_else(|| Status::unimplemented("members are not bound to keys"))?;
+        let request = request.into_inner();
+        self.check_acts_as(Some(&key), request.id)?;
+        if request.cluster_id != self.shared().cluster_id {
+            return Err(Status::failed_precondition("this member belongs to another cluster"));
+        }
+
+        Ok(Response::new(self.store.handle_locate(request).await))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinAnswer>, Status> {
@@ -298,13 +324,18 @@ impl Peer for PeerService {
         let mut member = crate::command::member_from_pb(record);
         // If its address was added before it started, it takes that member's id.
         let unstarted = self.store.unstarted_member(&member.peer_addr);
-        let member_id = unstarted.as_ref().map_or(0, |m| m.id);
+        let mut member_id = unstarted.as_ref().map_or(0, |m| m.id);
         if let Some(unstarted) = unstarted {
             (member.id, member.learner) = (unstarted.id, unstarted.learner);
         }
         if let Some(PeerKey(hash)) = &key {
+            if let Some(id) = self.store.interrupted_join(hash).await {
+                member.id = id;
+                member_id = id;
+            }
             self.check_acts_as(key.as_ref(), member.id)?;
             member.key_hash = hash.clone();
+            self.store.remove_abandoned(&member).await.map_err(|error| Status::unavailable(error.to_string()))?;
         }
         self.store.add_member(member).await.map_err(|e| match e {
             crate::error::Error::Member { .. } => Status::failed_precondition(e.to_string()),

@@ -25,6 +25,8 @@ const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
 
 /// Handshake timeout. It is short because members are close to each other and retry.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for finding out which key responds at an address.
+const KEY_PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Delay after a failed accept, usually for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -108,6 +110,17 @@ impl PeerTls {
         tcp.set_nodelay(true)?;
         let connector = TlsConnector::from(self.current().client.clone());
         connector.connect(self.inner.server_name.clone(), tcp).await
+    }
+
+    /// Returns the key hash of the member that responds at `addr`, if any does.
+    pub(crate) async fn key_at(&self, addr: &str) -> Option<String> {
+        let stream = tokio::time::timeout(KEY_PROBE_TIMEOUT, self.dial(addr)).await.ok()?.ok()?;
+        key_hash(stream.get_ref().1.peer_certificates()?.first()?)
+    }
+
+    /// Whether a member with this member's key responds at `addr`.
+    pub async fn finds_own_key_at(&self, addr: &str) -> bool {
+        self.key_at(addr).await.is_some_and(|key| key == self.current().key_hash)
     }
 
     /// Streams authenticated incoming connections, until the stream is dropped.

@@ -7,6 +7,7 @@
 use crate::command::member_to_pb;
 use crate::error::MemberCode;
 use crate::lock::lock;
+use crate::peers::addresses::ReportedAddresses;
 use crate::peers::keys::REMOVED;
 use crate::peers::keys::removed;
 use crate::peers::tls::PeerTls;
@@ -57,6 +58,8 @@ struct Inner {
     peers: Mutex<HashMap<MemberId, Peer>>,
     /// Addresses from the join response, used until the replicated list is available.
     seeds: Mutex<HashMap<MemberId, String>>,
+    reported: Mutex<ReportedAddresses>,
+    own_address: String,
 }
 
 #[derive(Clone)]
@@ -93,13 +96,15 @@ pub fn client(channel: Channel) -> PeerClient<Channel> {
 }
 
 impl Transport {
-    pub fn new(tls: Option<PeerTls>, seeds: HashMap<MemberId, String>) -> Self {
+    pub fn new(tls: Option<PeerTls>, own_address: String, seeds: HashMap<MemberId, String>) -> Self {
         let inner = Inner {
             runtime: tokio::runtime::Handle::current(),
             tls,
             shared: OnceLock::new(),
             peers: Mutex::default(),
             seeds: Mutex::new(seeds),
+            reported: Mutex::default(),
+            own_address,
         };
         Transport { inner: Arc::new(inner) }
     }
@@ -113,7 +118,34 @@ impl Transport {
         self.inner.shared.get().and_then(Weak::upgrade)
     }
 
-    fn address(&self, shared: &Shared, id: MemberId) -> Option<String> {
+    pub fn tls(&self) -> Option<&PeerTls> {
+        self.inner.tls.as_ref()
+    }
+
+    /// The address that this member advertises.
+    pub fn own_address(&self) -> &str {
+        &self.inner.own_address
+    }
+
+    /// The address at which a member is dialled.
+    pub fn address_of(&self, id: MemberId) -> Option<String> {
+        let recorded = self.recorded_address(&*self.shared()?, id);
+        lock(&self.inner.reported).resolve(id, recorded)
+    }
+
+    /// Dials a member at the address that it has reported, until the member list has another one for it.
+    pub fn learn_address(&self, id: MemberId, address: String) {
+        let Some(shared) = self.shared() else { return };
+        if self.address_of(id).as_ref() == Some(&address) {
+            return;
+        }
+
+        tracing::info!("member {id:x} is now at {address}");
+        let recorded = self.recorded_address(&shared, id);
+        lock(&self.inner.reported).insert(id, address, recorded);
+    }
+
+    fn recorded_address(&self, shared: &Shared, id: MemberId) -> Option<String> {
         let machine = shared.machine.read().unwrap_or_else(|e| e.into_inner());
         match machine.members.get(&id) {
             Some(member) => Some(member.peer_addr.clone()),
@@ -128,7 +160,7 @@ impl Transport {
 
     fn peer(&self, id: MemberId) -> Option<Peer> {
         let shared = self.shared()?;
-        let addr = self.address(&shared, id)?;
+        let addr = self.address_of(id)?;
         let mut peers = self.inner.peers.lock().unwrap_or_else(|e| e.into_inner());
         if let Some(peer) = peers.get(&id).filter(|p| p.addr == addr) {
             return Some(peer.clone());

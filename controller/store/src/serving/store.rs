@@ -403,7 +403,7 @@ impl Store {
             return;
         }
         let members = self.members();
-        let Some(addr) = members.iter().find(|m| m.id == id).map(|m| m.peer_addr.clone()) else { return };
+        let Some(addr) = self.transport().address_of(id) else { return };
         // Staggered to avoid split votes. If the first lacks entries, the next campaigns soon after.
         let slot = members.iter().filter(|m| m.id != id && !m.learner && m.id < self.id()).count() as u64;
         let shared = self.shared().clone();

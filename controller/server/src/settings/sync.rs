@@ -1,0 +1,186 @@
+//! Writes this server's changed flags to the store, and copies the stored settings to its data directory.
+
+use super::decide::{self, Record};
+use super::in_use;
+use super::local::LocalCopy;
+use super::table::{SETTINGS, Values};
+use crate::ServerState;
+use anyhow::Context as _;
+use axum::response::{IntoResponse as _, Response};
+use skiff_api::status::Status;
+use skiff_json::json;
+use skiff_store::{Compare, KeyRange, Op, RangeRequest, Revision, Txn};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// It is outside the API's keys, so older servers ignore it.
+const KEY: &str = "/skiff/cluster/settings";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The error for a changed flag that would break the cluster.
+#[derive(Debug)]
+struct Rejected(String);
+
+impl std::fmt::Display for Rejected {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Reads the local replica, without the flags of removed servers.
+async fn read(shared: &ServerState) -> anyhow::Result<(Record, Revision)> {
+    let request = RangeRequest { range: KeyRange::key(KEY), serializable: true, ..Default::default() };
+    let Some(stored) = shared.store.range(request).await?.kvs.pop() else { return Ok(Default::default()) };
+    let mut record: Record = skiff_json::from_slice(&stored.value).context("decoding the cluster's settings")?;
+
+    let members: Vec<_> = shared.store.members().iter().map(|member| format!("{:x}", member.id)).collect();
+    for entry in record.values_mut() {
+        entry.given.retain(|member, _| members.contains(member));
+    }
+    Ok((record, stored.mod_revision))
+}
+
+async fn synchronize(shared: &ServerState) -> anyhow::Result<LocalCopy> {
+    let flags = &shared.options.settings.flags;
+    let before = LocalCopy::read(&shared.options.data_dir)?;
+    let mut copy = before.clone().unwrap_or_default();
+    copy.member = format!("{:x}", shared.store.id());
+
+    let record = loop {
+        shared.store.barrier().await?;
+        let (stored, revision) = read(shared).await?;
+        let mut merged = decide::merge(&stored, &copy.member, &copy.given, flags);
+        check_changes(shared, before.as_ref(), &stored, &mut merged).await?;
+        if merged == stored {
+            break merged;
+        }
+
+        let put = Txn::of(Op::put(KEY, skiff_json::to_vec(&merged)?));
+        if shared.store.txn(Txn { compare: vec![Compare::mod_revision(KEY, revision)], ..put }).await?.succeeded {
+            tracing::info!("stored this server's cluster-wide flags");
+            break merged;
+        }
+    };
+
+    // Ranges that were adopted from an older server are not in the store until that server is upgraded.
+    copy.record.extend(record);
+    copy.given.clone_from(&flags.given);
+    if before.as_ref() != Some(&copy) {
+        copy.write(&shared.files)?;
+    }
+    Ok(copy)
+}
+
+/// Rejects a changed flag that does not fit the cluster. One that the server already had is only left out of `merged`,
+/// because the server must keep starting.
+async fn check_changes(
+    shared: &ServerState,
+    before: Option<&LocalCopy>,
+    stored: &Record,
+    merged: &mut Record,
+) -> anyhow::Result<()> {
+    let flags = &shared.options.settings.flags;
+    let client = shared.client()?;
+    let is_learner = shared.store.members().iter().any(|member| member.id == shared.store.id() && member.learner);
+
+    for setting in SETTINGS {
+        let old = stored.get(setting.flag);
+        let Some(new) = merged.get(setting.flag).filter(|new| old.is_none_or(|old| old.values != new.values)) else {
+            continue;
+        };
+        let is_edited = before.is_some_and(|before| setting.of(&before.given) != setting.of(&flags.given));
+        let known = old.or_else(|| before?.record.get(setting.flag)).map(|entry| entry.values.as_slice());
+        if is_learner
+            && is_edited
+            && flags.given.contains_key(setting.flag)
+            && let Some(known) = known.filter(|known| !flags.is_same(setting, known, &new.values))
+        {
+            let cluster = flags.describe(setting, known);
+            anyhow::bail!(Rejected(format!(
+                "the cluster has {cluster}, which a joining server cannot change: omit the flag"
+            )));
+        }
+
+        let known = known.or(before.filter(|_| is_edited).map(|before| setting.of(&before.given)));
+        let known = known.map(|values| flags.or_default(setting, values).concat());
+        let Some(reason) = in_use::objection(&client, setting.flag, known.as_deref(), &new.values.concat()).await?
+        else {
+            continue;
+        };
+
+        let current = known.map(|value| format!(", which has {value}")).unwrap_or_default();
+        let message = format!("{} does not fit the cluster{current}: {reason}", flags.describe(setting, &new.values));
+        anyhow::ensure!(!is_edited, Rejected(message));
+
+        tracing::warn!("{message}");
+        merged.remove(setting.flag);
+        merged.extend(old.map(|old| (setting.flag.to_owned(), old.clone())));
+    }
+    Ok(())
+}
+
+/// Synchronizes a starting server. Returns false if it must restart, because the settings changed while it was down.
+pub async fn confirm(shared: &ServerState) -> anyhow::Result<bool> {
+    let settings = &shared.options.settings;
+    match synchronize(shared).await {
+        Ok(copy) => Ok(decide::agree(&copy.effective(&settings.flags), &settings.running, &settings.flags)),
+        Err(error) if error.is::<Rejected>() => Err(error),
+        // A full disk must not keep the server from starting.
+        Err(error) => {
+            tracing::warn!("cannot store the cluster's settings, retrying: {error:#}");
+            Ok(true)
+        }
+    }
+}
+
+/// Keeps the local copy current and reports differences, for the life of the process.
+pub async fn follow(shared: Arc<ServerState>) {
+    let mut seen = None;
+    loop {
+        if let Err(error) = refresh(&shared, &mut seen).await {
+            tracing::debug!("cannot synchronize the cluster's settings, retrying: {error:#}");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn refresh(shared: &ServerState, seen: &mut Option<Record>) -> anyhow::Result<()> {
+    let stored = Some(read(shared).await?.0);
+    if *seen == stored {
+        return Ok(());
+    }
+
+    let settings = &shared.options.settings;
+    let copy = synchronize(shared).await?;
+    for difference in decide::differences(&copy.record, &settings.running, &settings.flags) {
+        crate::events::warn(shared, "ServerSettingsDiffer", &difference).await;
+    }
+    *seen = stored;
+    Ok(())
+}
+
+async fn current(shared: &ServerState) -> anyhow::Result<Record> {
+    let mut record = LocalCopy::read(&shared.options.data_dir)?.unwrap_or_default().record;
+    record.extend(read(shared).await?.0);
+    Ok(record)
+}
+
+/// Returns the settings that a joining server adopts.
+pub async fn offer(shared: &ServerState) -> anyhow::Result<Values> {
+    Ok(decide::cluster_values(&current(shared).await?, &shared.options.settings.flags))
+}
+
+/// Serves `/skiff/admin/settings`: the cluster's values, and where this server differs from them.
+pub async fn handle(shared: &ServerState) -> Result<Response, Status> {
+    if !shared.accepts_joins.load(Ordering::Acquire) {
+        return Err(Status::service_unavailable("this server is starting; try again"));
+    }
+
+    let settings = &shared.options.settings;
+    let record = current(shared).await.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
+    let mut values = settings.flags.defaults.clone();
+    values.extend(decide::cluster_values(&record, &settings.flags).into_iter().filter(|(_, list)| !list.is_empty()));
+    let problems = decide::differences(&record, &settings.running, &settings.flags);
+    Ok(axum::Json(json!({"settings": values, "problems": problems})).into_response())
+}

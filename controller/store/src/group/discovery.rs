@@ -1,0 +1,126 @@
+//! Finds members whose addresses have changed, without a quorum.
+//!
+//! Addresses are replicated through the log, which cannot advance once a majority has moved. Members that miss each
+//! other therefore exchange addresses directly, and one working address in either direction is enough. An address is
+//! used only after the member has reported it under its own key, and only if that member no longer runs at its old one.
+
+use crate::peers::transport;
+use crate::serving::store::Store;
+use crate::types::MemberId;
+use skiff_proto::store as pb;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// The leader looks for a member that has been silent for this long.
+const SILENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(750);
+/// Includes the probe that the other member may send first.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The reason that a duplicate gives for stopping, followed by an address.
+const DUPLICATE: &str = "this member already runs at ";
+
+impl Store {
+    /// Returns the address of the other machine, if this member stopped because it also runs there.
+    pub fn duplicate_address(&self) -> Option<String> {
+        self.failure().borrow().as_deref()?.strip_prefix(DUPLICATE).map(String::from)
+    }
+
+    /// Returns the known address of a member that claims another one, if it still runs there.
+    pub(crate) async fn runs_elsewhere(&self, id: MemberId, claimed: &str) -> Option<String> {
+        let known = self.transport().address_of(id).filter(|known| known != claimed)?;
+        let response = self.locate(&known, "", PROBE_TIMEOUT).await?;
+        // One process may be reachable at both addresses.
+        (response.id == id && response.peer_addr != claimed).then_some(known)
+    }
+
+    /// Handles the request of an authenticated member.
+    pub(crate) async fn handle_locate(&self, request: pb::LocateRequest) -> pb::LocateAnswer {
+        let mut duplicate_addr = String::new();
+        if !request.peer_addr.is_empty() && request.id != self.id() {
+            match self.runs_elsewhere(request.id, &request.peer_addr).await {
+                Some(address) => duplicate_addr = address,
+                None => self.transport().learn_address(request.id, request.peer_addr),
+            }
+        }
+
+        let known_addrs = self.members().iter().filter_map(|member| self.transport().address_of(member.id)).collect();
+        pb::LocateAnswer {
+            id: self.id(),
+            peer_addr: self.transport().own_address().into(),
+            known_addrs,
+            duplicate_addr,
+        }
+    }
+
+    async fn locate(&self, address: &str, own_address: &str, timeout: Duration) -> Option<pb::LocateAnswer> {
+        let request = pb::LocateRequest { cluster_id: self.cluster_id(), id: self.id(), peer_addr: own_address.into() };
+        let call = async {
+            let mut client = transport::client(transport::channel(address, self.transport().tls())?);
+            anyhow::Ok(tokio::time::timeout(timeout, client.locate(request)).await??.into_inner())
+        };
+        call.await.inspect_err(|error| tracing::debug!(address, "no member responds: {error:#}")).ok()
+    }
+
+    /// Exchanges addresses with the member at `address`. Returns the addresses that it knows.
+    async fn exchange_addresses(self, address: String) -> Vec<String> {
+        let Some(response) = self.locate(&address, self.transport().own_address(), REPORT_TIMEOUT).await else {
+            return Vec::new();
+        };
+
+        if !response.duplicate_addr.is_empty() {
+            self.shared().fail(format!("{DUPLICATE}{}", response.duplicate_addr));
+        } else if self.has_moved(response.id, &response.peer_addr).await {
+            self.transport().learn_address(response.id, response.peer_addr);
+        }
+        response.known_addrs
+    }
+
+    /// Verifies the address in a response, which unlike a request does not show the sender's key.
+    async fn has_moved(&self, id: MemberId, address: &str) -> bool {
+        if id == self.id() || self.transport().address_of(id).as_deref() == Some(address) {
+            return false;
+        }
+
+        let Some((member, tls)) = self.record(id).zip(self.transport().tls()) else { return false };
+        tls.key_at(address).await == Some(member.key_hash) && self.runs_elsewhere(id, address).await.is_none()
+    }
+
+    /// Returns where to look for the members that this one misses. A follower relies on its leader.
+    fn search_addresses(&self, contact_host: Option<&str>) -> BTreeSet<String> {
+        let leadership = self.leadership().borrow().clone();
+        let is_missed =
+            |id| leadership.leader.is_none() || leadership.is_leader() && !self.is_recently_active(id, SILENCE);
+
+        let mut addresses = BTreeSet::new();
+        for member in self.members().into_iter().filter(|member| member.id != self.id() && is_missed(member.id)) {
+            let port = member.peer_addr.rsplit(':').next().unwrap_or_default();
+            addresses.extend(contact_host.map(|host| format!("{host}:{port}")));
+            addresses.extend(self.transport().address_of(member.id));
+            addresses.insert(member.peer_addr);
+        }
+        addresses
+    }
+}
+
+/// Looks for missing members until the store stops.
+pub async fn run(store: Store, contact_host: Option<String>) {
+    let mut referrals = Vec::new();
+    while !*store.stopped().borrow() && store.failure().borrow().is_none() {
+        let mut addresses = store.search_addresses(contact_host.as_deref());
+        if store.leadership().borrow().leader.is_none() {
+            addresses.extend(referrals);
+        }
+        addresses.remove(store.transport().own_address());
+
+        let exchanges: JoinSet<_> =
+            addresses.into_iter().map(|address| store.clone().exchange_addresses(address)).collect();
+        let mut stopped = store.stopped();
+        let round = async { tokio::join!(exchanges.join_all(), tokio::time::sleep(ROUND_INTERVAL)).0 };
+        referrals = tokio::select! {
+            _ = stopped.wait_for(|is_stopped| *is_stopped) => return,
+            known = round => known.concat(),
+        };
+    }
+}
