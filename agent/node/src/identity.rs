@@ -2,6 +2,7 @@
 //!
 //! The mark is permanent, or a clone would take over the node with outdated volumes when the original reboots.
 
+use anyhow::Context as _;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use skiff_proto::fleet::Welcome;
@@ -28,10 +29,23 @@ pub fn joined_name(data_dir: &Path) -> Option<String> {
 /// Returns the explanation and the fix if this data directory was found to duplicate a running node.
 pub fn duplicate_notice(data_dir: &Path) -> Option<String> {
     let path = data_dir.join("agent").join(DUPLICATE);
-    let reason = std::fs::read_to_string(&path).ok()?;
+    let reason = std::fs::read_to_string(&path).ok().filter(|_| data_dir.join("agent/node.key").exists())?;
     Some(format!(
         "{reason}. To add this machine, run `skiff uninstall` here, which keeps volumes, and install it with a new \
          token and its own name. If this is the original, uninstall the other machine and delete {}",
         path.display()
     ))
+}
+
+/// Fails on a marked machine. The mark ends with the key that it was about.
+pub(crate) fn check_unique(data_dir: &Path) -> anyhow::Result<()> {
+    if let Some(notice) = duplicate_notice(data_dir) {
+        anyhow::bail!(notice);
+    }
+
+    let path = data_dir.join("agent").join(DUPLICATE);
+    if path.exists() {
+        std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
+    }
+    Ok(())
 }

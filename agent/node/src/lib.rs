@@ -146,10 +146,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     tokio::spawn(skiff_daemon::process::reap_inherited_children()?);
     let _only_one = machine::lock(&dir)?;
-    if let Some(notice) = identity::duplicate_notice(&options.data_dir) {
-        anyhow::bail!(notice);
-    }
-    pod_range::finish_move(&dir)?;
+    identity::check_unique(&options.data_dir)?;
     let enrolled = enrol::enrol(&dir, &options).await?;
     let servers = [&enrolled.servers[..], std::slice::from_ref(&enrolled.given)].concat();
     let node_ips = machine::addresses(&options.network.node_ip, &servers)?;
@@ -159,6 +156,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let link = link::Link::start(dir.clone(), enrolled, machine.clone(), token)?;
     let welcome = link.welcome(&dir).await?;
     tokio::spawn(flags_check::run(options.clone(), link.clone()));
+    pod_range::switch_to(&dir, &welcome.pod_cidr)?;
     let network = wiring::network(&options, &dir, &node_ips, &welcome).await?;
     let dataplane = DataPlane::start(&options, &welcome, &runtime, &link)?;
     peers::start(runtime.images(), &link, &options.node, (node_ips[0], options.registries.layer_port())).await?;

@@ -29,7 +29,7 @@ impl Link {
         match halt.context("the agent stopped without a reason")? {
             Halt::NewPodRange(welcome) => {
                 tracing::warn!("this node's pod range is now {}; restarting to use it", welcome.pod_cidr);
-                pod_range::begin_move(self.dir(), &welcome)?;
+                self.save_welcome(&welcome).context("storing the node's new pod range")?;
                 skiff_daemon::process::request_restart();
                 self.announce_stop().await;
                 Ok(())

@@ -129,7 +129,7 @@ impl Data {
             remove_if_empty(&self.backup_dir);
         }
         let remover = Remover::new(&keep)?;
-        if parts.contains(&"agent") {
+        if parts.contains(&"agent") || !self.dir.exists() {
             let logs = self.dir.join("logs");
             self.remove_var_log(&remover)?;
             entries(&logs).iter().filter(|dir| is_pod_log(dir)).try_for_each(|dir| remover.remove(dir))?;
