@@ -88,27 +88,38 @@ impl Store {
     }
 
     /// Returns where to look for the members that this one misses. A follower relies on its leader.
-    fn search_addresses(&self, contact_host: Option<&str>) -> BTreeSet<String> {
-        let leadership = self.leadership().borrow().clone();
-        let is_missed =
-            |id| leadership.leader.is_none() || leadership.is_leader() && !self.is_recently_active(id, SILENCE);
-
-        let mut addresses = BTreeSet::new();
-        for member in self.members().into_iter().filter(|member| member.id != self.id() && is_missed(member.id)) {
+    ///
+    /// `seen` collects every address that a member has had, because DHCP may have given it to another member.
+    fn search_addresses(&self, contact_host: Option<&str>, seen: &mut BTreeSet<String>) -> BTreeSet<String> {
+        let members = self.members();
+        for member in &members {
             let port = member.peer_addr.rsplit(':').next().unwrap_or_default();
-            addresses.extend(contact_host.map(|host| format!("{host}:{port}")));
-            addresses.extend(self.transport().address_of(member.id));
-            addresses.insert(member.peer_addr);
+            seen.extend(contact_host.map(|host| format!("{host}:{port}")));
+            seen.extend(self.transport().address_of(member.id));
+            seen.insert(member.peer_addr.clone());
         }
-        addresses
+
+        let leadership = self.leadership().borrow().clone();
+        let is_missed = |id: &MemberId| {
+            leadership.leader.is_none() || leadership.is_leader() && !self.is_recently_active(*id, SILENCE)
+        };
+        let others = members.iter().map(|member| member.id).filter(|id| *id != self.id());
+        let (missed, present): (Vec<_>, Vec<_>) = others.partition(is_missed);
+        if missed.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let taken: BTreeSet<_> = present.into_iter().filter_map(|id| self.transport().address_of(id)).collect();
+        seen.difference(&taken).cloned().collect()
     }
 }
 
 /// Looks for missing members until the store stops.
 pub async fn run(store: Store, contact_host: Option<String>) {
+    let mut seen = BTreeSet::new();
     let mut referrals = Vec::new();
     while !*store.stopped().borrow() && store.failure().borrow().is_none() {
-        let mut addresses = store.search_addresses(contact_host.as_deref());
+        let mut addresses = store.search_addresses(contact_host.as_deref(), &mut seen);
         if store.leadership().borrow().leader.is_none() {
             addresses.extend(referrals);
         }
