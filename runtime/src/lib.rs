@@ -23,6 +23,7 @@
 pub mod cgroup;
 mod client;
 pub mod data_format;
+pub mod durable;
 mod error;
 mod helper;
 pub mod image;

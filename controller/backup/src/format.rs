@@ -45,19 +45,26 @@ pub struct Manifest {
 pub struct Summary {
     /// The names in the cluster's registry, whether or not their blobs are included.
     pub images: Vec<String>,
+    /// The requested images of which the server lacked some blobs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_images: Vec<String>,
     /// Every `local-path` volume of the cluster.
     pub volumes: Vec<Volume>,
 }
 
 impl Summary {
-    /// Names the volumes that were requested and could not be copied.
+    /// Names the volumes and images that were requested and could not be copied.
     pub fn failure(&self) -> Option<String> {
         let describe = |volume: &Volume| match &volume.copy {
             VolumeCopy::Failed(reason) => Some(format!("{volume}: {reason}")),
             _ => None,
         };
         let failed: Vec<_> = self.volumes.iter().filter_map(describe).collect();
-        (!failed.is_empty()).then(|| format!("the backup lacks these volumes: {}", failed.join("; ")))
+
+        let lists = [("volumes", &failed), ("images", &self.missing_images)];
+        let lists = lists.iter().filter(|(_, names)| !names.is_empty());
+        let parts: Vec<_> = lists.map(|(kind, names)| format!("these {kind}: {}", names.join("; "))).collect();
+        (!parts.is_empty()).then(|| format!("the backup lacks {}", parts.join("; and ")))
     }
 }
 

@@ -9,6 +9,7 @@ mod archive;
 mod bucket;
 mod format;
 mod keys;
+mod retention;
 mod schedule;
 mod stored;
 
@@ -16,5 +17,6 @@ pub use archive::{Backup, Writer, read};
 pub use bucket::{Bucket, BucketOptions};
 pub use format::{BLOBS, Contents, FORMAT, Manifest, SERVER_FILES, SNAPSHOT, Summary, Volume, VolumeCopy};
 pub use keys::{Identities, Recipient, encrypt, generate_identity};
+pub use retention::{Held, Inventories, Inventory, Protected};
 pub use schedule::{ClusterStatus, Schedule, ServerStatus};
 pub use stored::{NewFile, Series, Stored, list_folder};

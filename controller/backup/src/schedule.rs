@@ -3,6 +3,7 @@
 use crate::{Bucket, Contents, Recipient, Stored};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Each server takes its own backups.
@@ -32,6 +33,8 @@ pub struct ServerStatus {
     pub error: Option<String>,
     /// The content of its backup folder.
     pub files: Vec<Stored>,
+    /// The locations of expired backups that retention holds, and the last copies that they have.
+    pub held: BTreeMap<String, String>,
 }
 
 impl ServerStatus {

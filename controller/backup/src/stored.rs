@@ -1,4 +1,4 @@
-//! Backups in a folder or a bucket: their names, which of them have expired, and atomic creation of files.
+//! Backups in a folder or a bucket: their names, their order, and atomic creation of files.
 
 use anyhow::Context as _;
 use jiff::Timestamp;
@@ -60,10 +60,11 @@ impl Series {
         own
     }
 
-    /// The backups to delete so that `keep` remain. `latest` stays even if the clock was set back.
-    pub fn expired<'s>(&self, all: &'s [Stored], latest: &str, keep: usize) -> Vec<&'s Stored> {
-        let others = self.select(all).into_iter().map(|(_, stored)| stored).filter(|stored| stored.name() != latest);
-        others.skip(keep.saturating_sub(1)).collect()
+    /// The series' backups in the order of retention. `latest` is first even if the clock was set back.
+    pub fn newest_first<'s>(&self, all: &'s [Stored], latest: &str) -> Vec<&'s Stored> {
+        let mut own: Vec<_> = self.select(all).into_iter().map(|(_, stored)| stored).collect();
+        own.sort_by_key(|stored| stored.name() != latest);
+        own
     }
 }
 
@@ -150,7 +151,8 @@ mod tests {
         names.extend(["notes.txt".into(), name(&series, 0) + ".keep"]);
         let stored = |name| Stored { location: format!("/b/{name}"), server: None, bytes: 1, modified: Timestamp::MIN };
         let all: Vec<_> = names.iter().map(stored).collect();
-        let expired = |latest| series.expired(&all, &name(&series, latest), 2).iter().map(|one| one.name()).collect();
+        let expired =
+            |latest| series.newest_first(&all, &name(&series, latest)).iter().skip(2).map(|one| one.name()).collect();
         let check = |expired: Vec<&str>, expect: [i64; 2]| assert_eq!(expired, expect.map(|at| name(&series, at)));
         check(expired(4), [2, 1]);
         check(expired(1), [3, 2]);

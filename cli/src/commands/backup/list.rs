@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use skiff_backup::{ClusterStatus, Stored};
 use skiff_client::{Api, ApiError};
 use skiff_server::backup::{BUCKET, STATUS};
+use std::collections::BTreeMap;
 
 /// List the backups of the cluster's servers and of their bucket, oldest first
 #[derive(clap::Args, Debug)]
@@ -50,10 +51,15 @@ async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     let api = cluster.api()?;
     let status: ClusterStatus = skiff_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
     status.problem().inspect(|problem| eprintln!("warning: {problem}"));
+    let held: BTreeMap<_, _> = status.servers.iter().flat_map(|server| server.held.clone()).collect();
     let mut backups: Vec<_> = status.servers.into_iter().flat_map(|server| server.files).collect();
     match api.get(BUCKET).await {
         Ok(objects) => backups.extend(skiff_json::from_value::<Vec<Stored>>(objects)?),
         Err(error) => eprintln!("warning: {error:#}"),
+    }
+
+    for (location, items) in backups.iter().filter_map(|backup| held.get_key_value(&backup.location)) {
+        eprintln!("note: {location} has expired, and is kept for the last good copy of {items}");
     }
     Ok(backups)
 }

@@ -102,9 +102,7 @@ fn write_entries(
     };
     ensure!(keys(&files) == keys(&cluster_files(&dir)?), "a key was rotated during the backup; try again");
     files.iter().try_for_each(|(name, content)| archive.add(&format!("{SERVER_FILES}/{name}"), content))?;
-    let state = shared.clone();
-    let mut summary =
-        wait(async move { anyhow::Ok(Summary { images: images(&state).await?, volumes: volumes(&state).await? }) })??;
+    let mut summary = summarize(shared, contents)?;
     for blob in skiff_backup::list_folder(&dir.join(BLOBS))?.iter().filter(|_| contents.images) {
         let reading = || format!("reading {}", blob.location);
         let file = std::fs::File::open(&blob.location).with_context(reading)?;
@@ -137,8 +135,16 @@ fn cluster_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     Ok(files)
 }
 
-async fn images(shared: &Arc<ServerState>) -> anyhow::Result<Vec<String>> {
-    Ok(crate::images::catalog::all(&shared.store).await?.into_iter().map(|image| image.reference).collect())
+/// Lists the cluster's images and volumes, before they are copied.
+fn summarize(shared: &Arc<ServerState>, contents: Contents) -> anyhow::Result<Summary> {
+    let store = shared.store.clone();
+    let images = wait(async move { crate::images::catalog::all(&store).await })??;
+    let missing = images.iter().filter(|image| contents.images && !shared.images.has_all_of(image));
+    let missing_images = missing.map(|image| image.reference.clone()).collect();
+
+    let state = shared.clone();
+    let volumes = wait(async move { volumes(&state).await })??;
+    Ok(Summary { images: images.into_iter().map(|image| image.reference).collect(), missing_images, volumes })
 }
 
 /// Lists the cluster's `local-path` volumes.

@@ -1,6 +1,7 @@
 //! Takes a backup into this server's backup folder, and deletes expired ones.
 
 use super::create;
+use super::index::{Index, TURN};
 use crate::ServerState;
 use anyhow::Context as _;
 use skiff_backup::{NewFile, Series, Summary, encrypt, list_folder};
@@ -10,8 +11,6 @@ use std::sync::Arc;
 
 /// A backup fails rather than leave less space than this, because a full disk pauses the store.
 const RESERVED_BYTES: u64 = 256 << 20;
-/// Backups share the name of their unfinished file.
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 pub(super) fn series(shared: &ServerState, reason: &str) -> Series {
     Series::new(reason, &shared.options.name, shared.store.cluster_id())
@@ -35,12 +34,26 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
         drop(output);
         new.finish(&path)?;
         tracing::info!(file = %path.display(), "took a backup");
-        for old in series.expired(&list_folder(&schedule.dir)?, &name, schedule.retention) {
-            std::fs::remove_file(&old.location).with_context(|| format!("deleting {}", old.location))?;
-        }
+        expire(&shared, &series, &name, &summary)?;
         Ok((path, summary))
     })
     .await
+}
+
+/// Adds a new backup to the index, and deletes those that it makes unnecessary.
+fn expire(shared: &ServerState, series: &Series, latest: &str, summary: &Summary) -> anyhow::Result<()> {
+    let schedule = &shared.options.backup;
+    let bytes = schedule.dir.join(latest).metadata()?.len();
+    let mut index = Index::load(shared)?;
+    index.folder.insert(latest.to_owned(), index.protected.note(summary, schedule.contents.images, bytes));
+    index.save(shared)?;
+
+    let files = list_folder(&schedule.dir)?;
+    for old in index.expired(shared, series, &files, &index.folder, latest) {
+        std::fs::remove_file(&old.location).with_context(|| format!("deleting {}", old.location))?;
+        index.folder.remove(old.name());
+    }
+    index.save(shared)
 }
 
 /// A file that leaves [`RESERVED_BYTES`] free.

@@ -3,6 +3,7 @@
 mod api;
 mod create;
 mod folder;
+mod index;
 pub mod restored;
 mod scheduled;
 mod status;

@@ -2,6 +2,7 @@
 //!
 //! The next backup is due one interval after the newest file in the folder, so restarts do not change the schedule.
 
+use super::index::{Index, TURN};
 use super::{folder, status};
 use crate::ServerState;
 use jiff::{SignedDuration, Timestamp};
@@ -106,8 +107,18 @@ async fn upload(shared: &ServerState, bucket: &Bucket) -> anyhow::Result<()> {
     if !remote.iter().any(|object| object.name() == newest.name()) {
         bucket.upload(newest).await?;
     }
-    for old in series.expired(&remote, newest.name(), schedule.retention) {
-        bucket.delete(old.name()).await?;
+
+    let remote = bucket.list().await?;
+    let _turn = TURN.lock().await;
+    let mut index = Index::load(shared)?;
+    if let Some(inventory) = index.folder.get(newest.name()) {
+        index.bucket.insert(newest.name().to_owned(), inventory.clone());
+        index.save(shared)?;
     }
-    Ok(())
+
+    for old in index.expired(shared, &series, &remote, &index.bucket, newest.name()) {
+        bucket.delete(old.name()).await?;
+        index.bucket.remove(old.name());
+    }
+    index.save(shared)
 }

@@ -29,6 +29,11 @@ impl ServerImages {
         Ok(ServerImages { store, entering: Arc::default(), held: PendingBlobs::default() })
     }
 
+    /// Whether this server has every blob of an image. It reads the disk.
+    pub(crate) fn has_all_of(&self, image: &skiff_proto::fleet::ImageRecord) -> bool {
+        skiff_runtime::image::Digest::parse(&image.manifest).is_ok_and(|root| self.store.is_complete(&root))
+    }
+
     /// No blob is deleted until the result is dropped.
     pub(crate) async fn suspend_collection(&self) -> impl Drop + use<> {
         self.entering.clone().read_owned().await

@@ -1,0 +1,69 @@
+//! This server's index of what its backups contain, from which retention finds the last copies.
+
+use crate::ServerState;
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+use skiff_backup::{Inventories, Protected, Series, Stored};
+use skiff_runtime::durable;
+use std::path::PathBuf;
+
+/// Held while the index or the backups change. Backups also share the name of their unfinished file.
+pub(super) static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Index {
+    pub protected: Protected,
+    pub folder: Inventories,
+    pub bucket: Inventories,
+}
+
+/// The file is hidden, so that no release copies it into a backup.
+fn path(shared: &ServerState) -> PathBuf {
+    shared.options.data_dir.join("server/.backup-index.json")
+}
+
+impl Index {
+    pub fn load(shared: &ServerState) -> anyhow::Result<Index> {
+        let path = path(shared);
+        let text = durable::read(&path).with_context(|| format!("reading {}", path.display()))?;
+
+        Ok(skiff_json::from_str(text.as_deref().unwrap_or("{}")).unwrap_or_else(|error| {
+            tracing::warn!("{} is damaged ({error}); the content of earlier backups counts as unknown", path.display());
+            Index::default()
+        }))
+    }
+
+    pub fn save(&self, shared: &ServerState) -> anyhow::Result<()> {
+        let path = path(shared);
+        durable::write(&path, &skiff_json::to_vec(self)?).with_context(|| format!("writing {}", path.display()))
+    }
+
+    /// Returns the backups to delete from the folder or the bucket, and notes the held ones in the server's status.
+    pub fn expired<'s>(
+        &self,
+        shared: &ServerState,
+        series: &Series,
+        listed: &'s [Stored],
+        inventories: &Inventories,
+        latest: &str,
+    ) -> Vec<&'s Stored> {
+        let keep = shared.options.backup.retention.max(1);
+        let backups = series.newest_first(listed, latest);
+        let held = self.protected.held(&backups, inventories, keep);
+
+        shared.backups.send_modify(|status| {
+            for backup in &backups {
+                let was_held = status.held.remove(&backup.location).is_some();
+                let Some(items) = held.get(backup.name()) else { continue };
+                let more = if items.len() > 1 { format!(" and {} more", items.len() - 1) } else { String::new() };
+                let items = format!("{}{more}", items[0]);
+                if !was_held {
+                    tracing::info!("keeping the expired backup {} for the last good copy of {items}", backup.location);
+                }
+                status.held.insert(backup.location.clone(), items);
+            }
+        });
+        backups.into_iter().skip(keep).filter(|backup| !held.contains_key(backup.name())).collect()
+    }
+}
