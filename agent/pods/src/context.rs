@@ -12,6 +12,7 @@ use crate::desired::{DesiredState, PodEvent, Report};
 use crate::events::{EventRecorder, Occurrence};
 use crate::life::addresses::PodIps;
 use crate::life::allocation::AllocationLedger;
+use crate::life::exclusion::RunningPods;
 use crate::life::fit::Occupancy;
 use crate::life::lease::{Lease, LeaseHolder};
 use crate::pressure::conditions::PressureState;
@@ -104,6 +105,8 @@ pub struct Context {
     pub ledger: watch::Sender<AllocationLedger>,
     /// The pods that count for admission.
     pub occupancy: Occupancy,
+    /// The pods that hold their names and volumes.
+    pub running: RunningPods,
     /// Current node pressure, and the pods selected for eviction.
     pub strain: watch::Sender<PressureState>,
     /// Recently reported events.

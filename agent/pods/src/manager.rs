@@ -26,6 +26,7 @@ use crate::pressure::{limit_events, monitor, shutdown};
 use crate::spec::critical::is_static;
 use crate::spec::translate::{PodPaths, identity};
 use crate::steps::mounts;
+use crate::storage::local_volumes::LocalVolumes;
 use crate::storage::reclaim;
 use crate::streams::directory::PodDirectory;
 
@@ -52,6 +53,8 @@ impl PodManager {
         if let Err(error) = config.var_log.create() {
             tracing::warn!("cannot create /var/log/pods and /var/log/containers, which log collectors read: {error}");
         }
+        let volumes = LocalVolumes::new(&config.volumes_dir);
+        tokio::task::spawn_blocking(move || volumes.record_existing().inspect_err(|error| tracing::error!("{error}")));
         let ctx = Arc::new(Context {
             config,
             deps,
@@ -59,6 +62,7 @@ impl PodManager {
             reports,
             ledger: watch::Sender::new(AllocationLedger::default()),
             occupancy: Arc::default(),
+            running: Default::default(),
             strain: watch::Sender::new(PressureState::default()),
             events: Mutex::default(),
         });

@@ -13,6 +13,8 @@ pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 pub const CLASS: &str = "local-path";
 /// Blocks a volume's deletion until its node has removed the data.
 pub const FINALIZER: &str = "skiff.dev/local-path";
+/// Annotates a volume on which a pod has run. No node creates its directory again.
+pub const USED: &str = "skiff.dev/volume-used";
 /// The volume attribute that holds the node name.
 const NODE: &str = "node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -54,6 +56,11 @@ impl<'a> LocalVolume<'a> {
         let is_name = !directory.is_empty() && !directory.starts_with('.') && directory.chars().all(is_plain);
         Some(LocalVolume { node: source.volume_attributes.as_ref()?.get(NODE)?, directory }).filter(|_| is_name)
     }
+}
+
+/// Whether a volume has the annotation [`USED`].
+pub fn was_used(volume: &PersistentVolume) -> bool {
+    volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(USED))
 }
 
 /// Whether a volume's data must be removed now: it is being deleted, is unbound and has the `Delete` policy.

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::Path as UrlPath;
 use axum::routing::get;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_pods::PodDirectory;
+use skiff_pods::{LocalVolumes, PodDirectory};
 use skiff_runtime::cgroup::Cgroup;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
@@ -31,7 +31,13 @@ pub fn routes(data_dir: &Path, pods: PodDirectory) -> Router {
         std::thread::spawn(move || {
             let volume = dir.join("volumes").join(&directory);
             let result = match !directory.starts_with('.') && !directory.contains('/') && volume.is_dir() {
-                true => volume_archive::pack(&volume, &dir, &mut output, || pause(users(&pods, &namespace, &claim))),
+                // What lies below an unmounted disk must not count as a newer copy.
+                true => LocalVolumes::new(&dir.join("volumes"))
+                    .check(&directory)
+                    .map_err(std::io::Error::other)
+                    .and_then(|()| {
+                        volume_archive::pack(&volume, &dir, &mut output, || pause(users(&pods, &namespace, &claim)))
+                    }),
                 false => Err(std::io::Error::other("the node has no data for it")),
             };
             let result = result.map_err(|error| error.to_string().chars().take(500).collect::<String>());

@@ -42,7 +42,7 @@ use crate::spec::resources::{containers, with_pod_limits};
 use crate::spec::translate::{PodPaths, identity, stop_signal};
 use crate::steps::kill::{ContainerStop, MIN_GRACE_AFTER_HOOK};
 use crate::steps::start::{ContainerStarter, StartError, target};
-use crate::steps::{mounts, prepare};
+use crate::steps::{mounts, preconditions, prepare};
 use crate::storage::local_storage::StorageLimits;
 use crate::streams::directory::PodDirectory;
 use state::{ContainerTasks, Event};
@@ -106,6 +106,7 @@ impl PodActor {
             refreshing: false,
             refresh_is_stale: false,
             refresh_again: false,
+            blocked: None,
             sandbox_backoff: Backoff::default(),
             files_backoff: Backoff::default(),
             skip_status: over,
@@ -128,6 +129,7 @@ impl PodActor {
         actor.skip_status = false;
         let alive = sandbox.is_some();
         if let Some(sandbox) = sandbox {
+            actor.ctx.running.adopt(actor.pod());
             actor.set_sandbox(sandbox);
         }
         actor.resume(alive);
@@ -391,7 +393,7 @@ impl PodActor {
         self.observed.sandbox = Sandbox::Creating;
         let (ctx, pod, paths, sender) =
             (self.ctx.clone(), self.allocated_pod(), self.paths.clone(), self.sender.clone());
-        self.tokens = Some(prepare::request_tokens(&ctx, &pod));
+        self.tokens = self.blocked.is_none().then(|| prepare::request_tokens(&ctx, &pod));
         let lease_holder = lease::request(&pod).map(|_| ctx.lease_holder(&pod));
         tokio::spawn(async move {
             if let Some(lease_holder) = lease_holder
@@ -400,7 +402,13 @@ impl PodActor {
                 let restart_reason = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
                 return drop(sender.send(Event::Sandbox(Err(("Fenced", restart_reason)))).await);
             }
-            let work = prepare::sandbox(&ctx, &pod, &paths);
+
+            let state = ctx.now();
+            if let Err(blocked) = preconditions::check(&ctx, &pod, &state).await {
+                return drop(sender.send(Event::Blocked(blocked)).await);
+            }
+
+            let work = prepare::sandbox(&ctx, &pod, &paths, &state);
             let result = catch_panic("sandbox", &identity(&pod).uid, work).await;
             let result = match result {
                 Ok(result) => result,

@@ -15,11 +15,15 @@ use crate::pressure::limit_events::report_pid_limit;
 use crate::probes::probe::{ProbeKind, ProbeUpdate};
 use crate::spec::resources::containers;
 use crate::spec::translate::identity;
+use crate::steps::preconditions::Blocked;
 use crate::steps::start::{StartError, Started};
 use crate::streams::logs::termination_message;
 
 /// Limit on the combined termination messages of a pod's containers, as in the kubelet.
 const MESSAGES_BYTES_MAX: usize = 12 << 10;
+/// A blocked pod has no backoff, so that it starts as soon as its disk is mounted or the other pod has exited.
+const BLOCKED_RETRY_MS: u64 = 1_000;
+const BLOCKED_REPORT_MS: u64 = 300_000;
 
 impl PodActor {
     /// Applies the runtime's state: container exits and sandbox loss.
@@ -158,6 +162,7 @@ impl PodActor {
             Event::Sandbox(Ok((sandbox, ip))) => {
                 self.set_sandbox(sandbox);
                 self.sandbox_backoff = Backoff::default();
+                self.blocked = None;
                 let ip = ip.map(PodIps);
                 self.observed.sandbox = Sandbox::Ready { ip: ip.clone() };
                 let host = self.ctx.host_ips();
@@ -170,6 +175,7 @@ impl PodActor {
                 self.observed.sandbox = Sandbox::Failed { message: message.clone(), retry_ms };
                 self.event(None, true, reason, message).await;
             }
+            Event::Blocked(blocked) => self.wait_while_blocked(blocked, now).await,
             Event::AddressLost(ips) => {
                 // Containers may have read the address, so they start again with the new one.
                 if self.observed.sandbox == (Sandbox::Ready { ip: Some(PodIps(ips)) }) {
@@ -184,6 +190,18 @@ impl PodActor {
             Event::Probe { name, attempt, update } => self.on_probe(&name, attempt, update).await,
             Event::Leased(request) => self.on_lease_confirmed(request),
             Event::Evicted(message) => drop(self.fail(EVICTED, message).await),
+        }
+    }
+
+    async fn wait_while_blocked(&mut self, Blocked { reason, message }: Blocked, now: u64) {
+        self.observed.sandbox = Sandbox::Failed { message: message.clone(), retry_ms: now + BLOCKED_RETRY_MS };
+
+        let is_recent =
+            |(reported, at_ms): &(String, u64)| *reported == message && now.abs_diff(*at_ms) < BLOCKED_REPORT_MS;
+        if !self.blocked.as_ref().is_some_and(is_recent) {
+            tracing::warn!(pod = self.pod().metadata.name, "the pod waits: {message}");
+            self.blocked = Some((message.clone(), now));
+            self.event(None, true, reason, message).await;
         }
     }
 

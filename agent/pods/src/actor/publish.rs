@@ -127,6 +127,7 @@ impl PodActor {
     pub(super) async fn clean(&mut self) {
         let id = identity(self.pod());
         self.directory.remove(&self.key(), &id.uid);
+        self.ctx.running.release(self.pod());
         self.release_devices();
         metrics::PROBES.forget("pod_uid", &id.uid);
         let (ctx, paths) = (self.ctx.clone(), self.paths.clone());

@@ -8,6 +8,7 @@ use crate::life::observed::ObservedPod;
 use crate::pressure::conditions::PressureState;
 use crate::probes::probe::ProbeUpdate;
 use crate::spec::translate::PodPaths;
+use crate::steps::preconditions::Blocked;
 use crate::steps::prepare;
 use crate::steps::start::{StartError, Started};
 use crate::streams::directory::PodDirectory;
@@ -35,6 +36,8 @@ pub struct PodInput {
 /// The result of a subtask.
 pub(super) enum Event {
     Sandbox(Result<(RuntimePod, Option<Vec<IpAddr>>), prepare::SandboxError>),
+    /// The pod must wait for its data or for another pod.
+    Blocked(Blocked),
     TornDown,
     /// The pod has lost this address, as when the node gets another pod range.
     AddressLost(Vec<IpAddr>),
@@ -109,6 +112,8 @@ pub struct PodActor {
     pub(super) refresh_is_stale: bool,
     /// Inputs changed during the file refresh.
     pub(super) refresh_again: bool,
+    /// Why the pod is waiting for its sandbox, and when that was last reported.
+    pub(super) blocked: Option<(String, u64)>,
     pub(super) sandbox_backoff: Backoff,
     pub(super) files_backoff: Backoff,
     /// The pod was terminal before this agent saw it, so its status is not written.

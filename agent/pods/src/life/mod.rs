@@ -3,6 +3,7 @@
 pub mod addresses;
 pub mod allocation;
 pub mod backoff;
+pub mod exclusion;
 pub mod fit;
 pub mod from_status;
 pub mod lease;

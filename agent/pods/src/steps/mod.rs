@@ -6,6 +6,7 @@ pub mod kill;
 pub mod linger;
 pub mod mounts;
 pub mod node_settings;
+pub mod preconditions;
 pub mod prepare;
 pub mod pull;
 pub mod sizes;

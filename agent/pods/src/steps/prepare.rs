@@ -38,11 +38,11 @@ pub async fn sandbox(
     ctx: &Context,
     pod: &Pod,
     paths: &PodPaths,
+    state: &DesiredState,
 ) -> Result<(RuntimePod, Option<Vec<IpAddr>>), SandboxError> {
     let fail = |reason: String| ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {reason}"));
     has_handler(ctx, pod).await.map_err(fail)?;
-    let state = ctx.now();
-    let places = volumes::resolve_all(pod, ctx.places(&paths.volumes(), &state))
+    let places = volumes::resolve_all(pod, ctx.places(&paths.volumes(), state))
         .map_err(|reason| ("FailedMount", format!("MountVolume.SetUp failed: {reason}")))?;
     mounts::set_up(ctx, pod, &places).await.map_err(|reason| ("FailedMount", reason))?;
     let unprepared =
@@ -115,6 +115,7 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, runtime_pod: Option<RuntimePod>
     if has_pod_network {
         ctx.deps.network.detach(identity(pod).uid).await?;
     }
+    ctx.running.release(pod);
     mounts::tear_down(ctx, pod).await
 }
 

@@ -6,6 +6,7 @@ pub mod etc_files;
 pub mod exposed;
 pub mod fs_group;
 pub mod local_storage;
+pub mod local_volumes;
 pub mod mount_options;
 pub mod mount_points;
 pub mod projection;

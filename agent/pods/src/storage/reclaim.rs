@@ -2,8 +2,6 @@
 //! plane.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +11,7 @@ use skiff_types::local_volumes::LocalVolume;
 
 use crate::context::Context;
 use crate::desired::Report;
+use crate::storage::local_volumes::{LocalVolumeError, LocalVolumes};
 use crate::streams::directory::PodDirectory;
 
 /// Retry delay for a volume that is still in use or could not be removed.
@@ -60,18 +59,15 @@ fn is_used(volume: &PersistentVolume, directory: &PodDirectory) -> bool {
 /// Returns true if the data is gone.
 async fn remove(ctx: &Context, volume: &PersistentVolume) -> bool {
     let Some(local) = LocalVolume::of(volume) else { return true };
-    let path: PathBuf = ctx.config.volumes_dir.join(local.directory);
-    let removed = tokio::task::spawn_blocking({
-        let path = path.clone();
-        move || match std::fs::remove_dir_all(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        }
-    });
-    match removed.await {
+    let volumes = LocalVolumes::new(&ctx.config.volumes_dir);
+    let name = local.directory.to_owned();
+
+    match tokio::task::spawn_blocking(move || volumes.delete(&name)).await {
         Ok(Ok(())) => true,
+        // The agent's start and `skiff doctor` report this.
+        Ok(Err(LocalVolumeError::DiskMissing(_))) => false,
         Ok(Err(error)) => {
-            tracing::warn!(path = %path.display(), %error, "failed to remove the data of a deleted volume, retrying");
+            tracing::warn!(volume = local.directory, %error, "failed to remove the data of a deleted volume, retrying");
             false
         }
         Err(_) => false,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolume, Pod, Volume};
 use skiff_csi::convert::is_block;
-use skiff_runtime::{Tmpfs, private};
+use skiff_runtime::Tmpfs;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::quantity::Quantity;
 use skiff_volumes::{KubeletDir, MountSpec};
@@ -99,6 +99,12 @@ pub fn claim(pod: &Pod, volume: &Volume) -> Option<(Key, bool)> {
     }
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     volume.ephemeral.as_ref().map(|_| ((namespace, format!("{name}-{}", volume.name)), false))
+}
+
+/// The PVCs behind all volumes of a pod.
+pub fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
+    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
+    volumes.iter().filter_map(|volume| Some(claim(pod, volume)?.0))
 }
 
 /// Resolves a PVC-backed volume.
@@ -232,25 +238,14 @@ pub fn create(resolve: &ResolvedVolume, group: Option<u32>) -> Result<(), String
         // Mounted separately for each container.
         VolumeContent::Image(_) => Ok(()),
         VolumeContent::Empty | VolumeContent::Files if resolve.tmpfs.is_some() => Ok(()),
-        VolumeContent::Persistent => ensure_persistent_dir(&resolve.path, group).map_err(fail),
+        // Only `LocalVolumes` may create it.
+        VolumeContent::Persistent => fs::metadata(&resolve.path).map(drop).map_err(fail),
         VolumeContent::Empty => {
             fs::create_dir_all(&resolve.path).map_err(fail)?;
             set_group_and_mode(&resolve.path, group, 0o777).map_err(fail)
         }
         // Its mode is set with its files.
         VolumeContent::Files => fs::create_dir_all(&resolve.path).map_err(fail),
-    }
-}
-
-/// Creates a persistent directory if it is missing. An existing one retains the owner and mode that its pods set.
-fn ensure_persistent_dir(path: &Path, group: Option<u32>) -> io::Result<()> {
-    match fs::metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            path.parent().map_or(Ok(()), private::dir)?;
-            fs::create_dir(path)?;
-            set_group_and_mode(path, group, 0o777)
-        }
-        existing => existing.map(drop),
     }
 }
 

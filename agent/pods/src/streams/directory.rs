@@ -74,9 +74,13 @@ pub struct ContainerSnapshot {
 pub struct PodDirectory(Arc<Mutex<BTreeMap<Key, PodSnapshot>>>);
 
 impl PodDirectory {
-    /// Inserts or updates a pod.
+    /// Inserts or updates a pod. Of two pods with one name, the one with a sandbox is listed.
     pub fn set(&self, key: &Key, pod: PodSnapshot) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), pod);
+        let mut pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let other_runs = pods.get(key).is_some_and(|other| other.uid != pod.uid && other.sandbox.is_some());
+        if pod.sandbox.is_some() || !other_runs {
+            pods.insert(key.clone(), pod);
+        }
     }
 
     /// Removes a pod, unless another with the same name has replaced it.

@@ -61,7 +61,11 @@ impl Controller for Volumes {
             "pods" => {
                 let pod = view.pods.get(key);
                 let claims = pod.into_iter().flat_map(|pod| &pod.claims);
-                claims.map(|claim| Key::new(&key.namespace, &**claim)).collect()
+                let claims: Vec<_> = claims.map(|claim| Key::new(&key.namespace, &**claim)).collect();
+                let bound = claims.iter().filter_map(|claim| view.volume_of(claim));
+                let newly_used = bound.filter(|bound| volume::is_first_use(view, bound));
+                let newly_used = newly_used.filter_map(|bound| Some(Key::new("", bound.metadata.name.as_deref()?)));
+                claims.iter().cloned().chain(newly_used).collect()
             }
             // A deleted node can no longer remove volume data.
             _ if change.gone => {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::{World, check, merge, object};
-use skiff_api::local_volumes;
+use skiff_api::local_volumes::{self, USED};
 use skiff_json::{Value, json};
 
 fn claim(name: &str, rest: Value) -> Value {
@@ -247,4 +247,27 @@ fn binding_records_the_volumes_attributes_class() {
     let plan = world.plan(&Volumes, "d/c");
     let Some(crate::action::Action::Update { object, .. }) = plan.actions.first() else { panic!("{plan:?}") };
     assert_eq!(object["status"]["currentVolumeAttributesClassName"], "gold");
+}
+
+#[test]
+fn marks_a_local_volume_once_a_pod_has_run() {
+    for (phase, is_marked, expect) in [
+        ("Pending", false, 0),
+        ("Failed", false, 0),
+        ("Running", false, 1),
+        ("Succeeded", false, 1),
+        ("Running", true, 0),
+    ] {
+        let mut local = volume("v", of("c", json!("c")));
+        merge(&mut local, json!({"spec": local_volumes::location_spec("v", "n1", "n1"), "status": {"phase": "Bound"}}));
+        if is_marked {
+            merge(&mut local, json!({"metadata": {"annotations": {USED: "true"}}}));
+        }
+        let mut user = pod("n1");
+        merge(&mut user, json!({"status": {"phase": phase}}));
+
+        let world = World::of([local, user, claim("c", json!({"spec": {"volumeName": "v"}}))]);
+        let lines = world.lines(&world.plan(&Volumes, "v"));
+        assert_eq!(lines.iter().filter(|line| line.contains(USED)).count(), expect, "{phase}: {lines:?}");
+    }
 }

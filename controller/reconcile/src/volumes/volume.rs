@@ -3,7 +3,7 @@
 use super::{PROVISIONED_BY, note, volumes};
 use crate::action::{Action, Context, Plan, time, value};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_api::local_volumes::{FINALIZER, LocalVolume, should_reclaim};
+use skiff_api::local_volumes::{FINALIZER, LocalVolume, USED, should_reclaim, was_used};
 use skiff_json::json;
 use skiff_view::claims::{claim_of, is_for, volume_name};
 use skiff_view::{Identity, Key, View};
@@ -28,8 +28,30 @@ pub fn plan(c: &Context<'_>, key: &Key) -> Option<Plan> {
         plan.actions.extend(remove_finalizer(c.view, volume, identity));
     } else if phase == "Released" && is_deleted {
         plan.actions.extend(reclaim(c, volume, identity));
+    } else if phase == "Bound" && is_first_use(c.view, volume) {
+        let patch = json!({"metadata": {"annotations": {USED: "true"}}});
+        plan.push(Action::Change { object: identity.clone(), patch });
     }
     Some(plan)
+}
+
+/// Whether a pod has run on a `local-path` volume that is not yet marked as used. The mark outlives the node's disk.
+pub fn is_first_use(view: &View, volume: &PersistentVolume) -> bool {
+    if was_used(volume) || LocalVolume::of(volume).is_none() {
+        return false;
+    }
+
+    let Some(claim) = claim_of(volume) else { return false };
+    // A finished pod may have used an earlier claim of the same name.
+    view.pods_with_claim(&claim).any(|(_, pod)| match &*pod.phase {
+        "Running" => true,
+        "Succeeded" => pod.created >= claim_created(view, &claim),
+        _ => false,
+    })
+}
+
+fn claim_created(view: &View, claim: &Key) -> Option<jiff::Timestamp> {
+    Some(view.persistent_volume_claims.get(claim)?.metadata.creation_timestamp.as_ref()?.0)
 }
 
 /// Returns None during binding. The phase changes only once the PV and PVC reference each other.

@@ -1,0 +1,45 @@
+//! The checks that protect data before a pod gets a sandbox: its volumes are present, and no other pod excludes it.
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_types::local_volumes::{LocalVolume, was_used};
+
+use crate::context::Context;
+use crate::desired::DesiredState;
+use crate::life::exclusion::Conflict;
+use crate::storage::local_volumes::LocalVolumes;
+use crate::storage::projection::fs_group;
+use crate::storage::volumes::claims;
+
+/// The event of a pod that must wait.
+pub struct Blocked {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// Creates the pod's new `local-path` volumes and registers it as running. Its sandbox must use the same `state`.
+pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(), Blocked> {
+    let Some(volumes) = claims(pod).map(|claim| state.volumes.get(&claim)).collect::<Option<Vec<_>>>() else {
+        // Creating the sandbox fails, and reports the unbound claim.
+        return Ok(());
+    };
+
+    for volume in volumes {
+        let Some(local) = LocalVolume::of(volume).filter(|local| local.node == ctx.config.node_name) else { continue };
+        let directories = LocalVolumes::new(&ctx.config.volumes_dir);
+        let name = local.directory.to_owned();
+        let was_used = was_used(volume);
+        let group = fs_group(pod);
+
+        let prepared = tokio::task::spawn_blocking(move || directories.prepare(&name, was_used, group)).await;
+        if let Err(error) = prepared.unwrap_or_else(|error| Err(std::io::Error::from(error).into())) {
+            let message =
+                format!("MountVolume.SetUp failed for volume {:?} on {}: {error}", local.directory, local.node);
+            return Err(Blocked { reason: "FailedMount", message });
+        }
+    }
+
+    ctx.running.acquire(pod, state).map_err(|conflict| {
+        let reason = if matches!(conflict, Conflict::SameName { .. }) { "PreviousPodRunning" } else { "FailedMount" };
+        Blocked { reason, message: conflict.to_string() }
+    })
+}
