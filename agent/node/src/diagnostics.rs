@@ -41,6 +41,7 @@ pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
         // Run one check at a time: each uses threads, and peers rate-limit their ICMP errors.
         let (network, names, dir) = &*node.lock().await;
         let mut faults = faults(&read(dir, &network.pods()));
+        faults.extend(data_faults(dir));
         faults.extend(network.degraded_warning().map(str::to_owned));
         faults.extend(
             names
@@ -58,6 +59,17 @@ pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
         })
     };
     Router::new().route("/checkup", get(handler)).merge(probe_pods)
+}
+
+/// Reports a second cluster, a missing volume disk, and missing volumes that pods wait for. `dir` is the agent's.
+pub fn data_faults(dir: &Path) -> Vec<String> {
+    let split = match crate::cluster_pin::ClusterPin::load(dir) {
+        Ok(pin) => pin.conflict(),
+        Err(error) => Some(format!("cannot read which cluster this node follows: {error}")),
+    };
+
+    let volumes = skiff_pods::LocalVolumes::new(&dir.join("volumes")).faults(&dir.join("pods"));
+    split.into_iter().chain(volumes.iter().map(ToString::to_string)).collect()
 }
 
 /// Returns host problems that need no agent to detect: a full disk or conntrack table, and missing cgroup controllers.

@@ -40,7 +40,7 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
             && !hashes(&ca)?.iter().chain(&former_hashes(dir)?).any(|hash| *hash == token.ca_hash)
         {
             anyhow::bail!(
-                "{} belongs to another cluster than the token; use another --data-dir, or remove it",
+                "{} belongs to another cluster than the token; use another --data-dir, or leave that cluster with `skiff start-empty node`, which keeps the volumes",
                 dir.display()
             );
         }

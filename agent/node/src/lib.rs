@@ -13,6 +13,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod admin;
+pub mod cluster_pin;
 mod cni;
 pub mod dataplane;
 mod derived;
@@ -107,7 +108,7 @@ fn serve_kubelet_api(
     let (silenced, counted) = (link.clone(), dataplane.clone());
     let silencing = Arc::new(move |how_long| silenced.disconnect_for(how_long));
     let counting = Arc::new(move || counted.clone().responses().boxed());
-    let admin = admin::routes(&options.data_dir, about.0.clone(), dataplane.clone());
+    let admin = admin::routes(&options.data_dir, about.0.clone(), dataplane.clone(), link.clone());
     let about = (about.0, about.1, Some(mounts.clone()));
     let kubelet_api = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
     let (measured, to) = (kubelet_api.clone(), link.clone());

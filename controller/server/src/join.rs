@@ -29,7 +29,7 @@ pub async fn prepare(options: &Options, files: &ServerFiles) -> anyhow::Result<V
         && !files.is_known_ca(&token.ca_hash)?
     {
         bail!(
-            "the data directory {} belongs to another cluster than the token; use another --data-dir, or remove it",
+            "the data directory {} belongs to another cluster than the token; use another --data-dir, or leave that cluster with `skiff start-empty cluster`, which keeps volumes and backups",
             options.data_dir.display()
         );
     }
@@ -71,8 +71,9 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
         }
         tracing::warn!(
             "no quorum: the API is unavailable until a majority of the servers runs (the others: {}). If their \
-             addresses have changed, run `skiff install server --join ADDRESS` here, with the new address of one. If \
-             they are lost for good, run `skiff recover --data-dir {}` on this machine",
+             addresses have changed, run `skiff install server --join ADDRESS` here, with the new address of one. \
+             Check this machine's network, and `skiff status` on another machine. Only if they \
+             are lost for good, run `skiff recover --data-dir {}` on this machine",
             others.join(", "),
             dir.display()
         );

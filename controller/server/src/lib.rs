@@ -15,6 +15,7 @@ pub mod backup;
 mod boot_clock;
 mod ca;
 mod cert_check;
+mod cluster_id;
 mod csr_signer;
 mod descriptors;
 mod elections;
@@ -342,7 +343,8 @@ async fn start_api(
         traffic: shared.traffic.clone(),
         renew_lease: fencing::lease_renewer(shared, &view, &renewals),
     };
-    let api = api.with_grpc(grpc_auth::grpc_service(fleet, shared.store.clone(), shared.authority.trust().clone()));
+    let grpc = grpc_auth::grpc_service(fleet, shared.store.clone(), shared.authority.trust().clone());
+    let api = api.with_grpc(cluster_id::wrap(grpc, shared.store.clone())?);
     let serving = api.clone();
     let listener = tokio::net::TcpListener::from_std(listener)?;
     tokio::spawn(async move {

@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod cluster_id;
 pub mod grpc;
 pub mod join;
 mod kubeconfig;

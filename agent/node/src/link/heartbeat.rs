@@ -71,13 +71,15 @@ impl Link {
         sent: &SendTimes,
         reached: &mpsc::Sender<String>,
     ) -> Result<(), tonic::Status> {
-        let mut responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
+        let responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?;
+        let cluster = skiff_client::cluster_id::ServerCluster::of(responses.metadata());
+        let mut responses = responses.into_inner();
         while let Some(response) = responses.message().await? {
             // The oldest servers respond to every heartbeat and request no interval.
             if response.every_ms > 0 {
                 every_ms.store(u64::from(response.every_ms).clamp(BEAT_MIN_MS, BEAT_MAX_MS), Ordering::Relaxed);
             }
-            if let Some(sent_ms) = sent.at(response.renewed) {
+            if let Some(sent_ms) = sent.at(response.renewed).filter(|_| self.is_own_cluster(&cluster)) {
                 let renew = |lease: &mut skiff_pods::Lease| {
                     lease.renew(sent_ms + LEASE_MS, response.revision, boottime_ms());
                 };

@@ -11,8 +11,10 @@ mod heartbeat;
 mod indirect_probe;
 mod outage;
 mod outbox;
+mod split;
 mod status;
 
+use super::cluster_pin::ClusterPin;
 use super::enrol::{Enrolled, remember_servers};
 use super::identity::Halt;
 use super::machine::{Machine, NodeState};
@@ -23,6 +25,7 @@ use anyhow::Context as _;
 use gateway::Gateway;
 use outage::Outage;
 use outbox::Outbox;
+use skiff_client::cluster_id::ServerCluster;
 use skiff_client::grpc;
 use skiff_daemon::supervise;
 use skiff_identity::{ReloadableCert, Token, Trust};
@@ -86,6 +89,7 @@ struct Inner {
     calls_out: Mutex<Option<mpsc::Receiver<(Channel, pb::Call)>>>,
     stopping: AtomicBool,
     outage: Mutex<Outage>,
+    pin: Mutex<ClusterPin>,
     rejections: Mutex<RejectionTracker>,
 }
 
@@ -119,6 +123,7 @@ impl Link {
     ) -> Result<Link, skiff_identity::Error> {
         let (calls, calls_out) = mpsc::channel(64);
         let tables = Tables::with_min_revision(policy_revision::read(&dir));
+        let pin = ClusterPin::load(&dir).inspect_err(|error| tracing::warn!("cannot read the cluster's ID: {error}"));
         let inner = Inner {
             dir,
             trust: Trust::new(&enrolled.ca)?,
@@ -150,12 +155,15 @@ impl Link {
             calls_out: Mutex::new(Some(calls_out)),
             stopping: AtomicBool::new(false),
             outage: Mutex::default(),
+            pin: Mutex::new(pin.unwrap_or_default()),
             rejections: Mutex::new(RejectionTracker::new(token)),
         };
         let link = Link { inner: Arc::new(inner) };
         let (session, servers) = (link.clone(), link.clone());
         tokio::spawn(supervise::forever("session", move || session.clone().session_loop()));
         tokio::spawn(supervise::forever("servers", move || servers.clone().connect_to_all_servers()));
+        let watching = link.clone();
+        tokio::spawn(supervise::forever("split", move || watching.clone().watch_for_split()));
         let renewing = link.clone();
         tokio::spawn(supervise::forever("certificate", move || renewing.clone().renew()));
         Ok(link)
@@ -393,7 +401,8 @@ impl Link {
             tonic::Code::OutOfRange => grpc::status_to_error(addr, status).context(ServerBehind),
             _ => grpc::status_to_error(addr, status),
         };
-        let response = client.session(ReceiverStream::new(outgoing)).await.map_err(|s| ended(&s))?;
+        let response = client.session(self.pinned(ReceiverStream::new(outgoing))).await.map_err(|s| ended(&s))?;
+        let cluster = ServerCluster::of(response.metadata());
         let mut incoming = response.into_inner();
         lock(&inner.outbox).start_session();
         inner.wake.notify_one();
@@ -404,6 +413,7 @@ impl Link {
                 match incoming.message().await {
                     Ok(Some(message)) => {
                         if std::mem::take(&mut is_first) {
+                            self.pin_first_cluster(&cluster);
                             self.note_connected(addr);
                         }
                         self.handle_message(&mut decoder, message).context("decoding a server message")?;
@@ -526,9 +536,10 @@ impl Link {
     async fn listen_for_calls(self, addr: String) {
         let mut redial = self.inner.redial.subscribe();
         loop {
+            self.wait_while_foreign(&addr).await;
             redial.borrow_and_update();
             if let Ok(channel) = self.channel(&addr)
-                && let Ok(calls) = grpc::client(channel.clone()).calls(pb::Hello::default()).await
+                && let Ok(calls) = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await
             {
                 let mut calls = calls.into_inner();
                 lock(&self.inner.connected).insert(addr.clone(), channel.clone());

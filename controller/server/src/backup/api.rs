@@ -1,6 +1,6 @@
 //! The administration requests for backups and for recovery from lost quorum.
 
-use super::{create, folder, status};
+use super::{create, folder, recover_check, status};
 use crate::ServerState;
 use axum::Json;
 use axum::body::Body;
@@ -57,11 +57,12 @@ pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> 
                 let message = "the servers have a quorum, so there is nothing to recover; to drop a lost server, use `skiff member rm`";
                 return Err(Status::failure(409, "Conflict", message));
             }
+            let warnings = recover_check::run(&shared).await?;
             if method == Method::POST {
                 let _delay = shared.delay_exit();
                 shared.recovery.notify_one();
             }
-            Ok(Json(json!({"server": shared.options.name})).into_response())
+            Ok(Json(json!({"server": shared.options.name, "warnings": warnings})).into_response())
         }
         _ => Err(Status::no_such_resource()),
     }

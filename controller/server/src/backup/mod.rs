@@ -4,6 +4,7 @@ mod api;
 mod create;
 mod folder;
 mod index;
+mod recover_check;
 pub mod restored;
 mod scheduled;
 mod status;

@@ -118,8 +118,9 @@ async fn take_over_node(shared: &ServerState) -> anyhow::Result<()> {
     for volume in super::create::volumes(shared).await? {
         if volume.node == *name && !dir.join(&volume.directory).exists() {
             let message = format!(
-                "the volume of {volume} was lost with the former machine and starts empty; if a backup has it, \
-                 run `skiff backup restore --volumes-only` here"
+                "the volume of {volume} was lost with the former machine, and its pods wait for it; if a backup has it, \
+                 run `skiff backup restore --volumes-only` here, and otherwise `skiff start-empty volume {}`",
+                volume.directory
             );
             super::status::warn(shared, "VolumeLost", &message).await;
         }
