@@ -1,9 +1,10 @@
 //! Top-level command-line definition and subcommand dispatch.
 
 use crate::commands::{
-    backup, build, compose, container, dashboard, demo, install, kube, recover, run, status, store, up,
+    backup, build, compose, container, dashboard, demo, install, kube, recover, run, start_empty, status, store, up,
 };
 use crate::data_dir;
+use crate::missing_data::Service;
 use crate::workload::{load, web};
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -32,6 +33,7 @@ enum Command {
     Uninstall(install::UninstallArgs),
     Backup(backup::BackupArgs),
     Recover(recover::RecoverArgs),
+    StartEmpty(start_empty::StartEmptyArgs),
     NodeShutdown(skiff_node::shutdown::ShutdownArgs),
     /// Let systemd restart a unit whose cgroup holds pods of a release before 0.2 (for ExecStopPost)
     #[command(hide = true)]
@@ -97,8 +99,11 @@ pub fn run() -> anyhow::Result<ExitCode> {
             restore_cgroup_limits();
             raise_priority();
             let options = args.options(matches.subcommand_matches("server").unwrap_or(&matches))?;
+            let service = Service::Server { joins: options.join.is_some(), runs_pods: options.agent_flags.is_some() };
+            let data = install::data_location::expected(service, &options.data_dir);
+            data.wait()?;
             data_dir::open_server(&options.data_dir, options.agent_flags.is_some())?;
-            block_on(2, skiff_server::run(options))?;
+            block_on(2, data.record_during(skiff_server::run(options)))?;
         }
         Command::Agent(args) => {
             // Files shared with containers get their requested modes; the agent sets private modes explicitly on its
@@ -108,13 +113,16 @@ pub fn run() -> anyhow::Result<ExitCode> {
             restore_cgroup_limits();
             reset_priority();
             let options = args.options()?;
+            let data = install::data_location::expected(Service::Agent, &options.data_dir);
+            data.wait()?;
             data_dir::open_agent(&options.data_dir)?;
-            block_on(2, skiff_node::run(options))?;
+            block_on(2, data.record_during(skiff_node::run(options)))?;
         }
         Command::Install(args) => return block_on(1, install::install(*args, &matches)),
         Command::Uninstall(args) => return block_on(1, install::uninstall(args)),
         Command::Backup(args) => return block_on(2, backup::run(args)),
         Command::Recover(args) => return block_on(1, recover::run(args)),
+        Command::StartEmpty(args) => start_empty::run(&args)?,
         Command::NodeShutdown(args) => skiff_node::shutdown::request(&args)?,
         Command::ReleaseCgroup => handover::release()?,
         Command::Build(args) => return block_on(2, build::run(*args)),

@@ -11,9 +11,11 @@ mod config_file;
 mod confirm;
 mod data_dir;
 mod help;
+mod missing_data;
 mod machine_name;
 mod progress;
 mod secrets;
+mod set_aside;
 pub mod workload;
 
 use anyhow::Context as _;

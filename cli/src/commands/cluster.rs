@@ -124,6 +124,14 @@ impl LocalCluster {
         // The keys are created before any server runs, so that tokens and the kubeconfig exist from the start.
         let files = ServerFiles::new(dir.join("s1"))?;
         if !files.has_cluster() {
+            let has_run = |name: &String| {
+                ["server/store", "agent/node.crt"].iter().any(|path| dir.join(name).join(path).exists())
+            };
+            anyhow::ensure!(
+                !folder.nodes().iter().any(has_run),
+                "the cluster's keys are missing from {}/s1/server; put them back, or use another --dir for a new cluster",
+                dir.display()
+            );
             files.bootstrap()?;
         }
         let ca = Ca::load(files.ca()?)?;

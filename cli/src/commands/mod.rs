@@ -22,6 +22,7 @@ pub mod install;
 pub mod kube;
 pub mod recover;
 pub mod run;
+pub mod start_empty;
 pub mod status;
 pub mod store;
 pub mod up;

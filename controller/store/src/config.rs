@@ -230,7 +230,7 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
     let data = disk.read(IDENTITY).context("reading this member's identity")?;
     let record::ReadResult::Record(text, _) = record::next(&data, 0) else {
         bail!(
-            "the file `{IDENTITY}` in the data directory is damaged; restore the directory from a backup, or remove it and let this server join again"
+            "the file `{IDENTITY}` in the data directory is damaged. Set this member's store aside (on a server: `skiff start-empty server`) and let it join again, or restore a backup if it has no peers (`skiff backup restore`)"
         )
     };
     let text = String::from_utf8_lossy(text).into_owned();
@@ -243,7 +243,7 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
     }
     if format < 2 {
         bail!(
-            "this data directory was written by a development version of Skiff whose log format is no longer supported; start with an empty directory"
+            "this data directory was written by a development version of Skiff whose log format is no longer supported; use that version, or another directory"
         );
     }
     let mut number = || fields.next().and_then(|w| u64::from_str_radix(w, 16).ok());

@@ -4,13 +4,14 @@
 //! data renamed into place.
 
 use super::source::{SourceArgs, TemporaryDir};
+use crate::commands::install::data_location;
+use crate::missing_data;
+use crate::set_aside::{self, Move};
 use anyhow::{Context as _, ensure};
 use skiff_backup::{BLOBS, Backup, SERVER_FILES, SNAPSHOT, Volume};
 use skiff_server::backup::restored::{Marker, next_revision};
 use std::path::{Path, PathBuf};
 
-/// The files in `agent/` that tie a node to one cluster.
-const NODE_IDENTITY: [&str; 6] = ["node.crt", "node.key", "ca.crt", "ca.former", "servers.json", "welcome.pb"];
 /// Values of `skiff server` that the suggested command omits.
 const DEFAULTS: [(&str, &str); 4] = [
     ("cluster-cidr", "10.42.0.0/16"),
@@ -22,32 +23,36 @@ const DEFAULTS: [(&str, &str); 4] = [
 /// Rebuild a cluster from a backup, with this machine as its only server; existing data is moved aside
 #[derive(clap::Args, Debug)]
 pub struct RestoreArgs {
-    /// Data directory of the server, which must not be running
-    #[arg(long, default_value = "/var/lib/skiff")]
-    data_dir: PathBuf,
+    /// Data directory of the server, which must not be running [default: that of the installed service, or
+    /// /var/lib/skiff]
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
     /// The node that this machine replaces, whose volumes it gets [default: the host name]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Restore only that node's volumes, also those that exist here; their pods must be recreated afterwards
     #[arg(long)]
     volumes_only: bool,
+    /// Restore only this PersistentVolume, and leave the node's others as they are; repeatable
+    #[arg(long, value_name = "NAME", requires = "volumes_only")]
+    volume: Vec<String>,
     #[command(flatten)]
     source: SourceArgs,
 }
 
 pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
-    let is_new = !args.data_dir.exists();
-    std::fs::create_dir_all(&args.data_dir)
-        .with_context(|| format!("creating {}; are you root?", args.data_dir.display()))?;
-    let result = restore(&args).await;
+    let data_dir = data_location::or_installed(args.data_dir.as_deref());
+    let is_new = !data_dir.exists();
+    std::fs::create_dir_all(&data_dir).with_context(|| format!("creating {}; are you root?", data_dir.display()))?;
+    let result = restore(&args, &data_dir).await;
     if is_new && result.is_err() {
-        let _ = std::fs::remove_dir(&args.data_dir);
+        let _ = std::fs::remove_dir(&data_dir);
     }
     result
 }
 
-async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    let (data_dir, host) = (&args.data_dir, nix::unistd::gethostname()?.to_string_lossy().to_lowercase());
+async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
+    let host = nix::unistd::gethostname()?.to_string_lossy().to_lowercase();
     let node = args.node.as_ref().unwrap_or(&host);
     let stopped = (!args.volumes_only).then(|| skiff_store::reserve(&data_dir.join("server/store"))).transpose();
     let _stopped = stopped.context("stop the server first, for example with `systemctl stop skiff-server`")?;
@@ -56,12 +61,14 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let step = args.source.progress.step("rebuilding the data directory");
     let exists =
         |volume: &Volume| data_dir.join(volume_path(volume)).read_dir().is_ok_and(|mut dir| dir.next().is_some());
-    let own = backup.summary.volumes.iter().filter(|volume| volume.node == *node && volume.is_included());
-    let restored: Vec<_> = own.filter(|volume| args.volumes_only || !exists(volume)).collect();
+    let restored = select_volumes(args, &backup, node, exists)?;
+    let on_volume_disk = set_aside::volume_disk(data_dir)?.filter(|_| !restored.is_empty());
+    let on_volume_disk = on_volume_disk.as_deref().map(TemporaryDir::create).transpose()?;
+    let unpacked = on_volume_disk.as_ref().unwrap_or(&staging).0.join("unpacked");
     let mut moves = Vec::new();
     for volume in &restored {
         moves.push((
-            Some(unpack_volume(&staging.0, volume).with_context(|| format!("unpacking {volume}"))?),
+            Some(unpack_volume(&staging.0, &unpacked, volume).with_context(|| format!("unpacking {volume}"))?),
             volume_path(volume),
         ));
     }
@@ -73,9 +80,10 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     } else {
         moves.extend(build_server(&staging.0, data_dir, &backup)?);
     }
-    let aside = install(data_dir, &moves)?;
+    let aside = set_aside::replace(data_dir, "before-restore", &moves)?;
     drop(step);
-    aside.inspect(|aside| tell!("moved the existing data to {}", aside.display()));
+    accept_restored(data_dir, &restored, !args.volumes_only)?;
+    aside.iter().for_each(|aside| tell!("moved the existing data to {}", aside.display()));
     if args.volumes_only {
         restored.iter().for_each(|volume| tell!("restored the volume of {volume}"));
         tell!("pods that already use these volumes keep the old data until you delete them");
@@ -93,17 +101,54 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A path in the data directory to move aside, and what takes its place.
-type Move = (Option<PathBuf>, PathBuf);
+/// Selects the volumes to restore on `node`. A full restore keeps those that exist.
+fn select_volumes<'b>(
+    args: &RestoreArgs,
+    backup: &'b Backup,
+    node: &str,
+    exists: impl Fn(&Volume) -> bool,
+) -> anyhow::Result<Vec<&'b Volume>> {
+    let mut own: Vec<_> =
+        backup.summary.volumes.iter().filter(|volume| volume.node == node && volume.is_included()).collect();
+    let has_name = |volume: &Volume, name: &String| volume.name == *name || volume.directory == *name;
+    for name in &args.volume {
+        ensure!(
+            own.iter().any(|volume| has_name(volume, name)),
+            "the backup has no copy of the volume {name} of node {node}; try an older one from `skiff backup list`"
+        );
+    }
+
+    own.retain(|volume| args.volume.is_empty() || args.volume.iter().any(|name| has_name(volume, name)));
+    own.retain(|volume| args.volumes_only || !exists(volume));
+    Ok(own)
+}
+
+/// The restored data takes the place of what the installed service was waiting for.
+fn accept_restored(data_dir: &Path, volumes: &[&Volume], has_server: bool) -> anyhow::Result<()> {
+    let local = skiff_pods::LocalVolumes::new(&data_dir.join("agent/volumes"));
+    for name in local.missing()?.iter().filter(|name| volumes.iter().any(|volume| volume.directory == **name)) {
+        local.accept_volume(name)?;
+    }
+    if let Err(error) = local.check_disk() {
+        tell!("warning: {error}");
+    }
+
+    if has_server && data_location::is_installed(data_dir) {
+        missing_data::forget("agent")?;
+        missing_data::forget("server")?;
+    }
+    Ok(())
+}
 
 fn volume_path(volume: &Volume) -> PathBuf {
     Path::new("agent/volumes").join(Path::new(&volume.directory).file_name().unwrap_or("invalid".as_ref()))
 }
 
-fn unpack_volume(staging: &Path, volume: &Volume) -> anyhow::Result<PathBuf> {
+fn unpack_volume(staging: &Path, target: &Path, volume: &Volume) -> anyhow::Result<PathBuf> {
     ensure!(nix::unistd::geteuid().is_root(), "restoring the owners of its files needs root");
     ensure!(!volume.name.contains('/'), "its name is not valid");
-    let (archive, dir) = (staging.join(volume.entry()), staging.join("unpacked").join(&volume.name));
+    let archive = staging.join(volume.entry());
+    let dir = target.join(&volume.name);
     std::fs::create_dir_all(&dir)?;
     let unpacked = skiff_node::admin::volume_archive::unpack(&archive, &dir)?;
     std::fs::remove_file(archive)?;
@@ -134,37 +179,8 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
     let trusted = certificates(dir.join("ca.crt"))?;
     let is_foreign =
         certificates(data_dir.join("agent/ca.crt")).is_ok_and(|own| !own.iter().any(|ca| trusted.contains(ca)));
-    let identity = NODE_IDENTITY.iter().filter(|_| is_foreign).map(|name| (None, Path::new("agent").join(name)));
+    let identity = set_aside::node_identity().filter(|_| is_foreign);
     Ok(identity.chain([(Some(dir), "server".into())]).collect())
-}
-
-/// Makes the moves, or none of them. Returns the folder of the existing data, if there was any.
-fn install(data_dir: &Path, moves: &[Move]) -> anyhow::Result<Option<PathBuf>> {
-    let names = (1..).map(|number| data_dir.join(format!("before-restore-{number}")));
-    let aside = names.into_iter().find(|dir| !dir.exists()).unwrap_or_default();
-    let mut renames = Vec::new();
-    for (new, path) in moves {
-        let target = data_dir.join(path);
-        renames.extend(target.symlink_metadata().is_ok().then(|| (target.clone(), aside.join(path))));
-        renames.extend(new.clone().map(|new| (new, target)));
-    }
-    let sync = || anyhow::Ok(nix::unistd::syncfs(std::fs::File::open(data_dir)?)?);
-    sync()?;
-    for (done, (from, to)) in renames.iter().enumerate() {
-        let mut parents = std::fs::DirBuilder::new();
-        let created = std::os::unix::fs::DirBuilderExt::mode(&mut parents, 0o700)
-            .recursive(true)
-            .create(to.parent().unwrap_or(to));
-        if let Err(error) = created.and_then(|()| std::fs::rename(from, to)) {
-            renames[..done].iter().rev().try_for_each(|(from, to)| std::fs::rename(to, from))?;
-            let (from, to) = (from.display(), to.display());
-            anyhow::bail!(
-                "moving {from} to {to}: {error}; nothing was changed. The data directory must be one file system"
-            );
-        }
-    }
-    sync()?;
-    Ok(aside.exists().then_some(aside))
 }
 
 fn volume_state(volume: &Volume, is_restored: bool, is_here: bool) -> String {
@@ -190,6 +206,6 @@ fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
     tell!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");
     tell!("  3. Join more servers (skiff token create --server), and remove lost nodes (kubectl delete node NAME)");
     if backup.summary.volumes.iter().any(Volume::is_included) {
-        tell!("Restore a lost machine's volumes before its replacement joins, or its pods start with empty ones.");
+        tell!("Restore a lost machine's volumes on its replacement, before that joins.");
     }
 }

@@ -7,6 +7,7 @@
 
 mod config_edit;
 mod data;
+pub(crate) mod data_location;
 pub(crate) mod health;
 mod membership;
 mod mounts;

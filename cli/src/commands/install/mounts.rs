@@ -1,9 +1,8 @@
 //! Reads the mount table, and deletes directory trees without entering a mount.
 
 use anyhow::Context as _;
-use std::ffi::OsString;
+use skiff_runtime::durable::unescape_mount_path as unescape;
 use std::fs;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 /// A line of proc_pid_mountinfo(5).
@@ -35,17 +34,6 @@ fn parse(table: &[u8]) -> Vec<Mount> {
         })
     };
     table.split(|byte| *byte == b'\n').filter_map(mount).collect()
-}
-
-/// The kernel writes white space and backslashes as `\ooo`.
-fn unescape(field: &[u8]) -> PathBuf {
-    let mut parts = field.split(|byte| *byte == b'\\');
-    let mut path = parts.next().unwrap_or_default().to_vec();
-    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
-        path.push(digits.iter().fold(0, |byte: u8, digit| byte << 3 | digit & 7));
-        path.extend(rest);
-    }
-    OsString::from_vec(path).into()
 }
 
 impl Mount {

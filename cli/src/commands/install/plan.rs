@@ -1,8 +1,8 @@
 //! Decides what `skiff install` changes on this machine. Nothing here changes anything.
 
-use super::config_edit;
 use super::settings::{Role, Settings, read};
 use super::systemd::{self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit};
+use super::{config_edit, data_location};
 use crate::config_file::{self, DEFAULT_PATH, Keys};
 use anyhow::{Context as _, bail, ensure};
 use clap::parser::ValueSource;
@@ -46,11 +46,16 @@ impl Plan {
         let settings = Settings::with_file(role, &config)?;
         let unit = Unit::read(role.unit())?;
         check_data(&installed, &settings, before.is_some() || unit.is_in_use())?;
+        let was_installed = before.is_some() || unit.is_in_use();
+        if let Some(problem) = data_location::problem(&settings, was_installed)? {
+            bail!("nothing was installed: {problem}");
+        }
         role.validate(&config)?;
         check_token(&settings)?;
 
         let is_package = systemd::has_package() && is_same_file(RUNNING_BINARY.as_ref(), PACKAGE_BINARY.as_ref());
         let mut files = unit_changes(is_package)?;
+        files.extend(data_changes(&settings, was_installed)?);
         let reloads = unit.needs_reload || !files.is_empty();
         let is_changed = before.as_ref() != Some(&config);
         if is_changed || std::fs::metadata(DEFAULT_PATH).is_ok_and(|file| file.mode() & 0o777 != 0o600) {
@@ -175,6 +180,24 @@ fn unit_changes(is_package: bool) -> anyhow::Result<Vec<FileChange>> {
             changes.push(FileChange { before: read(&saved)?, path: saved, after: before.clone(), mode: 0o600 });
         }
         changes.push(FileChange { path, before, after, mode: 0o644 });
+    }
+    Ok(changes)
+}
+
+/// Makes the unit wait for the data directory's mount, and drops records that an older `skiff uninstall` left behind.
+fn data_changes(settings: &Settings, was_installed: bool) -> anyhow::Result<Vec<FileChange>> {
+    let drop_in = data_location::drop_in(settings.role, &settings.data_dir());
+    let mut wanted = vec![(data_location::drop_in_path(settings.role), drop_in.map(String::into_bytes))];
+    if !was_installed {
+        wanted.extend(Role::ALL.map(|role| (crate::missing_data::location_file(role.name()), None)));
+    }
+
+    let mut changes = Vec::new();
+    for (path, after) in wanted {
+        let before = read(&path)?;
+        if before != after {
+            changes.push(FileChange { path, before, after, mode: 0o644 });
+        }
     }
     Ok(changes)
 }

@@ -4,6 +4,7 @@
 //! settings are removed last, because they name the data directory.
 
 use super::data::Data;
+use super::data_location::drop_in_path;
 use super::membership::{self, Departure};
 use super::mounts::{Remover, remove_if_empty};
 use super::settings::{DEFAULT_DATA_DIR, Role, Settings};
@@ -216,6 +217,8 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
             systemd::saved_unit(name),
         ]);
     }
+    files.extend(Role::ALL.map(drop_in_path));
+    files.extend(Role::ALL.map(|role| crate::missing_data::location_file(role.name())));
     files.extend(Role::ALL.map(Role::env_file));
     files.extend([DEFAULT_PATH, "/usr/local/bin/.skiff.upgrade", "/usr/bin/.skiff.upgrade"].map(PathBuf::from));
     if !has_local_cluster {
@@ -226,6 +229,7 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
         remover.remove(&systemd::unfinished(&file))?;
         remover.remove(&file)?;
     }
+    Role::ALL.map(drop_in_path).iter().filter_map(|file| file.parent()).for_each(remove_if_empty);
     ["/etc/skiff", "/run/skiff"].iter().for_each(|dir| remove_if_empty(dir.as_ref()));
     if systemd::is_booted() {
         systemctl(&["daemon-reload"])?;

@@ -2,6 +2,7 @@
 
 use crate::commands::backup::{self, BackupHealth};
 use crate::commands::cluster::{is_ready, items};
+use crate::commands::install::data_location;
 use crate::commands::install::health::{self, in_time};
 use crate::commands::install::settings::{Role, Settings};
 use crate::commands::install::systemd::Unit;
@@ -10,8 +11,8 @@ use serde::Serialize;
 use skiff_client::{Api, ApiError};
 use std::path::{Path, PathBuf};
 
-const NO_QUORUM: &str = "the servers have no quorum: start those that are down, or if they are lost for good, run \
-                         `skiff recover` on a surviving server";
+const NO_QUORUM: &str = "the servers have no quorum: start those that are down and check the network, or if they are \
+                         lost for good, run `skiff recover` on a surviving server";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -70,6 +71,13 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
     if let Some(notice) = crate::machine_name::duplicate_notice(&status.data_dir) {
         status.problems.push(notice);
         return Ok(Some(status));
+    }
+    match data_location::problem(&settings, data_location::is_installed(&status.data_dir)) {
+        Ok(problem) => status.problems.extend(problem),
+        Err(error) => status.problems.push(format!("{error:#}")),
+    }
+    if settings.runs_pods() {
+        status.problems.extend(skiff_node::diagnostics::data_faults(&status.data_dir.join("agent")));
     }
     let service = format!("skiff-{}", settings.role.name());
     if unit.is_in_use() && unit.pid.is_none() {

@@ -56,7 +56,7 @@ pub fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     println!("  turn {} into a new cluster whose only member is this one", args.dir.display());
     for member in &plan.lost {
         println!(
-            "  drop member {:x} {} {}: restart it with an empty directory and --join",
+            "  drop member {:x} {} {}: move its store aside and restart it with --join",
             member.id, member.name, member.peer_addr
         );
     }

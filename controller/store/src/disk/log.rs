@@ -34,7 +34,7 @@ pub enum LogError {
     #[error("reading {file}: {source}")]
     Io { file: String, source: io::Error },
     #[error(
-        "{file} is damaged at byte {offset} and valid records follow: this is not a torn write. Remove this server's data directory and let it join again, or restore a backup"
+        "{file} is damaged at byte {offset} and valid records follow: this is not a torn write. Set this member's store aside (on a server: `skiff start-empty server`) and let it join again, or restore a backup if it has no peers (`skiff backup restore`)"
     )]
     Damaged { file: String, offset: usize },
     #[error("{file} has no entries between {last}, where the newest snapshot ends, and {next}: part of it is missing")]

@@ -13,7 +13,9 @@ pub const REMOVED: &str = "this member was removed from the store's group";
 
 /// The reason that a removed member gives for stopping.
 pub(crate) fn removed(source: &str) -> String {
-    format!("{REMOVED}, according to {source}. To add it again, start it with an empty data directory and --join")
+    format!(
+        "{REMOVED}, according to {source}. To add it again, set its store aside (on a server: `skiff start-empty server`) and start it with --join"
+    )
 }
 
 /// The [`key_hash`] of a request's client certificate, if keys identify members.

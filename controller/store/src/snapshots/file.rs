@@ -26,7 +26,7 @@ pub enum SnapshotError {
     #[error("snapshot {file}: {source}")]
     Io { file: String, source: io::Error },
     #[error(
-        "snapshot {file} is damaged: {problem}. Remove this server's data directory and let it join again, or restore a backup"
+        "snapshot {file} is damaged: {problem}. Set this member's store aside (on a server: `skiff start-empty server`) and let it join again, or restore a backup if it has no peers (`skiff backup restore`)"
     )]
     Damaged { file: String, problem: String },
 }
