@@ -4,7 +4,7 @@ use crate::commands::{
     backup, build, compose, container, dashboard, demo, install, kube, recover, run, start_empty, status, store, up,
 };
 use crate::data_dir;
-use crate::missing_data::Service;
+use crate::missing_data::{ExpectedData, Service};
 use crate::workload::{load, web};
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -98,10 +98,8 @@ pub fn run() -> anyhow::Result<ExitCode> {
             log_to_stderr();
             restore_cgroup_limits();
             raise_priority();
+            let data = wait_for_data(args.data())?;
             let options = args.options(matches.subcommand_matches("server").unwrap_or(&matches))?;
-            let service = Service::Server { joins: options.join.is_some(), runs_pods: options.agent_flags.is_some() };
-            let data = install::data_location::expected(service, &options.data_dir);
-            data.wait()?;
             data_dir::open_server(&options.data_dir, options.agent_flags.is_some())?;
             block_on(2, data.record_during(skiff_server::run(options)))?;
         }
@@ -112,9 +110,8 @@ pub fn run() -> anyhow::Result<ExitCode> {
             log_to_stderr();
             restore_cgroup_limits();
             reset_priority();
+            let data = wait_for_data(args.data())?;
             let options = args.options()?;
-            let data = install::data_location::expected(Service::Agent, &options.data_dir);
-            data.wait()?;
             data_dir::open_agent(&options.data_dir)?;
             block_on(2, data.record_during(skiff_node::run(options)))?;
         }
@@ -147,6 +144,14 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Kube(verb) => return block_on(1, kube::run(verb)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Call it before the options are resolved, because some of them come from the data directory.
+fn wait_for_data((service, data_dir): (Service, &std::path::Path)) -> anyhow::Result<ExpectedData> {
+    let is_installed = install::data_location::is_installed(data_dir);
+    let data = ExpectedData { service, data_dir: data_dir.to_owned(), is_installed };
+    data.wait()?;
+    Ok(data)
 }
 
 fn print_completion(shell: clap_complete::Shell) -> anyhow::Result<()> {

@@ -6,8 +6,18 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 /// The files in `agent/` that tie a node to one cluster.
-const NODE_IDENTITY: [&str; 7] =
-    ["node.crt", "node.key", "ca.crt", "ca.former", "servers.json", "welcome.pb", skiff_node::cluster_pin::FILE];
+const NODE_IDENTITY: [&str; 10] = [
+    "node.crt",
+    "node.key",
+    "ca.crt",
+    "ca.former",
+    "servers.json",
+    "welcome.pb",
+    "welcome.next.pb",
+    "duplicate",
+    "reached",
+    skiff_node::cluster_pin::FILE,
+];
 
 /// What takes the place of a path in the data directory, and that path.
 pub type Move = (Option<PathBuf>, PathBuf);

@@ -1,6 +1,7 @@
 //! Command-line flags of `skiff server` and `skiff agent`.
 
 use crate::commands::access::AccessArgs;
+use crate::missing_data::Service;
 use crate::{cluster_flags, machine_name};
 use anyhow::Context as _;
 use skiff_client::registries::PullArgs;
@@ -12,7 +13,7 @@ use skiff_server::{ClusterSettings, HostNetwork};
 use skiff_types::taints;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Maximum number of addresses used from each load balancer pool range.
 const POOL_MAX: u64 = 4096;
@@ -241,6 +242,10 @@ fn cluster_settings(matches: &clap::ArgMatches) -> ClusterSettings {
 }
 
 impl ServerArgs {
+    pub(crate) fn data(&self) -> (Service, &Path) {
+        (Service::Server { joins: self.join.is_some(), runs_pods: !self.no_agent }, &self.data_dir)
+    }
+
     /// `matches` are those that `self` was parsed from.
     pub fn options(self, matches: &clap::ArgMatches) -> anyhow::Result<skiff_server::Options> {
         let advertise = match self.advertise {
@@ -308,6 +313,10 @@ impl ServerArgs {
 }
 
 impl AgentArgs {
+    pub(crate) fn data(&self) -> (Service, &Path) {
+        (Service::Agent, &self.data_dir)
+    }
+
     pub fn options(self) -> anyhow::Result<skiff_node::Options> {
         taints::parse_all(&self.node.node_taint).map_err(anyhow::Error::msg).context("--node-taint")?;
         Ok(skiff_node::Options {

@@ -27,10 +27,6 @@ fn installed_dirs() -> impl Iterator<Item = PathBuf> {
     Role::ALL.into_iter().filter(is_configured).flat_map(Settings::load).map(|settings| settings.data_dir())
 }
 
-pub fn expected(service: Service, data_dir: &Path) -> ExpectedData {
-    ExpectedData { service, data_dir: data_dir.to_owned(), is_installed: is_installed(data_dir) }
-}
-
 /// Describes the data for which a service with these settings waits.
 pub fn problem(settings: &Settings, is_installed: bool) -> anyhow::Result<Option<String>> {
     let check = |service| ExpectedData { service, data_dir: settings.data_dir(), is_installed }.problem();

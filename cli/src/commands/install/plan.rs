@@ -140,6 +140,8 @@ fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> an
         ensure!(!is_renamed, "this machine has joined as {name}; to rename it, run `skiff uninstall` first");
     }
     match Role::of_data(&new) {
+        // Only the node's part remains of a server whose data is missing or was set aside.
+        Some(Role::Agent) if is_installed && crate::missing_data::location_file("server").exists() => Ok(()),
         Some(role) if role != wanted.role => bail!(other_role(role, &format!("its data is in {}", new.display()))),
         _ => Ok(()),
     }
@@ -147,7 +149,8 @@ fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> an
 
 /// A machine that has yet to join needs a token for its role.
 fn check_token(settings: &Settings) -> anyhow::Result<()> {
-    let (role, is_new) = (settings.role, Role::of_data(&settings.data_dir()).is_none());
+    let role = settings.role;
+    let is_new = Role::of_data(&settings.data_dir()) != Some(role);
     let joins = role == Role::Agent || settings.keys.contains_key("join");
     let create = if role == Role::Server { "skiff token create --server" } else { "skiff token create" };
     match settings.get("token").map(|token| token.parse::<Token>()).transpose().context("--token")? {

@@ -4,7 +4,7 @@ use super::create;
 use super::index::{Index, TURN};
 use crate::ServerState;
 use anyhow::Context as _;
-use skiff_backup::{NewFile, Series, Summary, encrypt, list_folder};
+use skiff_backup::{NewFile, Schedule, Series, Summary, encrypt, list_folder};
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
             let creating = || format!("creating the backup folder {}", schedule.dir.display());
             skiff_runtime::private::dir(&schedule.dir).with_context(creating)?;
         }
-        let name = series.name(jiff::Timestamp::now(), !schedule.recipients.is_empty());
+        let name = unused_name(&series, schedule);
         let (path, new) = (schedule.dir.join(&name), NewFile::create(&schedule.dir, &shared.options.name)?);
         let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile(&new));
         let summary =
@@ -38,6 +38,17 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
         Ok((path, summary))
     })
     .await
+}
+
+/// Names have a resolution of one second, and the backup that has one may be a last good copy.
+fn unused_name(series: &Series, schedule: &Schedule) -> String {
+    loop {
+        let name = series.name(jiff::Timestamp::now(), !schedule.recipients.is_empty());
+        if !schedule.dir.join(&name).exists() {
+            return name;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
 }
 
 /// Adds a new backup to the index, and deletes those that it makes unnecessary.
