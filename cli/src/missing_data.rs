@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Returning data must be unchanged for this long, because it may still be being copied.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// Marks a store that has had a log. Without its log, a store would continue from its last snapshot, which may be empty.
+/// Marks a store that has had a log. Without it, the store would continue from its last snapshot, which may be empty.
 const HAD_LOG: &str = "server/store/had-log";
 
 /// The process that is about to use a data directory.

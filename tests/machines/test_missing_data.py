@@ -85,6 +85,7 @@ def test_only_a_command_starts_an_empty_cluster(bench):
     cluster = Cluster(bench, agents=0)
     s1 = cluster["s1"]
     volume = create_database(cluster, "db", "s1")
+    s1.skiff("backup", "create", bench.dir / "backup")
     assert "is running" in fails(s1, "start-empty", "cluster", "--yes")
 
     for lost, message in [
@@ -103,6 +104,13 @@ def test_only_a_command_starts_an_empty_cluster(bench):
     assert json.loads(s1.skiff("get", "pods", "-o", "json").stdout)["items"] == []
     assert list((s1.data_dir / "before-start-empty-1/server/images/blobs/sha256").iterdir())
     assert s1.sh(f"cat {VOLUMES}/{volume}/rows").stdout == "precious\n"
+
+    # The backup has neither the image nor the volume.
+    s1.stop()
+    s1.skiff("backup", "restore", bench.dir / "backup")
+    s1.start()
+    assert rows(cluster, "db") == "precious"
+    s1.skiff("backup", "create", bench.dir / "complete", "--images", "--volumes")
 
 
 @pytest.mark.long
@@ -199,17 +207,19 @@ def test_the_last_backup_of_a_lost_node_outlives_retention(bench):
     def take_backup():
         before = set(folder.glob("manual-*"))
         s1.skiff("backup", "create", check=False)
-        return set(folder.glob("manual-*")) - before
+        (new,) = set(folder.glob("manual-*")) - before
+        return new
 
-    (with_volume,) = take_backup()
+    with_volume = take_backup()
     assert b"precious" in gzip.decompress(with_volume.read_bytes())
     a1.power_off()
     s1.restart()
-    wait_until("a backup is taken", take_backup)
-    (with_image,) = wait_until("a backup is taken", take_backup)
+    cluster.wait_for_agent(s1)
+    take_backup()
+    with_image = take_backup()
     blobs = s1.data_dir / "server/images/blobs/sha256"
     max(blobs.iterdir(), key=lambda blob: blob.stat().st_size).unlink()
-    (newest,) = wait_until("a backup is taken", take_backup)
+    newest = take_backup()
     assert set(folder.glob("manual-*")) == {with_volume, with_image, newest}
     assert f"last good copy of volume {volume}" in s1.skiff("backup", "list").stderr
 
@@ -221,7 +231,7 @@ def test_the_last_backup_of_a_lost_node_outlives_retention(bench):
     wait_for_mount_failure(cluster, "db-0", "is missing")
     a1.skiff("backup", "restore", with_volume, "--volumes-only")
     assert rows(cluster, "db") == "precious"
-    assert wait_until("a backup is taken", take_backup) == set(folder.glob("manual-*"))
+    assert {take_backup()} == set(folder.glob("manual-*"))
 
 
 @pytest.mark.long

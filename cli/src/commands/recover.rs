@@ -85,14 +85,23 @@ async fn recover_stopped(args: &RecoverArgs, data_dir: &Path) -> anyhow::Result<
     Ok(())
 }
 
+/// A server's confirmation that it has no quorum.
+#[derive(serde::Deserialize)]
+struct LostQuorum {
+    server: String,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
 async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     let step = args.progress.step("checking that the quorum is lost");
     let (lost, members) = tokio::try_join!(api.get(RECOVER), api.members())?;
-    let others = members.iter().filter(|member| lost["server"] != member.name);
+    let lost: LostQuorum = skiff_json::from_value(lost)?;
+    let others = members.iter().filter(|member| lost.server != member.name);
     check_no_quorum(api, others.clone().map(|member| member.api_addr.clone())).await?;
     drop(step);
 
-    for warning in lost["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    for warning in &lost.warnings {
         tell!("warning: {}", warning.replace(char::is_control, " "));
     }
     confirm(args, &others.map(|member| format!("{} ({})", member.name, member.status)).collect::<Vec<_>>())?;
@@ -107,7 +116,7 @@ async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     };
     tokio::time::timeout(RESTART_TIMEOUT, serving).await.context("the server did not come back; read its log")?;
     drop(step);
-    tell!("recovered; {} serves the cluster alone", lost["server"].as_str().unwrap_or_default());
+    tell!("recovered; {} serves the cluster alone", lost.server);
     Ok(())
 }
 

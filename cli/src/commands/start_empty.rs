@@ -75,7 +75,8 @@ impl Machine {
     fn server(&self) -> anyhow::Result<()> {
         let _stopped = self.reserve_server()?;
         tell!("This sets aside this server's store, keys and images. Its pods, volumes and backups stay.");
-        tell!("It needs other servers that have a quorum. Without them, use `skiff backup restore` instead.");
+        tell!("It needs other servers that have a quorum; in a cluster of two, run `skiff recover` on the other.");
+        tell!("On the only server, use `skiff backup restore` instead.");
         self.confirm.ask()?;
 
         if self.is_installed {

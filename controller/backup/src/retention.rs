@@ -1,6 +1,6 @@
 //! Decides which expired backups are held because they have the last good copy of a volume or an image.
 //!
-//! A server cannot read its encrypted backups, so it keeps an inventory of each. Without a limit, a cluster that deletes
+//! A server cannot read its encrypted backups, so it stores their inventories. Without a limit, a cluster that deletes
 //! a volume or an image every day would hold every backup until its disk is full and no new one fits. The limit applies
 //! only to what a user deleted while it was intact.
 

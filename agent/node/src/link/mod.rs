@@ -90,6 +90,7 @@ struct Inner {
     stopping: AtomicBool,
     outage: Mutex<Outage>,
     pin: Mutex<ClusterPin>,
+    survey_now: Notify,
     rejections: Mutex<RejectionTracker>,
 }
 
@@ -156,6 +157,7 @@ impl Link {
             stopping: AtomicBool::new(false),
             outage: Mutex::default(),
             pin: Mutex::new(pin.unwrap_or_default()),
+            survey_now: Notify::new(),
             rejections: Mutex::new(RejectionTracker::new(token)),
         };
         let link = Link { inner: Arc::new(inner) };
@@ -401,7 +403,8 @@ impl Link {
             tonic::Code::OutOfRange => grpc::status_to_error(addr, status).context(ServerBehind),
             _ => grpc::status_to_error(addr, status),
         };
-        let response = client.session(self.pinned(ReceiverStream::new(outgoing))).await.map_err(|s| ended(&s))?;
+        let response = client.session(self.pinned(ReceiverStream::new(outgoing))).await;
+        let response = response.inspect_err(|status| self.note_cluster_of(status)).map_err(|s| ended(&s))?;
         let cluster = ServerCluster::of(response.metadata());
         let mut incoming = response.into_inner();
         lock(&inner.outbox).start_session();

@@ -32,6 +32,15 @@ impl Link {
         lock(&self.inner.pin).accepts(server)
     }
 
+    /// Starts a survey at once if a rejection reveals a new cluster.
+    pub(super) fn note_cluster_of(&self, rejection: &tonic::Status) {
+        let server = ServerCluster::of(rejection.metadata());
+        let pin = lock(&self.inner.pin);
+        if server.has_quorum && !pin.accepts(&server) && pin.others.is_empty() {
+            self.inner.survey_now.notify_one();
+        }
+    }
+
     /// Waits until no other cluster is known at an address.
     pub(super) async fn wait_while_foreign(&self, address: &String) {
         while lock(&self.inner.pin).others.values().any(|servers| servers.contains(address)) {
@@ -62,7 +71,11 @@ impl Link {
         let mut reported_at = None;
 
         loop {
-            tokio::time::sleep(SURVEY_INTERVAL).await;
+            tokio::select! {
+                () = tokio::time::sleep(SURVEY_INTERVAL) => {}
+                () = self.inner.survey_now.notified() => {}
+            }
+
             let pin = lock(&self.inner.pin).clone();
             let is_connected = self.advertised().iter().all(|server| lock(&self.inner.connected).contains_key(server));
             let is_former_due = !pin.former_servers.is_empty() && surveyed_at.elapsed() > FORMER_INTERVAL;

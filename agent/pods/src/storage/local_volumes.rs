@@ -162,8 +162,13 @@ impl LocalVolumes {
     }
 
     fn is_missing(&self, name: &str) -> io::Result<bool> {
-        let found = observe(&self.dir.join(name))?;
-        Ok(is_stand_in(self.recorded(name)?.as_deref(), found.as_deref(), found.is_none()))
+        let path = self.dir.join(name);
+        let found = observe(&path)?;
+        let is_empty = fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_none());
+
+        // A copy of the whole directory gives a new inode also to a volume that was always empty.
+        let lacks_content = found.is_none() || (is_empty && self.recorded(DISK)? == observe(&self.dir)?);
+        Ok(is_stand_in(self.recorded(name)?.as_deref(), found.as_deref(), lacks_content))
     }
 
     /// An existing directory retains the owner and mode that its pods set.
@@ -273,6 +278,10 @@ mod tests {
         volumes.prepare("first", true, None).unwrap();
         volumes.delete("elsewhere").unwrap();
         assert_eq!(volumes.missing().unwrap(), ["older"]);
+
+        fs::rename(base.join("volumes/new"), base.join("moved")).unwrap();
+        fs::create_dir(base.join("volumes/new")).unwrap();
+        assert_eq!(volumes.missing().unwrap(), ["new", "older"]);
         fs::remove_dir_all(base).unwrap();
     }
 }

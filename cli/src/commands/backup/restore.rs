@@ -163,8 +163,16 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
     let next = |revision| next_revision(revision, jiff::Timestamp::now());
     skiff_store::restore_alone(&staging.join(SNAPSHOT), &dir.join("store"), &next)?;
     std::fs::create_dir_all(dir.join(BLOBS))?;
-    // Images that this server already has stay usable.
-    for source in [staging.join(BLOBS), data_dir.join("server").join(BLOBS)] {
+    // Images that this server has stay usable, also those that an earlier command set aside.
+    let mut sources = vec![staging.join(BLOBS), data_dir.join("server").join(BLOBS)];
+    for entry in std::fs::read_dir(data_dir)? {
+        let entry = entry?;
+        let blobs = entry.path().join("server").join(BLOBS);
+        if entry.file_name().to_string_lossy().starts_with("before-") && blobs.is_dir() {
+            sources.push(blobs);
+        }
+    }
+    for source in sources {
         for blob in skiff_backup::list_folder(&source)? {
             let target = dir.join(BLOBS).join(blob.name());
             if !target.exists() && std::fs::hard_link(&blob.location, &target).is_err() {
