@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
+    /// Orders the backups, whose names may come from a wrong clock.
+    pub sequence: u64,
     /// A file of another size is damaged, and replaces no older copy.
     pub bytes: u64,
     /// Whether each copy is consistent.
@@ -27,6 +29,8 @@ pub type Held = BTreeMap<String, Vec<String>>;
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Protected {
+    /// That of the latest backup.
+    sequence: u64,
     /// Those in the cluster at the latest backup.
     existing: BTreeSet<String>,
     /// Those whose last attempted copy failed, also if they were deleted since.
@@ -57,7 +61,9 @@ impl Protected {
                 copies.insert(item, copy == VolumeCopy::Consistent);
             }
         }
-        Inventory { bytes, copies }
+
+        self.sequence += 1;
+        Inventory { sequence: self.sequence, bytes, copies }
     }
 
     /// Selects the backups to hold among those after the first `keep`. At most `keep` are held for deleted items.
@@ -66,7 +72,7 @@ impl Protected {
         let mut best_copies = BTreeMap::new();
         let mut held_for_deleted = 0;
 
-        for (position, backup) in newest_first.iter().enumerate() {
+        for (position, backup) in by_sequence(newest_first, inventories) {
             let last_copies: Vec<String> = match inventories.get(backup.name()) {
                 Some(inventory) if inventory.bytes == backup.bytes => {
                     let mut better = inventory.copies.clone();
@@ -90,6 +96,17 @@ impl Protected {
         }
         held
     }
+}
+
+/// Returns the backups with their positions, after those that have inventories are sorted among themselves.
+fn by_sequence<'s>(backups: &[&'s Stored], inventories: &Inventories) -> Vec<(usize, &'s Stored)> {
+    let sequence = |position: &usize| inventories.get(backups[*position].name()).map(|inventory| inventory.sequence);
+    let mut known: Vec<usize> = (0..backups.len()).filter(|position| sequence(position).is_some()).collect();
+    known.sort_by_key(sequence);
+
+    let positions =
+        (0..backups.len()).map(|position| sequence(&position).and_then(|_| known.pop()).unwrap_or(position));
+    positions.map(|position| (position, backups[position])).collect()
 }
 
 #[cfg(test)]
@@ -139,6 +156,7 @@ mod tests {
             ("a lost volume has none", "a+, a! b+, c+, d+", "0 2"),
             ("an older release may have it", "unknown, unknown, a!, a!", "0 1"),
             ("a newer copy replaces those", "unknown, a+, a!", "1"),
+            ("the clock was wrong", "a+, a+ backdated, a!", "1"),
             ("the newest copy is damaged", "a+, a+ truncated, a-", "0"),
         ] {
             let mut protected = Protected::default();
@@ -155,6 +173,9 @@ mod tests {
                     bytes,
                     modified: jiff::Timestamp::MIN,
                 });
+                if text.ends_with("backdated") {
+                    files.rotate_right(1);
+                }
             }
 
             let held = protected.held(&files.iter().rev().collect::<Vec<_>>(), &inventories, 1);
