@@ -26,7 +26,9 @@ pub async fn run(shared: Arc<ServerState>, api: ReadyApi, stop: CancellationToke
     let (state, ready) = (shared.clone(), api.clone());
     tokio::spawn(skiff_daemon::supervise::forever("role", move || keep_role(state.clone(), ready.clone())));
     loop {
-        match start(&shared, api.clone()).await {
+        // A first start waits for the API, which a server without a quorum never serves.
+        let Some(started) = stop.run_until_cancelled(start(&shared, api.clone())).await else { return };
+        match started {
             Ok(mut agent) => tokio::select! {
                 exit = agent.wait() => {
                     let exit = exit.map_or_else(|error| error.to_string(), |status| status.to_string());

@@ -15,7 +15,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Rejects a new server whose flags or name conflict with the cluster. The service reports or retries other failures.
 pub async fn check_join(settings: &Settings, config: &[u8]) -> anyhow::Result<()> {
-    if settings.role != Role::Server || Role::of_data(&settings.data_dir()).is_some() {
+    if settings.role != Role::Server || Role::of_data(&settings.data_dir()) == Some(Role::Server) {
         return Ok(());
     }
 
