@@ -6,15 +6,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 /// The files in `agent/` that tie a node to one cluster.
-const NODE_IDENTITY: [&str; 10] = [
+const NODE_IDENTITY: [&str; 8] = [
     "node.crt",
     "node.key",
     "ca.crt",
     "ca.former",
     "servers.json",
     "welcome.pb",
-    "welcome.next.pb",
-    "duplicate",
     "reached",
     skiff_node::cluster_pin::FILE,
 ];
