@@ -57,6 +57,7 @@ def test_a_renamed_machine_keeps_its_node_and_a_clone_is_rejected(bench):
 
     a1.power_off()
     assert "skiff uninstall" in fails(copy, *a1.arguments)
+    assert "skiff uninstall" in fails(copy, "start-empty", "node", "--yes")
 
 
 @pytest.mark.long

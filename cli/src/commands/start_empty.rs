@@ -73,6 +73,7 @@ struct Machine {
 
 impl Machine {
     fn server(&self) -> anyhow::Result<()> {
+        self.check_not_clone()?;
         let _stopped = self.reserve_server()?;
         tell!("This sets aside this server's store, keys and images. Its pods, volumes and backups stay.");
         tell!("It needs other servers that have a quorum; in a cluster of two, run `skiff recover` on the other.");
@@ -109,6 +110,7 @@ impl Machine {
     }
 
     fn node(&self) -> anyhow::Result<()> {
+        self.check_not_clone()?;
         self.check_had("agent")?;
         self.check_agent_stopped()?;
         tell!("This sets aside this node's identity, so that it joins as a new machine. Its volumes stay on disk.");
@@ -171,6 +173,14 @@ impl Machine {
 
     fn volume_dir(&self) -> PathBuf {
         self.data_dir.join("agent/volumes")
+    }
+
+    /// On a clone, the usual next steps would remove the original from the cluster.
+    fn check_not_clone(&self) -> anyhow::Result<()> {
+        match crate::machine_name::duplicate_notice(&self.data_dir) {
+            Some(notice) => anyhow::bail!("nothing was changed: {notice}"),
+            None => Ok(()),
+        }
     }
 
     fn check_had(&self, part: &str) -> anyhow::Result<()> {

@@ -27,7 +27,7 @@ pub struct RestoreArgs {
     /// /var/lib/skiff]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// The node that this machine replaces, whose volumes it gets [default: the host name]
+    /// The node that this machine replaces, whose volumes it gets [default: its own name]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Restore only that node's volumes, also those that exist here; their pods must be recreated afterwards
@@ -52,7 +52,7 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
 }
 
 async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
-    let host = nix::unistd::gethostname()?.to_string_lossy().to_lowercase();
+    let host = crate::machine_name::resolve(data_dir, None, true)?;
     let node = args.node.as_ref().unwrap_or(&host);
     let stopped = (!args.volumes_only).then(|| skiff_store::reserve(&data_dir.join("server/store"))).transpose();
     let _stopped = stopped.context("stop the server first, for example with `systemctl stop skiff-server`")?;

@@ -18,8 +18,17 @@ use tokio_stream::StreamExt as _;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 /// Files of `server/` that belong to this machine and not to the cluster.
-const MACHINE_FILES: [&str; 7] =
-    ["server.key", "machine.json", "settings.json", "peers.json", "admin.kubeconfig", "format", "restored.json"];
+const MACHINE_FILES: [&str; 9] = [
+    "server.key",
+    "machine.json",
+    "settings.json",
+    "peers.json",
+    "admin.kubeconfig",
+    "format",
+    "restored.json",
+    "last-ran",
+    "last-ran.tmp",
+];
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const REST_MAX: Duration = Duration::from_millis(200);
 /// A volume fails if its node sends nothing for this long.
