@@ -8,7 +8,7 @@ use crate::missing_data::{ExpectedData, Service};
 use crate::workload::{load, web};
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use skiff_daemon::process::{block_on, block_on_this_thread, log_to_stderr, raise_priority, reset_priority};
+use skiff_daemon::process::{block_on, block_on_this_thread, raise_priority, reset_priority};
 use skiff_runtime::cgroup::handover;
 use std::process::ExitCode;
 
@@ -95,7 +95,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Server(args) => {
             // All server files are private: keys, objects and images.
             nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
-            log_to_stderr();
+            skiff_daemon::log::init();
             restore_cgroup_limits();
             raise_priority();
             let data = wait_for_data(args.data())?;
@@ -107,7 +107,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             // Files shared with containers get their requested modes; the agent sets private modes explicitly on its
             // state.
             nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-            log_to_stderr();
+            skiff_daemon::log::init();
             restore_cgroup_limits();
             reset_priority();
             let data = wait_for_data(args.data())?;

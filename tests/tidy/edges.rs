@@ -36,7 +36,7 @@ fn crate_edges_match_the_architecture_page() {
     assert_no_faults(unlisted.chain(stale).collect());
 }
 
-/// In particular, controller and agent never import each other, not even in tests.
+/// In particular, controller and agent never import each other, not even in tests. `test-support` is below all.
 #[test]
 fn crates_depend_only_on_lower_layers() {
     let tree = Tree::read();
@@ -48,7 +48,7 @@ fn crates_depend_only_on_lower_layers() {
     for package in &tree.packages {
         let from = name(&package.manifest);
         for to in dependencies(&package.manifest, &["dependencies]", "dev-dependencies]", "build-dependencies]"]) {
-            if homes[to] != homes[from] && layer(&homes[to]) >= layer(&homes[from]) {
+            if to != "test-support" && homes[to] != homes[from] && layer(&homes[to]) >= layer(&homes[from]) {
                 faults.push(format!("{from} in {}/ may not depend on {to} in {}/", homes[from], homes[to]));
             }
         }

@@ -1,13 +1,15 @@
-//! Infrastructure that the server and the agent share as long-running processes: start-up and restart, task
-//! supervision, connection limits, metrics and upgrades.
+//! Infrastructure that the server and the agent share as long-running processes: start-up and restart, the task
+//! runner, logging, connection limits, metrics and upgrades.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod address;
 pub mod clock;
 pub mod limiter;
+pub mod log;
 pub mod metrics;
 pub mod process;
 pub mod recorded;
 pub mod supervise;
+pub mod tasks;
 pub mod upgrade;

@@ -1,4 +1,4 @@
-//! Process setup: Tokio runtimes, logging, scheduling priority and re-execution.
+//! Process setup: Tokio runtimes, scheduling priority and re-execution.
 
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use std::os::unix::fs::MetadataExt as _;
@@ -36,14 +36,6 @@ pub fn block_on_this_thread<T>(work: impl Future<Output = anyhow::Result<T>>) ->
     let result = runtime.block_on(work);
     runtime.shutdown_background();
     result
-}
-
-/// Sends logs to stderr, filtered by `SKIFF_LOG`.
-pub fn log_to_stderr() {
-    // boringtun logs an idle peer as an error.
-    let filter =
-        tracing_subscriber::EnvFilter::try_from_env("SKIFF_LOG").unwrap_or_else(|_| "info,boringtun=off".into());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
 }
 
 /// The nice value of a server process.

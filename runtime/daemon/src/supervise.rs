@@ -21,6 +21,20 @@ const STEADY: Duration = Duration::from_secs(60);
 /// Panic counts by task. Names are constants, never user input.
 static PANICS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
+/// The tasks whose `task` label in `skiff_panics_total` differs from their name. Label values stay compatible.
+const PANIC_LABELS: [(&str, &str); 10] = [
+    ("ca", "authority"),
+    ("csi", "drivers"),
+    ("csr-signer", "certify"),
+    ("custom-metrics", "figures"),
+    ("encryption-keys", "sealing"),
+    ("failure-detector", "judge"),
+    ("node-role", "role"),
+    ("node-state", "wiring"),
+    ("revocations", "revoked"),
+    ("wireguard-keys", "encryption"),
+];
+
 /// The message of a caught panic.
 #[derive(Debug)]
 pub struct Panicked(pub String);
@@ -29,7 +43,8 @@ fn record_panic(task: &'static str, about: &str, panic: Box<dyn Any + Send>) -> 
     let message =
         panic.downcast_ref::<&str>().map(|s| (*s).to_owned()).or_else(|| panic.downcast_ref::<String>().cloned());
     let message = message.unwrap_or_else(|| "panic without a message".into());
-    *PANICS.lock().unwrap_or_else(|e| e.into_inner()).entry(task).or_default() += 1;
+    let label = PANIC_LABELS.iter().find(|(name, _)| *name == task).map_or(task, |(_, label)| label);
+    *PANICS.lock().unwrap_or_else(|e| e.into_inner()).entry(label).or_default() += 1;
     tracing::error!(task, about, "this is a bug in Skiff, please report it: {message}");
     Panicked(message)
 }

@@ -45,7 +45,7 @@ pub fn maybe_run() {
     if arguments.next().is_none_or(|name| name != protocol::PROGRAM) {
         return;
     }
-    skiff_daemon::process::log_to_stderr();
+    skiff_daemon::log::init();
     skiff_identity::install_crypto();
     let result = detach().and_then(|(config, agent)| {
         skiff_daemon::process::block_on(2, run(arguments.next().unwrap_or_default().into(), config, agent))

@@ -36,7 +36,7 @@ pub fn run(args: StoreArgs) -> anyhow::Result<ExitCode> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     match args.command {
         StoreCommand::Serve(args) => {
-            skiff_daemon::process::log_to_stderr();
+            skiff_daemon::log::init();
             skiff_daemon::process::block_on(threads, serve::run(*args))?;
         }
         StoreCommand::Snapshot(command) => skiff_daemon::process::block_on(1, snapshot::run(command))?,

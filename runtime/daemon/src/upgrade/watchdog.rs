@@ -43,7 +43,7 @@ pub fn maybe_run() {
         && let Some(pid @ 1..) = pid.to_str().and_then(|pid| pid.parse().ok())
         && let Some(seconds) = seconds.to_str().and_then(|seconds| seconds.parse::<u32>().ok())
     {
-        crate::process::log_to_stderr();
+        crate::log::init();
         let result = run(Pid::from_raw(pid), Duration::from_secs(seconds.into()), service);
         std::process::exit(result.inspect_err(|error| tracing::error!("upgrade watchdog: {error:#}")).is_err().into());
     }

@@ -1,0 +1,19 @@
+//! What the tests of all crates share: waiting for a state, seeded random numbers and temporary directories.
+//!
+//! This crate depends on no other crate of the workspace, so every layer can use it as a dev-dependency.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+mod random;
+mod wait;
+
+pub use random::Random;
+pub use tempfile::TempDir;
+pub use wait::{Outcome, Wait, soon, until, until_blocking};
+
+/// Creates a directory that is removed, with its content, when the result is dropped.
+///
+/// Removal descends into mounts. A test that mounts something inside must unmount it first.
+pub fn temp_dir(purpose: &str) -> TempDir {
+    TempDir::with_prefix(format!("skiff-{purpose}-")).expect("creating a temporary directory")
+}
