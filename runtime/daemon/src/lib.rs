@@ -5,11 +5,13 @@
 
 pub mod address;
 pub mod clock;
+pub mod debug;
 pub mod limiter;
 pub mod log;
 pub mod metrics;
 pub mod process;
 pub mod recorded;
+mod redact;
 pub mod supervise;
 pub mod tasks;
 pub mod upgrade;
