@@ -6,13 +6,29 @@ mod volumes;
 
 use crate::dataplane::DataPlane;
 use crate::link::Link;
-use axum::routing::get;
+use axum::extract::State;
+use axum::routing::{get, post};
 use axum::{Json, Router};
+use bytes::Bytes;
+use http::StatusCode;
 use skiff_client::cluster_id::SURVEY_PATH;
+use skiff_daemon::debug::{self, DebugRequest, ProcessReport};
 use skiff_pods::PodDirectory;
 use std::path::Path;
 
 pub(crate) fn routes(data_dir: &Path, pods: PodDirectory, dataplane: DataPlane, link: Link) -> Router {
     let survey = get(async move || Json(link.describe_servers().await));
-    upgrade::router(dataplane).merge(volumes::routes(data_dir, pods)).route(SURVEY_PATH, survey)
+    let debug = post(report_processes).with_state(dataplane.clone());
+    upgrade::router(dataplane).merge(volumes::routes(data_dir, pods)).route(SURVEY_PATH, survey).route("/debug", debug)
+}
+
+/// Applies a debug request to the agent and to the data plane process.
+async fn report_processes(
+    State(dataplane): State<DataPlane>,
+    body: Bytes,
+) -> Result<Json<[ProcessReport; 2]>, (StatusCode, String)> {
+    let request: DebugRequest = skiff_json::from_slice(&body)
+        .map_err(|error| (StatusCode::BAD_REQUEST, format!("invalid debug request: {error}")))?;
+    let reports = tokio::join!(debug::handle("agent", &request), dataplane.debug(&request));
+    Ok(Json(reports.into()))
 }

@@ -6,9 +6,10 @@
 //! soon as it has the cluster's state; the new process takes over the listening sockets and the old one drains
 //! (docs/tasks/upgrade.md).
 //!
-//! This file and `client` run in the agent. `protocol` is shared, and the other modules run in the data plane process.
+//! This file and `client` run in the agent. `protocol` and `debug` are shared, and the others run in the process.
 
 mod client;
+mod debug;
 mod dns;
 mod health;
 mod ingress;
@@ -28,6 +29,7 @@ use super::tables::Tables;
 use anyhow::Context as _;
 use client::Client;
 use protocol::{Config, Status};
+use skiff_daemon::debug::{DebugRequest, ProcessReport};
 use skiff_daemon::supervise;
 use skiff_proto::fleet::{Responses, Welcome};
 use std::os::unix::fs::MetadataExt as _;
@@ -119,6 +121,11 @@ impl DataPlane {
         self.0.wanted.send_modify(|wanted| wanted.0 += 1);
         let _ = timeout(WAIT_MAX, self.caught_up()).await;
         self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
+    }
+
+    /// Passes a debug request on to the process.
+    pub(super) async fn debug(&self, request: &DebugRequest) -> ProcessReport {
+        debug::query(self.0.link.dir(), request).await
     }
 
     /// Returns what is missing until a process of this binary serves the cluster's state.

@@ -145,6 +145,7 @@ async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: 
                     let _ = stderr.map(nix::unistd::dup2_stderr);
                     agents.spawn(serve_agent(stream, shared.clone()));
                 }
+                (protocol::DEBUG, _) => drop(tokio::spawn(super::debug::respond(stream))),
                 (protocol::SUCCESSOR, _) => drop(tokio::spawn(serve_successor(stream, shared.clone()))),
                 _ => {}
             },
