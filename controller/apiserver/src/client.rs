@@ -12,6 +12,7 @@ use crate::dispatch::{self, RequestParts};
 use crate::environment::Environment;
 use crate::http::request::{Query, RequestInfo};
 use crate::reply::Reply;
+use crate::request_log;
 use crate::request_trace::RequestTrace;
 use crate::state::State;
 use crate::storage::encode::Stored;
@@ -24,6 +25,7 @@ use skiff_api::status::Status;
 use skiff_json::{Value, json};
 use skiff_store::{Revision, Term};
 use std::sync::Arc;
+use tracing::Instrument as _;
 
 /// An API client that acts as one user. Cheap to clone.
 #[derive(Clone)]
@@ -152,13 +154,21 @@ impl Client {
             ..Default::default()
         };
         info.select(&query);
-        // Boxed because callers nest deeply, and each would otherwise hold the full future on its stack.
-        Box::pin(async move {
+
+        let span = request_log::in_process_span(&info, &self.user);
+        let request = async move {
+            let logged = request_log::is_enabled().then(|| info.clone());
             let mut audit = RequestTrace::in_process(&self.state, &info, &self.user, &self.agent).await;
             let reply = self.reply(info, query, body, &mut audit).await;
+
             audit.finish_in_process(&reply);
+            if let Some(info) = logged {
+                request_log::finished(&info, reply.as_ref().map_or_else(Status::code, Reply::code));
+            }
             reply
-        })
+        };
+        // Boxed because callers nest deeply, and each would otherwise hold the full future on its stack.
+        Box::pin(request.instrument(span))
     }
 
     async fn reply(

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use serde::de::DeserializeOwned;
 use skiff_api::meta;
 use skiff_api::validate::FieldError;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -72,26 +73,24 @@ pub fn load<T>(path: &Path, read: impl FnOnce(&str) -> Result<T, String>) -> any
 
 /// Calls `take` each time the file's content changes. Invalid content is logged once, and the previous configuration
 /// stays in effect.
-pub async fn watch_file(path: PathBuf, mut take: impl FnMut(&str) -> Result<(), String>) {
+pub async fn watch_file(path: PathBuf, mut take: impl FnMut(&str) -> Result<(), String>) -> TaskResult {
+    let file = path.display();
     let mut known = tokio::fs::read_to_string(&path).await.ok();
+
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = tokio::fs::read_to_string(&path).await;
-        let Ok(text) = now else {
-            if known.take().is_some() {
-                tracing::error!(file = %path.display(), "failed to read configuration file; keeping the previous configuration");
-            }
+        let read = tokio::fs::read_to_string(&path).await;
+        if read.as_ref().ok() == known.as_ref() {
             continue;
+        }
+
+        let reloaded = match &read {
+            Ok(text) => take(text).map_err(|why| format!("invalid configuration file {file}: {why}")),
+            Err(error) => Err(format!("failed to read configuration file {file}: {error}")),
         };
-        if known.as_ref() == Some(&text) {
-            continue;
+        if tasks::report(reloaded.map_err(|why| format!("{why}; keeping the previous configuration"))).is_some() {
+            tracing::info!(%file, "reloaded configuration file");
         }
-        match take(&text) {
-            Ok(()) => tracing::info!(file = %path.display(), "reloaded configuration file"),
-            Err(why) => {
-                tracing::error!(file = %path.display(), %why, "invalid configuration file; keeping the previous configuration");
-            }
-        }
-        known = Some(text);
+        known = read.ok();
     }
 }

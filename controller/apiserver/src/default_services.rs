@@ -6,12 +6,14 @@
 //! `kube-dns` exists because charts use it as their resolver. It has no endpoints: each node serves that IP itself,
 //! before any Service rule applies.
 
+use crate::background::report_round;
 use crate::client::{Client, PatchType, Select};
 use crate::state::State;
 use crate::verbs::delete_options::DeleteOptions;
 use skiff_api::kinds;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -100,11 +102,10 @@ fn servers(state: &State) -> Vec<SocketAddr> {
 }
 
 /// Reconciles the endpoints while this server is the leader. Runs until the store stops.
-pub async fn reconcile_endpoints(state: Arc<State>) {
+pub async fn reconcile_endpoints(state: Arc<State>) -> TaskResult {
     let mut leadership = state.store.store().leadership();
     let mut written: Option<Vec<SocketAddr>> = None;
     let mut age = 0;
-    let mut told = String::new();
     loop {
         let leading = leadership.borrow_and_update().clone();
         if leading.is_leader() {
@@ -113,22 +114,18 @@ pub async fn reconcile_endpoints(state: Arc<State>) {
                 let client = Client::new(state.clone(), crate::auth::bootstrap::user())
                     .with_manager("skiff")
                     .fenced(leading.term);
-                match write(&client, &desired).await {
-                    Ok(()) => (written, age) = (Some(desired), 0),
-                    // Log a repeated error only once.
-                    Err(status) if status.message == told => {}
-                    Err(status) => {
-                        tracing::warn!(%status, "failed to update the endpoints of the kubernetes Service");
-                        told = status.message;
-                    }
+                let result = write(&client, &desired).await;
+                if report_round("updating the endpoints of the kubernetes Service", result).is_some() {
+                    written = Some(desired);
+                    age = 0;
                 }
             }
         } else {
             written = None;
         }
         age += 1;
-        if let Ok(Err(_)) = tokio::time::timeout(PERIOD, leadership.changed()).await {
-            return;
+        if let Ok(changed) = tokio::time::timeout(PERIOD, leadership.changed()).await {
+            changed?;
         }
     }
 }

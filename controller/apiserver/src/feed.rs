@@ -9,6 +9,7 @@ use crate::storage::keys;
 use crate::storage::objects::{Error, ObjectStore, WatchError, Watcher};
 use skiff_api::kinds::Registry;
 use skiff_api::object::{FeedEvent, Key, Resource};
+use skiff_daemon::tasks;
 use skiff_store::{EventKind, RangeRequest, Revision, WatchBatch, WatchRequest};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,7 +77,7 @@ impl Feed {
         let request = RangeRequest { range: keys::range(keys::ROOT), serializable: true, ..Default::default() };
         let existing = match self.store.range(request).await {
             Ok(existing) => existing,
-            Err(Error::Store(_)) => return None,
+            Err(Error::Store(skiff_store::Error::Stopped)) => return None,
             Err(error) => {
                 pause_on_unreadable(&error).await;
                 return Some(());
@@ -88,6 +89,8 @@ impl Feed {
             Err(WatchError::Store(skiff_store::WatchError::Stopped)) => return None,
             Err(_) => return Some(()),
         }
+        tasks::report_success();
+
         self.queue.push_back(FeedEvent::Reset);
         for kv in &existing.kvs {
             if let Some((resource, key)) = locate(&kinds, &kv.key) {
@@ -155,7 +158,7 @@ pub fn full_object(store: &ObjectStore, resource: &Resource, key: &Key, version:
 
 /// Pauses while an object is unreadable. Controllers would treat it as absent, and garbage collect or recreate objects.
 async fn pause_on_unreadable(error: &Error) {
-    tracing::error!("controllers and scheduler are paused on this server: {error}");
+    tasks::report_error(&format_args!("controllers and scheduler are paused on this server: {error}"));
     tokio::time::sleep(RELIST_DELAY).await;
 }
 

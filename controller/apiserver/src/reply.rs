@@ -69,6 +69,14 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// The HTTP status code.
+    pub fn code(&self) -> u16 {
+        match self {
+            Reply::Object { code, .. } | Reply::Value { code, .. } => *code,
+            Reply::List(_) | Reply::Watch(_) => 200,
+        }
+    }
+
     pub fn ok(kind: &Arc<Kind>, object: Stored) -> Self {
         Reply::Object { code: 200, kind: kind.clone(), object }
     }

@@ -14,6 +14,7 @@ use crate::auth::rbac::Attributes;
 use crate::auth::remote;
 use crate::auth::user::UserInfo;
 use crate::auth::{authorize, bootstrap};
+use crate::background::report_round;
 use crate::call::{Body as CallBody, Call};
 use crate::client::Client;
 use crate::config::Config;
@@ -37,6 +38,7 @@ use crate::memory_budget::{self, Connection, MemoryBudget};
 use crate::node::NodeConnector;
 use crate::reply::Reply;
 use crate::request_body;
+use crate::request_log;
 use crate::request_trace::RequestTrace;
 use crate::service_ranges::{self, ServiceRanges};
 use crate::state::State;
@@ -53,6 +55,7 @@ use http::{HeaderMap, Method, Request};
 use http_body_util::BodyExt;
 use skiff_api::hpa_queries::HpaQuery;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_store::Store;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -62,6 +65,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument as _;
 
 /// Grace period for in-flight requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,31 +112,39 @@ impl ApiServer {
             selector_cache: selected,
             audit,
         });
-        tokio::spawn(state.selector_cache.clone().follow(store.clone()));
-        tokio::spawn(state.definitions.clone().follow(store.clone()));
-        tokio::spawn(state.fairness.clone().follow(store.clone()));
-        tokio::spawn(state.service_ranges.clone().follow(store.clone()));
-        delivery.flatten().into_iter().for_each(|delivery| drop(tokio::spawn(delivery.run(reach.clone()))));
+
+        if let Some(delivery) = delivery.flatten() {
+            context.tasks().spawn_once("audit-webhook", delivery.run(reach));
+        }
         let server = ApiServer { state, grpc: None };
-        server.spawn_reconcilers();
+        server.spawn_tasks();
         Ok(server)
     }
 
-    /// Starts the tasks that create the bootstrap objects and reconcile the status of server-managed kinds.
-    fn spawn_reconcilers(&self) {
+    /// Starts the caches, and the tasks that create and reconcile the objects that the API server manages.
+    fn spawn_tasks(&self) {
         let state = &self.state;
-        tokio::spawn(prepare(self.clone()));
-        let client = self.client(bootstrap::user()).with_manager("kube-apiserver");
-        tokio::spawn(custom::run(client.clone(), state.definitions.clone()));
-        tokio::spawn(aggregate::refresh_documents(state.aggregator.clone()));
-        if let Some(trust) = &state.config.trust {
-            tokio::spawn(state.aggregator.front_proxy.clone().add_to_trust(state.store.clone(), trust.clone()));
+        state.spawn_cache("selector-cache", &state.selector_cache, SelectorCache::follow);
+        state.spawn_cache("crd-cache", &state.definitions, CrdCache::follow);
+        state.spawn_cache("flow-control-cache", &state.fairness, Fairness::follow);
+        state.spawn_cache("service-cidr-cache", &state.service_ranges, ServiceRanges::follow);
+
+        let tasks = state.tasks().with(self.client(bootstrap::user()).with_manager("kube-apiserver"));
+        tasks.spawn("bootstrap", prepare);
+        tasks.spawn("crds", |client| custom::run(client.clone(), client.state.definitions.clone()));
+        tasks.spawn("flow-control", |client| fairness::run(client.clone(), client.state.fairness.clone()));
+        tasks.spawn("service-cidrs", |client| service_ranges::run(client.clone(), client.state.service_ranges.clone()));
+        tasks.spawn("api-services", aggregate::run);
+        tasks.spawn("api-discovery", |client| aggregate::refresh_documents(client.state.aggregator.clone()));
+        tasks.spawn("admission-policies", |client| {
+            let policies = client.state.admission.policies.clone();
+            policy::reconcile_status(client.with_manager("kube-controller-manager"), policies)
+        });
+
+        if let Some(trust) = state.config.trust.clone() {
+            let front_proxy = state.aggregator.front_proxy.clone();
+            state.tasks().spawn("front-proxy-ca", move |store| front_proxy.clone().add_to_trust(store, trust.clone()));
         }
-        tokio::spawn(fairness::run(client.clone(), state.fairness.clone()));
-        tokio::spawn(service_ranges::run(client.clone(), state.service_ranges.clone()));
-        tokio::spawn(aggregate::run(client));
-        let client = self.client(bootstrap::user()).with_manager("kube-controller-manager");
-        tokio::spawn(policy::reconcile_status(client, state.admission.policies.clone()));
     }
 
     /// Requests with a gRPC content type go to `grpc`; the certificate's user is in the extensions as
@@ -260,7 +272,9 @@ impl ApiServer {
         certificate: Option<&'a UserInfo>,
         address: &'a str,
     ) -> BoxFuture<'a, Response> {
-        Box::pin(self.respond_to(request, certificate, address))
+        let span = request_log::http_span(&request);
+        let response = self.respond_to(request, certificate, address);
+        Box::pin(response.instrument(span))
     }
 
     async fn respond_to(&self, request: Request<Body>, certificate: Option<&UserInfo>, address: &str) -> Response {
@@ -272,7 +286,9 @@ impl ApiServer {
         if let Some(service) =
             self.state.config.extra_services.iter().find(|service| service.0.handles(request.uri().path()))
         {
-            return self.handle_extra_service(&*service.0, request, certificate).await;
+            let response = self.handle_extra_service(&*service.0, request, certificate).await;
+            tracing::debug!(code = response.status().as_u16(), "request finished");
+            return response;
         }
         let started = Instant::now();
         self.state.metrics.begin();
@@ -307,6 +323,7 @@ impl ApiServer {
             *response.body_mut() = Body::empty();
         }
         self.state.metrics.end_request(&self.state.kinds(), &info, response.status().as_u16(), started.elapsed());
+        request_log::finished(&info, response.status().as_u16());
         trace.finish(response)
     }
 
@@ -394,6 +411,7 @@ impl ApiServer {
         let user =
             self.authenticate_request(request.headers(), request.extensions().get(), certificate, &info.path).await?;
         trace.set_user(&user).await;
+        request_log::set_user(&user);
         let wanted = Attributes::from(info);
         let other = impersonate(&state.authorizer, &user, request.headers(), &wanted).await?;
         other.iter().for_each(|other| trace.set_impersonated(other));
@@ -509,17 +527,18 @@ fn manager_of(agent: &str) -> String {
     if clean.is_empty() { "unknown".into() } else { clean }
 }
 
-/// Creates the bootstrap objects, then reconciles the `default_services` Service.
-async fn prepare(server: ApiServer) {
-    let client = server.client(bootstrap::user()).with_manager("kube-apiserver");
+/// Creates the bootstrap objects, and then marks the server as ready.
+async fn prepare(client: Client) -> TaskResult {
+    let state = &client.state;
     let first = || async {
         bootstrap::run(&client).await?;
-        if server.state.config.controllers {
+        if state.config.controllers {
             bootstrap::classes(&client).await?;
         }
-        default_services::ensure_services(&server.state, &client).await
+        default_services::ensure_services(state, &client).await
     };
     retry_until_ok(first).await;
+
     let further = || async {
         fairness::ensure(&client).await?;
         aggregate::register(&client).await?;
@@ -527,21 +546,22 @@ async fn prepare(server: ApiServer) {
     };
     let mut further = std::pin::pin!(retry_until_ok(further));
     let is_made = tokio::time::timeout(OPTIONAL_BOOTSTRAP_TIMEOUT, &mut further).await.is_ok();
-    let _ = server.state.authorizer.policy.refresh(&server.state.store).await;
-    server.state.ready.store(true, Ordering::Release);
-    let rest = async {
-        if !is_made {
-            further.await;
-        }
-    };
-    tokio::join!(rest, default_services::reconcile_endpoints(server.state.clone()));
+    if let Err(error) = state.authorizer.policy.refresh(&state.store).await {
+        tracing::debug!("the RBAC cache may not have the bootstrap roles yet: {error}");
+    }
+
+    state.ready.store(true, Ordering::Release);
+    state.tasks().with(state.clone()).spawn("api-endpoints", default_services::reconcile_endpoints);
+    if !is_made {
+        further.await;
+    }
+    Ok(())
 }
 
 /// Retries with backoff until `make` succeeds.
 async fn retry_until_ok<F: Future<Output = Result<(), Status>>>(make: impl Fn() -> F) {
     let mut wait = Duration::from_millis(50);
-    while let Err(status) = make().await {
-        tracing::debug!(%status, "failed to create the bootstrap objects; retrying");
+    while report_round("creating the bootstrap objects", make().await).is_none() {
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(Duration::from_secs(2));
     }

@@ -55,12 +55,29 @@ pub async fn call(
     };
     for node in nodes {
         match tokio::time::timeout(CAPABILITIES_TIMEOUT, connect_controller(dial, &node, &driver)).await {
-            Ok(Ok(controller)) => return controller.response(request, secrets, &is_taken).await,
+            Ok(Ok(controller)) => {
+                log_request(&driver, &node, &request);
+                return controller.response(request, secrets, &is_taken).await;
+            }
             Ok(Err(error)) => why = format!("on node {node}: {error}"),
             Err(_) => why = format!("on node {node}: timed out querying its capabilities"),
         }
     }
     Err(DriverError::uncertain(format!("reaching the driver {driver}: {why}")))
+}
+
+fn log_request(driver: &str, node: &str, request: &Request) {
+    match request {
+        Request::Delete(request) => tracing::info!(driver, id = request.volume_id, "deleting a released volume"),
+        Request::DeleteSnapshot(request) => {
+            tracing::info!(driver, id = request.snapshot_id, "deleting a released snapshot")
+        }
+        Request::Create(_) => tracing::debug!(driver, through = node, "creating a volume for an unbound claim"),
+        Request::Attach(request) => tracing::debug!(driver, to = request.node_id, "attaching a volume"),
+        Request::Detach(request) => tracing::debug!(driver, from = request.node_id, "detaching a volume"),
+        Request::Expand(_) => tracing::debug!(driver, through = node, "expanding a volume to its claim's size"),
+        Request::Snapshot(_) => tracing::debug!(driver, through = node, "taking a snapshot"),
+    }
 }
 
 async fn connect_controller(dial: &Dial, node: &str, driver: &str) -> Result<Controller, String> {

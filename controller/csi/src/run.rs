@@ -10,6 +10,7 @@ use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_csi::calls::DriverError;
 use skiff_csi::convert::{self, CsiVolume, StringMap};
 use skiff_daemon::supervise;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::json;
 use skiff_manager::LeaderContext;
 use skiff_reconcile::EventNote;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
+use tracing::Instrument as _;
 
 const ACCOUNT: &str = "csi-controller";
 /// Maximum concurrent calls per driver, so that a hanging driver does not block others.
@@ -66,11 +68,10 @@ struct Task {
 }
 
 /// Runs while this server leads.
-pub async fn run(leading: LeaderContext, dial: Dial) {
+pub async fn run(leading: LeaderContext, dial: Dial) -> TaskResult {
     let mut updates = leading.changes.subscribe();
-    if leading.view.revision.clone().wait_for(|at| *at >= leading.from_revision).await.is_err() {
-        return;
-    }
+    leading.wait_for_view().await?;
+
     let client = leading.api.client(UserInfo::service_account("kube-system", ACCOUNT, "")).fenced(leading.term);
     let mut task = Task { executor: Executor { leading, client, dial }, last: HashMap::new(), running: JoinSet::new() };
     loop {
@@ -86,7 +87,7 @@ pub async fn run(leading: LeaderContext, dial: Dial) {
                 Some(Ok((uid, changed))) = task.running.join_next() => task.ended(&uid, changed),
                 received = updates.recv() => match received {
                     Ok(Changes::These(changes)) if !changes.iter().any(|one| concerns(one, has_drivers)) => continue,
-                    Err(RecvError::Closed) => return,
+                    Err(RecvError::Closed) => return Ok(()),
                     _ => {}
                 },
             }
@@ -126,9 +127,10 @@ impl Task {
                 < CALLS_MAX
             {
                 self.last.insert(uid.clone(), LastJob { sort, driver, revision: None, backoff, retry_at: now });
-                let work = self.executor.clone().execute(job);
+                let span = tracing::info_span!("volume", resource = %job.about.resource.plural, name = %job.about.key);
+                let work = tasks::inherit(self.executor.clone().execute(job).instrument(span));
                 self.running.spawn(async move {
-                    let changed = supervise::catch_panic_async("drivers", &uid, work).await.unwrap_or(false);
+                    let changed = supervise::catch_panic_async("csi", &uid, work).await.unwrap_or(false);
                     (uid, changed)
                 });
             }
@@ -156,7 +158,9 @@ impl Executor {
         };
         let before = self.client.revision();
         for write in writes {
-            match self.write(&about, write).await {
+            let written = self.write(&about, write).await;
+            skiff_manager::report_write(&about.key, written.as_ref().err().map(Box::as_ref));
+            match written {
                 Ok(()) => {}
                 // A concurrent write won; the next pass decides again.
                 Err(status) if matches!(status.code(), 404 | 409) => return false,
@@ -175,7 +179,7 @@ impl Executor {
         // Drivers are not fenced by term, so confirm leadership first. Otherwise a partitioned or paused server could
         // detach a volume based on a stale view.
         let store = self.leading.api.store();
-        let has_quorum = store.barrier().await.is_ok();
+        let has_quorum = store.barrier().await.inspect_err(|error| tasks::report_item_error(error)).is_ok();
         if !has_quorum || store.leadership().borrow().term != self.leading.term {
             return Err(DriverError::uncertain("this server is no longer the leader".into()));
         }

@@ -207,7 +207,7 @@ async fn apply_in_order(
         match apply_report(api, node.to_owned(), message).await {
             Ok(Some(response)) => send(to_agent, response).await?,
             Ok(None) => {}
-            Err(NodeApiError::Rejected(why)) => tracing::info!("rejected a node report: {why}"),
+            Err(NodeApiError::Rejected(why)) => tracing::info!(node, "rejected a node report: {why}"),
             // The agent resends everything after reconnecting.
             Err(error) => return Err(error.into()),
         }

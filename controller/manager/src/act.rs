@@ -2,6 +2,7 @@
 //! leader term.
 
 use crate::events::record_once;
+use crate::failures::{is_missing_permission, is_rejection, report_write};
 use crate::runner::Outcome;
 use crate::term::LeaderContext;
 use base64::Engine as _;
@@ -71,6 +72,12 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
                 };
                 if is_reported {
                     rejection.get_or_insert_with(|| status.message.clone());
+                } else if is_rejection(&status) && status.code != 404 && !matches!(action, Action::Sign { .. }) {
+                    // A rejection of `Sign` can quote the token.
+                    tracing::info!(%key, "a write was rejected: {}", status.message);
+                }
+                if !is_reported || is_missing_permission(&status) {
+                    report_write(key, Some(&status));
                 }
                 failure = Some(status);
             }
@@ -78,13 +85,11 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
     }
     if let Some(status) = &failure {
         writing.failed_plans.fetch_add(1, Ordering::Relaxed);
-        match status.reason.as_str() {
-            // The service account's role lacks a permission.
-            "Forbidden" => tracing::warn!(controller = name, %key, "write forbidden: {}", status.message),
-            _ => tracing::debug!(controller = name, %key, "a write failed, planning again: {}", status.message),
-        }
+        tracing::debug!(code = status.code, reason = status.reason, "a write failed; planning again");
         // Wait for the view to show concurrent writes, and any write that succeeded despite an error.
         revision = revision.max(leading.api.store().revision());
+    } else {
+        report_write(key, None);
     }
     if let Some(why) = rejection {
         revision = revision.max(report_rejection(writing, key, &why).await);
@@ -164,15 +169,6 @@ async fn act_in_turn<'a>(
         revision = revision.max(result.map_err(|status| (action, status))?);
     }
     Ok(revision)
-}
-
-/// Whether the object itself was rejected, as opposed to a conflict, a server error or a terminating namespace.
-fn is_rejection(status: &Status) -> bool {
-    let causes = status.details.iter().flat_map(|details| &details.causes);
-    let ends = causes.into_iter().any(|cause| cause["reason"] == "NamespaceTerminating");
-    // A failed webhook call counts as a rejection.
-    let is_webhook_failure = status.code == 500 && status.message.contains("failed calling webhook");
-    is_webhook_failure || (400..500).contains(&status.code) && !matches!(status.code, 409 | 429) && !ends
 }
 
 fn kind(leading: &LeaderContext, resource: &Resource) -> Result<Arc<Kind>, Status> {

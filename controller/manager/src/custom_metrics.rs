@@ -1,6 +1,7 @@
 //! Leader task that polls the metrics and scale data needed by HPAs and PDBs.
 
 use crate::term::LeaderContext;
+use skiff_daemon::tasks::TaskResult;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// Interval between checks for new queries.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(leading: LeaderContext) {
+pub async fn run(leading: LeaderContext) -> TaskResult {
     let mut revision = leading.view.revision.clone();
     let (mut active, mut at) = (BTreeSet::new(), Instant::now());
     loop {
@@ -20,8 +21,8 @@ pub async fn run(leading: LeaderContext) {
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
         // With no active queries, only a cluster change can add one.
-        if active.is_empty() && revision.changed().await.is_err() {
-            return;
+        if active.is_empty() {
+            revision.changed().await?;
         }
     }
 }

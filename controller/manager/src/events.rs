@@ -7,9 +7,10 @@ use skiff_apiserver::{Client, PatchType};
 use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
 use std::sync::{Mutex, PoisonError};
+use tracing::field::display;
 
 /// Reasons of the events of a failover or an eviction. They are logged too, because events expire.
-const LOGGED: [&str; 3] = ["SpareCreated", "SpareRemoved", "TaintManagerEviction"];
+const LOGGED: [&str; 4] = ["Preempted", "SpareCreated", "SpareRemoved", "TaintManagerEviction"];
 
 /// Correlates the events of one leadership term: duplicates are counted, and floods about one object are dropped.
 #[derive(Default)]
@@ -20,9 +21,6 @@ pub struct Recorder {
 impl Recorder {
     /// Writes an event. Failures are not retried.
     pub async fn record(&self, client: &Client, note: &EventNote, source: &str) {
-        if LOGGED.contains(&note.reason) {
-            tracing::info!(kind = &*note.kind, name = %note.key, "{}", note.message);
-        }
         let about = EventKey {
             uid: note.uid.clone(),
             name: note.key.name.clone(),
@@ -35,9 +33,24 @@ impl Recorder {
             let mut events = self.correlated.lock().unwrap_or_else(PoisonError::into_inner);
             events.take(about, note.message.clone(), now_ms)
         };
+
+        log(note, correlated.as_ref().is_some_and(|event| event.count == 1));
         if let Some(correlated) = correlated {
             write(client, note, source, correlated).await;
         }
+    }
+}
+
+/// An event states a decision and its reason. The default level shows failovers, evictions, and each warning once.
+fn log(note: &EventNote, is_new: bool) {
+    let EventNote { kind, key, reason, message, .. } = note;
+    let pod = (kind == "Pod").then_some(display(key));
+    let name = pod.is_none().then_some(display(key));
+
+    if LOGGED.contains(reason) || note.warning && is_new {
+        tracing::info!(kind = &**kind, pod, name, reason, "{}", message.replace('\n', " "));
+    } else {
+        tracing::debug!(kind = &**kind, pod, name, reason, "{}", message.replace('\n', " "));
     }
 }
 

@@ -27,6 +27,7 @@ mod act;
 mod counts;
 mod custom_metrics;
 mod events;
+mod failures;
 mod follow;
 pub mod leadership;
 mod metrics;
@@ -38,6 +39,7 @@ mod worker;
 
 pub use counts::Counts;
 pub use events::{Recorder, write_event};
+pub use failures::{is_rejection, report_write};
 pub use follow::follow;
 pub use leadership::{Candidate, LivenessSender};
 pub use metrics::metrics;

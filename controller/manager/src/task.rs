@@ -6,6 +6,7 @@ use crate::runner::Outcome;
 use crate::term::LeaderContext;
 use crate::worker::{NeedsResync, WRITES_MAX, Worker};
 use skiff_daemon::clock::ClockSteps;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_reconcile::Controller;
 use skiff_view::{Changes, Key};
 use std::time::Duration;
@@ -28,15 +29,12 @@ struct Task {
 }
 
 /// Runs one controller while this server is leader.
-pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) {
+pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) -> TaskResult {
     let mut clock = ClockSteps::subscribe();
     let mut changes_rx = leading.changes.subscribe();
     let mut revision = leading.view.revision.clone();
-    // Wait until the view includes all writes from before this term.
-    let from = leading.from_revision.max(1);
-    if revision.wait_for(|r| *r >= from).await.is_err() {
-        return;
-    }
+    leading.wait_for_view().await?;
+
     let (reporter, counts) = Reporter::begin(controller.name());
     let environment = leading.api.outside().clone();
     let worker = Worker::new(controller, leading, WRITES_MAX, counts);
@@ -48,7 +46,7 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) {
                 Ok(changes) => task.on_changes(&changes),
                 Err(TryRecvError::Lagged(_)) => task.resync_all(),
                 Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Closed) => return,
+                Err(TryRecvError::Closed) => return Ok(()),
             }
         }
         while let Some(written) = task.writes.try_join_next() {
@@ -75,10 +73,10 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) {
             received = changes_rx.recv() => match received {
                 Ok(changes) => task.on_changes(&changes),
                 Err(RecvError::Lagged(_)) => task.resync_all(),
-                Err(RecvError::Closed) => return,
+                Err(RecvError::Closed) => return Ok(()),
             },
             Some(written) = task.writes.join_next() => task.wrote(written),
-            changed = revision.changed(), if task.worker.is_waiting() => if changed.is_err() { return },
+            changed = revision.changed(), if task.worker.is_waiting() => changed?,
             () = sleep_until(due) => if Instant::now() >= task.resync { task.resync_all() },
         }
     }
@@ -102,10 +100,10 @@ impl Task {
     fn plan(&mut self) -> bool {
         let (work, more) = self.worker.plan();
         for work in work {
-            self.writes.spawn(async move {
+            self.writes.spawn(tasks::inherit(async move {
                 let outcome = work.execute().await;
                 (work.key, outcome)
-            });
+            }));
         }
         more
     }

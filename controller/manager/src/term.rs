@@ -27,6 +27,11 @@ pub struct LeaderContext {
 }
 
 impl LeaderContext {
+    /// Waits until the view includes all writes from before this term. Fails if the store has stopped.
+    pub async fn wait_for_view(&self) -> Result<(), watch::error::RecvError> {
+        self.view.revision.clone().wait_for(|revision| *revision >= self.from_revision.max(1)).await.map(drop)
+    }
+
     /// An API client that acts as a controller's service account and is fenced by this term.
     pub fn client(&self, account: &str) -> Client {
         let user = match account {

@@ -10,6 +10,7 @@ use skiff_api::bug;
 use skiff_daemon::supervise;
 use skiff_reconcile::{Action, Context, Controller, Plan};
 use skiff_view::{Changes, Key};
+use tracing::Instrument as _;
 
 /// Keys planned in one batch before the task reads changes again and yields.
 const PLANS_AT_ONCE: usize = 32;
@@ -43,7 +44,9 @@ impl Work {
     /// latest state.
     pub async fn execute(&self) -> Outcome {
         let (name, key) = (self.writing.controller.name(), &self.key);
-        let outcome = supervise::catch_panic_async(name, key, execute_plan(&self.writing, key, &self.actions)).await;
+        let writes =
+            execute_plan(&self.writing, key, &self.actions).instrument(tracing::debug_span!("reconcile", %key));
+        let outcome = supervise::catch_panic_async(name, key, writes).await;
         outcome.unwrap_or_else(|_| Outcome { revision: self.writing.leading.api.store().revision(), failed: true })
     }
 }
@@ -132,9 +135,11 @@ impl Worker {
                 continue;
             };
             if actions.is_empty() {
+                tracing::trace!(%key, ?again_at, "nothing to change");
                 self.runner.settled(&key, again_at, self.now());
                 continue;
             }
+            tracing::debug!(%key, actions = actions.len(), revision = view.revision, "the state differs from the desired one");
             self.runner.start_writes(&key, again_at);
             work.push(Work { writing: self.writing.clone(), key, actions });
         }

@@ -32,6 +32,7 @@ mod config;
 mod disk;
 mod error;
 mod group;
+mod injected;
 mod kv;
 mod lock;
 mod machine;

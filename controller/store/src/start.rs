@@ -27,6 +27,7 @@ use crate::snapshots::{incoming, outgoing};
 use crate::types::*;
 use anyhow::Context as _;
 use rand::RngExt as _;
+use skiff_daemon::tasks::Tasks;
 use skiff_proto::store as pb;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -34,6 +35,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 const TICK: Duration = Duration::from_millis(25);
 /// Heartbeats every 100 ms; an election timeout of 500 to 1000 ms.
@@ -87,23 +89,35 @@ impl Store {
         driver::start(shared.clone(), replica, log, wakes, outbox, TICK, claim)
             .context("starting the store's threads")?;
         let store = Store::from_replica(shared.clone(), transport.clone(), config.limits);
-        tokio::spawn(transport::deliver_proposals(shared, transport, store.stopped()));
+
+        // These are never cancelled: they respond to pending requests when the member stops, and then finish.
+        let draining = Tasks::until(&CancellationToken::new(), store.clone());
+        draining.spawn("store-proposals", move |store| {
+            transport::deliver_proposals(shared.clone(), transport.clone(), store.stopped())
+        });
         if let Some(listener) = config.listener {
-            store.serve_peers(listener, config.tls)?;
+            store.serve_peers(&draining, listener, config.tls)?;
         }
+
+        let tasks = Tasks::until(store.stop_token(), store.clone());
+        tasks.spawn("store-promotion", reconfigure::auto_promote);
+        tasks.spawn("store-removal", membership::stop_when_removed);
+        tasks.spawn("store-leases", maintenance::expire_leases);
+        tasks.spawn("store-compaction", maintenance::compact_and_enforce_quota);
+        tasks.spawn("store-disk", maintenance::transfer_leadership_when_full);
+        tasks.spawn("store-announce", move |store| membership::announce(store, data.member.clone(), bound));
         if bound {
-            tokio::spawn(discovery::run(store.clone(), config.contact_host));
+            tasks.spawn("store-discovery", move |store| discovery::run(store, config.contact_host.clone()));
         }
-        tokio::spawn(reconfigure::auto_promote(store.clone()));
-        tokio::spawn(membership::stop_when_removed(store.clone()));
-        tokio::spawn(maintenance::expire_leases(store.clone()));
-        tokio::spawn(maintenance::compact_and_enforce_quota(store.clone()));
-        tokio::spawn(maintenance::transfer_leadership_when_full(store.clone()));
-        tokio::spawn(membership::announce(store.clone(), data.member, bound));
         Ok(store)
     }
 
-    fn serve_peers(&self, listener: std::net::TcpListener, tls: Option<PeerTls>) -> anyhow::Result<()> {
+    fn serve_peers(
+        &self,
+        tasks: &Tasks<Store>,
+        listener: std::net::TcpListener,
+        tls: Option<PeerTls>,
+    ) -> anyhow::Result<()> {
         use tonic::service::interceptor::InterceptedService;
         use tonic::transport::Server;
         let mut server = Server::builder().tcp_nodelay(true);
@@ -115,7 +129,7 @@ impl Store {
             .max_encoding_message_size(64 << 20);
         let service = InterceptedService::new(service, members_only);
         let mut stopped = self.stopped();
-        tokio::spawn(async move {
+        tasks.spawn_once("store-listener", async move {
             let stop = async move {
                 let _ = stopped.wait_for(|s| *s).await;
             };
@@ -127,9 +141,7 @@ impl Store {
                     serving.serve_with_incoming_shutdown(incoming, stop).await
                 }
             };
-            if let Err(e) = result {
-                tracing::error!("the peer listener failed: {e}");
-            }
+            result.context("serving the other members")
         });
         Ok(())
     }

@@ -27,8 +27,8 @@ impl AdmissionChain {
         let Converter { context, reach, metrics } = converter.clone();
         let optional = OptionalPlugins::load(&context.config.admission)?;
         let (webhooks, policies) = (Webhooks::default(), Policies::default());
-        tokio::spawn(webhooks.clone().follow(context.store.clone()));
-        tokio::spawn(policies.clone().follow(context.store.clone()));
+        context.spawn_cache("webhook-cache", &webhooks, Webhooks::follow);
+        context.spawn_cache("admission-policy-cache", &policies, Policies::follow);
         Ok(AdmissionChain { context, reach, metrics, authorizer, converter, optional, webhooks, policies })
     }
 }

@@ -22,7 +22,7 @@ impl Aggregator {
     /// Starts the watch of APIServices.
     pub fn start(context: Arc<Context>, reach: Dialer) -> Aggregator {
         let services = ApiServices::default();
-        tokio::spawn(services.clone().follow(context.store.clone()));
+        context.spawn_cache("api-service-cache", &services, ApiServices::follow);
         let (documents, front_proxy, answers) = Default::default();
         Aggregator { context, reach, services, documents, front_proxy, answers }
     }

@@ -7,6 +7,7 @@ use super::documents::{AggregatedGroup, DocumentMap, GroupDocuments};
 use crate::endpoints;
 use futures_util::future::join_all;
 use skiff_api::aggregation::{self, ApiService};
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Refreshes the documents periodically and whenever the APIServices change.
-pub async fn refresh_documents(aggregator: Arc<Aggregator>) {
+pub async fn refresh_documents(aggregator: Arc<Aggregator>) -> TaskResult {
     let mut changes = aggregator.services.changes();
     loop {
         changes.mark_unchanged();
@@ -30,7 +31,7 @@ pub async fn refresh_documents(aggregator: Arc<Aggregator>) {
         let wait = if fresh.values().all(Option::is_some) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         aggregator.documents.replace(fresh);
         tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
+            changed = changes.changed() => changed?,
             () = tokio::time::sleep(wait), if !is_idle => {}
         }
     }

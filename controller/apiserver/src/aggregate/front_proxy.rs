@@ -7,6 +7,7 @@
 use crate::storage::objects::ObjectStore;
 use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
 use skiff_store::{Compare, KeyRange, Op, RangeRequest, Txn};
 use std::sync::Arc;
@@ -57,15 +58,14 @@ impl FrontProxy {
     }
 
     /// Adds the front proxy CA to the listener's trust roots, once the store is readable.
-    pub async fn add_to_trust(self, store: ObjectStore, trust: Trust) {
+    pub async fn add_to_trust(self, store: ObjectStore, trust: Trust) -> TaskResult {
         loop {
             let known = match self.credentials(&store).await {
                 Ok(credentials) => trust.set_proxy_cas(&credentials.authority).map_err(|error| error.to_string()),
                 Err(status) => Err(status.message),
             };
-            match known {
-                Ok(()) => return,
-                Err(why) => tracing::debug!("front proxy CA is not available yet: {why}"),
+            if tasks::report(known.map_err(|why| format!("loading the front proxy CA: {why}"))).is_some() {
+                return Ok(());
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -4,6 +4,7 @@
 use super::availability::{BACKOFF_MAX, BACKOFF_MIN, PROBE_INTERVAL, Probers, kind};
 use super::front_proxy;
 use crate::auth::remote;
+use crate::background::report_round;
 use crate::client::{Client, PatchType};
 use crate::cluster_info;
 use crate::verbs::delete_options::DeleteOptions;
@@ -11,6 +12,7 @@ use skiff_api::aggregation::{self, ApiService};
 use skiff_api::kinds::{self, Kind};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_identity::Trust;
 use skiff_json::{Value, json};
 
@@ -37,7 +39,7 @@ async fn ensure(client: &Client, kind: &Kind, service: Value) -> Result<(), Stat
 }
 
 /// Runs the controller while this server is the leader.
-pub async fn run(client: Client) {
+pub async fn run(client: Client) -> TaskResult {
     let state = client.state.clone();
     let mut leadership = state.store.store().leadership();
     let (mut services, mut definitions) = (state.aggregator.services.changes(), state.definitions.changes());
@@ -58,7 +60,7 @@ pub async fn run(client: Client) {
         let wait = if succeeded { PROBE_INTERVAL } else { backoff };
         backoff = if succeeded { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
         tokio::select! {
-            changed = leadership.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => changed?,
             Ok(()) = services.changed() => {}
             Ok(()) = definitions.changed() => {}
             () = tokio::time::sleep(wait) => {}
@@ -76,11 +78,7 @@ async fn reconcile_once(client: &Client) -> bool {
         sync_crd_services(client).await?;
         cluster_info::publish(client).await
     };
-    let done: Result<(), Status> = done.await;
-    if let Err(status) = &done {
-        tracing::debug!(%status, "failed to reconcile APIServices or the extension authentication ConfigMap; retrying");
-    }
-    done.is_ok()
+    report_round("reconciling APIServices and the cluster's ConfigMaps", done.await).is_some()
 }
 
 /// Creates and deletes APIServices to match the groups of CRDs.

@@ -7,6 +7,7 @@ use skiff_api::aggregation::{self, ApiService};
 use skiff_api::status::Status;
 use skiff_daemon::metrics::{family, labels};
 use skiff_daemon::recorded::Counter;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,9 +59,9 @@ pub struct ApiServices {
 
 impl ApiServices {
     /// Watches the store until it stops.
-    pub async fn follow(self, store: ObjectStore) {
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
         let prefix = keys::prefix_of("apiregistration.k8s.io", "apiservices");
-        tokio::join!(self.table.clone().follow(store, prefix), self.notify_changes());
+        tokio::join!(self.table.clone().follow(store, prefix), self.notify_changes()).0
     }
 
     async fn notify_changes(&self) {

@@ -2,6 +2,7 @@
 
 use super::queue::{DroppedEvents, Line};
 use crate::dialer::{Dialer, ReloadingEndpoint, WebhookRequest};
+use skiff_daemon::tasks::{self, TaskResult};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
@@ -26,7 +27,7 @@ pub struct Delivery {
 
 impl Delivery {
     /// Sends batches until the queue closes.
-    pub async fn run(mut self, dialer: Dialer) {
+    pub async fn run(mut self, dialer: Dialer) -> TaskResult {
         while let Some(first) = self.lines.recv().await {
             let batch = gather(&mut self.lines, first).await;
             let body = list(&batch).into();
@@ -39,11 +40,13 @@ impl Delivery {
                     Some(delay) => tokio::time::sleep(*delay).await,
                     None => {
                         self.lost.add(batch.len() as u64, &error.why);
+                        tasks::report_item_error(&format_args!("sending audit events: {}", error.why));
                         break;
                     }
                 }
             }
         }
+        Ok(())
     }
 }
 

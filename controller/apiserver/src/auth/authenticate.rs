@@ -17,6 +17,7 @@ use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use std::sync::Arc;
+use subtle::ConstantTimeEq as _;
 
 /// The sources of identity besides client certificates and the cluster's own tokens.
 pub struct Authenticator {
@@ -35,7 +36,7 @@ impl Authenticator {
         let trusted = IssuerSettings::load(config)?;
         let token_webhook = TokenWebhook::load(&config.authentication)?;
         let issuers = Issuers::default();
-        issuers.activate(config, trusted);
+        issuers.activate(config, trusted, &context.tasks().with(()));
         Ok(Authenticator { context, reach, token_file, issuers, token_webhook })
     }
 }
@@ -197,7 +198,7 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
     let expired = is_expired(&object, auth.context.now());
     let usable = meta::str_at(&object, &["type"]) == "bootstrap.kubernetes.io/token"
         && data("token-id") == id
-        && constant_time_eq(&data("token-secret"), secret)
+        && bool::from(data("token-secret").as_bytes().ct_eq(secret.as_bytes()))
         && data("usage-bootstrap-authentication") == "true"
         && !expired
         && !meta::is_being_deleted(&object);
@@ -224,11 +225,6 @@ fn is_expired(secret: &Value, now: Timestamp) -> bool {
         Some(text) => text.parse::<Timestamp>().map_or(true, |until| until <= now),
         None => true,
     }
-}
-
-/// Constant-time string comparison.
-fn constant_time_eq(a: &str, b: &str) -> bool {
-    a.len() == b.len() && a.bytes().zip(b.bytes()).fold(0, |acc, (x, y)| acc | (x ^ y)) == 0
 }
 
 /// The user in a client certificate: the common name, with organizations as groups.

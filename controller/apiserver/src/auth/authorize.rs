@@ -28,10 +28,10 @@ pub struct AuthorizerChain {
 impl AuthorizerChain {
     /// Loads the configuration and starts the watches that fill the caches.
     pub fn start(context: Arc<Context>, reach: Dialer) -> anyhow::Result<AuthorizerChain> {
-        let authorizers = Authorizers::load(&context.config.authorizers)?;
+        let authorizers = Authorizers::load(&context.config.authorizers, &context.tasks().with(()))?;
         let (policy, pods) = (PolicyCache::default(), PodGraphCache::default());
-        tokio::spawn(policy.clone().follow(context.store.clone()));
-        tokio::spawn(pods.clone().follow(context.store.clone()));
+        context.spawn_cache("rbac-cache", &policy, PolicyCache::follow);
+        context.spawn_cache("node-authorizer-cache", &pods, PodGraphCache::follow);
         Ok(AuthorizerChain { context, reach, authorizers, policy, pods, last_modes: LastModes::default() })
     }
 }

@@ -10,6 +10,7 @@ use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::meta;
 use skiff_api::reads;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::collections::HashMap;
 
@@ -113,8 +114,8 @@ impl PodGraphCache {
         self.0.is_synced()
     }
 
-    pub async fn follow(self, store: ObjectStore) {
-        self.0.follow(store, keys::prefix_of("", "pods")).await;
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
+        self.0.follow(store, keys::prefix_of("", "pods")).await
     }
 
     /// Namespace and name of the PVCs that the node's pods use.

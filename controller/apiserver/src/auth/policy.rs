@@ -8,6 +8,7 @@ use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use std::sync::Arc;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -46,8 +47,8 @@ impl PolicyCache {
     }
 
     /// Watches the store until it stops.
-    pub async fn follow(self, store: ObjectStore) {
-        self.policy.follow(store, format!("{}{GROUP}/", keys::ROOT)).await;
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
+        self.policy.follow(store, format!("{}{GROUP}/", keys::ROOT)).await
     }
 
     pub fn decide(&self, user: &UserInfo, attributes: &Attributes) -> Decision {

@@ -7,6 +7,7 @@ use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::custom::{self, Definition};
 use skiff_api::kinds::Kind;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_store::{Compare, CompareOp, CompareTarget, KeyRange, Revision};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -70,10 +71,10 @@ impl CrdCache {
     }
 
     /// Watches the store until it stops, and updates the registry.
-    pub async fn follow(self, store: ObjectStore) {
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
         let prefix = keys::prefix_of(GROUP, RESOURCE);
         let serving = self.clone().serve(store.kinds().clone());
-        tokio::join!(self.table.follow(store, prefix), serving);
+        tokio::join!(self.table.follow(store, prefix), serving).0
     }
 
     async fn serve(self, kinds: Kinds) {

@@ -19,14 +19,16 @@ mod served;
 pub use definitions::CrdCache;
 pub use served::KindMonitor;
 
+use crate::background::report_round;
 use crate::client::Client;
 use cleanup::CrdFinalizers;
 use establish::{BACKOFF_MAX, BACKOFF_MIN, kind};
 use skiff_api::custom::Definition;
+use skiff_daemon::tasks::TaskResult;
 use std::sync::Arc;
 
 /// The CRD controller: establishes CRDs and finalizes deleted ones while this server is the leader.
-pub async fn run(client: Client, definitions: CrdCache) {
+pub async fn run(client: Client, definitions: CrdCache) -> TaskResult {
     let mut leadership = client.state.store.store().leadership();
     let mut changes = definitions.changes();
     let (mut finalizers, mut backoff) = (CrdFinalizers::default(), BACKOFF_MIN);
@@ -39,7 +41,7 @@ pub async fn run(client: Client, definitions: CrdCache) {
         let is_done = establish_all(&client, &all).await;
         backoff = if is_done { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
         tokio::select! {
-            changed = leadership.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => changed?,
             Ok(()) = changes.changed() => backoff = BACKOFF_MIN,
             () = tokio::time::sleep(backoff), if !is_done => {}
         }
@@ -48,13 +50,9 @@ pub async fn run(client: Client, definitions: CrdCache) {
 
 /// Updates the status of all CRDs that are not being deleted. Returns whether all updates succeeded.
 async fn establish_all(client: &Client, all: &[Arc<Definition>]) -> bool {
-    let mut is_done = true;
+    let mut result = Ok(());
     for definition in all.iter().filter(|definition| !definition.is_being_deleted()) {
-        if let Err(status) = establish::update_status(client, definition, all).await {
-            // A write conflict or lost leadership; the next pass retries.
-            tracing::debug!(name = %definition.metadata.name, %status, "failed to update CRD status; retrying");
-            is_done = false;
-        }
+        result = result.and(establish::update_status(client, definition, all).await);
     }
-    is_done
+    report_round("updating the status of a CRD", result).is_some()
 }

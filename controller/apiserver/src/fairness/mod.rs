@@ -6,6 +6,7 @@ mod reconcile;
 pub use reconcile::{ensure, run};
 
 use skiff_daemon::metrics::{self, labels};
+use skiff_daemon::tasks::TaskResult;
 
 use crate::auth::user::UserInfo;
 use crate::http::request::RequestInfo;
@@ -199,7 +200,7 @@ impl Fairness {
     }
 
     /// Watches the store until it stops.
-    pub async fn follow(self, store: ObjectStore) {
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
         let mut reached = self.table.reached();
         let reconfiguring = async {
             // Apply configuration changes to queued requests immediately, without waiting for a new request.
@@ -207,7 +208,7 @@ impl Fairness {
                 self.table.with(|table| drop(self.pool.configured(&table.order)));
             }
         };
-        tokio::join!(self.table.clone().follow(store, format!("{}{GROUP}/", keys::ROOT)), reconfiguring);
+        tokio::join!(self.table.clone().follow(store, format!("{}{GROUP}/", keys::ROOT)), reconfiguring).0
     }
 
     /// The seats of each limited priority level, in the Prometheus text format.

@@ -2,6 +2,7 @@
 //! condition.
 
 use super::Fairness;
+use crate::background::report_round;
 use crate::client::Client;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
@@ -9,6 +10,7 @@ use skiff_api::fairness::{self, GROUP};
 use skiff_api::kinds::{self, Kind};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,7 +59,7 @@ async fn ensure_one(client: &Client, kind: &Kind, object: Value) -> Result<(), S
 }
 
 /// Reconciles the mandatory objects and the conditions while this server is the leader.
-pub async fn run(client: Client, fairness: Fairness) {
+pub async fn run(client: Client, fairness: Fairness) -> TaskResult {
     let state = client.state.clone();
     let mut leadership = state.store.store().leadership();
     let mut changes = fairness.table.reached();
@@ -66,11 +68,14 @@ pub async fn run(client: Client, fairness: Fairness) {
         changes.mark_unchanged();
         let is_ready = state.ready.load(Ordering::Acquire);
         let succeeded = match is_ready && leading.is_leader() {
-            true => reconcile_once(&client.fenced(leading.term)).await.is_ok(),
+            true => {
+                report_round("reconciling flow control objects", reconcile_once(&client.fenced(leading.term)).await)
+                    .is_some()
+            }
             false => is_ready,
         };
         tokio::select! {
-            changed = leadership.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => changed?,
             Ok(()) = changes.changed(), if is_ready => {}
             () = tokio::time::sleep(if succeeded { RESYNC_INTERVAL } else { RETRY_INTERVAL }) => {}
         }

@@ -6,6 +6,7 @@ use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::collections::BTreeMap;
 
@@ -74,8 +75,8 @@ pub struct ServiceRanges(pub(super) WatchCache<Table>);
 
 impl ServiceRanges {
     /// Watches the store until it stops.
-    pub async fn follow(self, store: ObjectStore) {
-        self.0.follow(store, keys::prefix_of(GROUP, "servicecidrs")).await;
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
+        self.0.follow(store, keys::prefix_of(GROUP, "servicecidrs")).await
     }
 
     /// The ranges that are open for allocation. `own` are the configured ones.

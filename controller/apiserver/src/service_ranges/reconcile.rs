@@ -4,6 +4,7 @@
 use super::plan::{self, FINALIZER, Step};
 use super::{DEFAULT_NAME, GROUP, ServiceRanges};
 use crate::allocation;
+use crate::background::report_round;
 use crate::client::Client;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
@@ -11,6 +12,7 @@ use crate::verbs::delete_options::DeleteOptions;
 use skiff_api::kinds::{self, Kind};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -53,7 +55,7 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
 }
 
 /// Runs the controller while this server is the leader.
-pub async fn run(client: Client, ranges: ServiceRanges) {
+pub async fn run(client: Client, ranges: ServiceRanges) -> TaskResult {
     let state = client.state.clone();
     let mut leadership = state.store.store().leadership();
     let mut changes = ranges.0.reached();
@@ -65,17 +67,20 @@ pub async fn run(client: Client, ranges: ServiceRanges) {
         let mut wait = if is_ready { REPAIR_INTERVAL } else { RETRY_INTERVAL };
         if is_ready && leading.is_leader() {
             let client = client.fenced(leading.term);
-            if Instant::now() >= repair_at && repair(&client).await.is_ok() {
-                repair_at = Instant::now() + REPAIR_INTERVAL;
+            let mut repaired = Ok(());
+            if Instant::now() >= repair_at {
+                repaired = repair(&client).await.map(|_| repair_at = Instant::now() + REPAIR_INTERVAL);
             }
-            if !matches!(reconcile_ranges(&client).await, Ok(true)) {
+
+            let reconciled = repaired.and(reconcile_ranges(&client).await);
+            if report_round("reconciling ServiceCIDRs and IPAddresses", reconciled) != Some(true) {
                 wait = RETRY_INTERVAL;
             }
         } else {
             repair_at = Instant::now();
         }
         tokio::select! {
-            changed = leadership.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => changed?,
             Ok(()) = changes.changed(), if is_ready => {}
             () = tokio::time::sleep(wait) => {}
         }

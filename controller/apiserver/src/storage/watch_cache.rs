@@ -7,8 +7,10 @@
 use crate::storage::errors::store_status;
 use crate::storage::keys;
 use crate::storage::objects::{Error as ObjectsError, ObjectStore};
+use anyhow::Context as _;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_store::{EventKind, KeyValue, RangeRequest, Revision, WatchBatch, WatchRequest, Watcher};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -141,44 +143,43 @@ impl<I: Index> WatchCache<I> {
     }
 
     /// Watches the objects under `prefix` until the process exits.
-    pub async fn follow(self, store: ObjectStore, prefix: String) {
-        let mut kinds = store.kinds().subscribe();
+    pub async fn follow(self, store: ObjectStore, prefix: String) -> TaskResult {
+        // Requests wait for the cache, so it retries without backoff.
         loop {
-            kinds.mark_unchanged();
-            let loaded = self.load(&store, &prefix).await;
-            if let Err(error) = &loaded {
-                tracing::debug!("reading {prefix}: {error:#}; trying again");
-            }
-            if let Ok(mut watcher) = loaded {
-                'following: loop {
-                    let batch = tokio::select! {
-                        batch = watcher.next() => batch,
-                        () = self.inner.nudge.notified() => Ok(WatchBatch::default()),
-                        Ok(()) = kinds.changed(), if I::BY_KIND => {
-                            self.inner.reload.notify_one();
-                            continue;
-                        }
-                        () = self.inner.reload.notified() => match self.set_kinds(&store, &prefix).await {
-                            Ok(()) => Ok(WatchBatch::default()),
-                            Err(error) => {
-                                tracing::debug!("failed to reload changed kinds: {error:#}; relisting");
-                                break 'following;
-                            }
-                        },
-                    };
-                    let Ok(batch) = batch else { break 'following };
-                    let mut applied = self.apply(&store, &prefix, &batch);
-                    while let (Ok(()), Some(batch)) = (&applied, watcher.try_next()) {
-                        applied = self.apply(&store, &prefix, &batch);
-                    }
-                    let applied = applied.and_then(|()| self.apply(&store, &prefix, &watcher.progress()));
-                    if let Err(error) = applied {
-                        tracing::debug!("watch of {prefix} failed: {error}; relisting");
-                        break 'following;
-                    }
-                }
-            }
+            tasks::report(self.list_and_watch(&store, &prefix).await.with_context(|| format!("reading {prefix}")));
             tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Returns when the watch ends, as it does after falling behind.
+    async fn list_and_watch(&self, store: &ObjectStore, prefix: &str) -> anyhow::Result<()> {
+        let mut kinds = store.kinds().subscribe();
+        let mut watcher = self.load(store, prefix).await?;
+        tasks::report_success();
+
+        loop {
+            let batch = tokio::select! {
+                batch = watcher.next() => batch,
+                () = self.inner.nudge.notified() => Ok(WatchBatch::default()),
+                Ok(()) = kinds.changed(), if I::BY_KIND => {
+                    self.inner.reload.notify_one();
+                    continue;
+                }
+                () = self.inner.reload.notified() => match self.set_kinds(store, prefix).await {
+                    Ok(()) => Ok(WatchBatch::default()),
+                    Err(error) => {
+                        tracing::debug!("failed to reload changed kinds: {error:#}; relisting");
+                        return Ok(());
+                    }
+                },
+            };
+            let Ok(batch) = batch.inspect_err(|error| tracing::debug!("{error}; relisting")) else { return Ok(()) };
+
+            self.apply(store, prefix, &batch)?;
+            while let Some(batch) = watcher.try_next() {
+                self.apply(store, prefix, &batch)?;
+            }
+            self.apply(store, prefix, &watcher.progress())?;
         }
     }
 

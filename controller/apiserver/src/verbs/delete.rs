@@ -4,6 +4,7 @@ use crate::admission::{Admission, Operation};
 use crate::allocation;
 use crate::call::Call;
 use crate::reply::{List, Reply};
+use crate::request_log;
 use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
@@ -166,7 +167,12 @@ pub async fn delete_one(
                 (encode(&last), last)
             }
         };
-        match commit_step(state, write, bytes, options.dry_run).await? {
+
+        let committed = commit_step(state, write, bytes, options.dry_run).await?;
+        if matches!(committed, Committed::Done(_)) && !options.dry_run {
+            request_log::deletion(call, &object);
+        }
+        match committed {
             Committed::Done(_) if removed && !kind.rules.is_returned_by_deletion() => {
                 let status = Status::deleted(&kind.group, &kind.plural, name, meta::uid(&object));
                 return Ok(Reply::success(status));

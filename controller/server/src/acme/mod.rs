@@ -9,12 +9,15 @@ mod rate_limit;
 mod retry_after;
 mod secrets;
 
+use crate::state::Leader;
 use account::{CONFIG, SYSTEM};
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use rate_limit::OrderLimiter;
 use retry_after::RetryAfter;
+use skiff_api::status::Status;
 use skiff_apiserver::Client;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_fleet::Heartbeats;
 use skiff_manager::LeaderContext;
 use skiff_reconcile::acme::{self, CertificateRequest};
@@ -40,12 +43,12 @@ struct AcmeController {
 }
 
 /// Runs while this server leads.
-pub async fn run(leading: LeaderContext, beats: Arc<Heartbeats>) {
+pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     let mut changes = leading.changes.subscribe();
     let mut controller = AcmeController {
         client: leading.client(MANAGER),
         leading,
-        beats,
+        beats: server.heartbeats.clone(),
         pace: OrderLimiter::default(),
         unwritten: BTreeMap::new(),
     };
@@ -68,7 +71,7 @@ pub async fn run(leading: LeaderContext, beats: Arc<Heartbeats>) {
             Ok(())
         };
         if let Ok(Err(RecvError::Closed)) = timeout(RESYNC_INTERVAL, update).await {
-            return;
+            return Ok(());
         }
     }
 }
@@ -90,6 +93,10 @@ impl AcmeController {
             Ok(Some(renewal)) => return self.pace.rest(key, situation, renewal),
             Ok(None) => (false, format!("the Secret {:?} has a new certificate for {:?}", key.name, wish.hosts)),
             Err(error) => {
+                // Other errors concern one tenant's certificate, and are reported in its events.
+                if error.downcast_ref::<Status>().is_some_and(|status| status.code >= 500) {
+                    tasks::report_item_error(&format_args!("{key}: {error:#}"));
+                }
                 let wait = self.pace.fail(key, situation, &wish.hosts, Timestamp::now());
                 (true, format!("obtaining a certificate for {:?}: {error:#}; retrying in {wait:#}", wish.hosts))
             }

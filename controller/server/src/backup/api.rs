@@ -42,7 +42,10 @@ pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> 
         }
         (Method::POST, NOW) => {
             let (path, summary) = folder::save(shared.clone(), "manual").await.map_err(failed)?;
-            status::publish(&shared).await;
+            if let Err(error) = status::publish(&shared).await {
+                tracing::warn!("other servers do not list the new backup yet: {error:#}");
+                shared.backups.send_modify(|_| ());
+            }
             let (name, warning) = (path.file_name().unwrap_or_default().to_string_lossy(), summary.failure());
             Ok(Json(json!({"name": name, "server": shared.options.name, "path": path, "warning": warning}))
                 .into_response())

@@ -1,6 +1,7 @@
 //! Writes a backup of the running cluster: its keys, a snapshot of the store, and on request images and volumes.
 
-use crate::{ServerState, node_admin};
+use crate::ServerState;
+use crate::nodes::tunnel;
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
 use futures_util::TryStreamExt as _;
@@ -196,7 +197,7 @@ fn copy_volume(
 
 async fn request_volume(shared: Arc<ServerState>, volume: Volume) -> anyhow::Result<Body> {
     let path = format!("/volumes/{}/{}", volume.directory, volume.claim.as_deref().unwrap_or("-/-"));
-    let request = node_admin::request(&shared, &volume.node, http::Request::get(path).body(Body::empty())?);
+    let request = tunnel::request(&shared, &volume.node, http::Request::get(path).body(Body::empty())?);
     let response = tokio::time::timeout(NODE_TIMEOUT, request).await.context("the node did not respond")??;
     if !response.status().is_success() {
         bail!("the node responded with {}", response.status());

@@ -62,6 +62,7 @@ fn expire(shared: &ServerState, series: &Series, latest: &str, summary: &Summary
     let files = list_folder(&schedule.dir)?;
     for old in index.expired(shared, series, &files, &index.folder, latest) {
         std::fs::remove_file(&old.location).with_context(|| format!("deleting {}", old.location))?;
+        tracing::info!(backup = old.location, "deleted an expired backup");
         index.folder.remove(old.name());
     }
     index.save(shared)

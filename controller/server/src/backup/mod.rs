@@ -12,4 +12,4 @@ mod status;
 pub(crate) use api::handle;
 pub use api::{ARCHIVE, BUCKET, NOW, RECOVER, STATUS};
 pub(crate) use scheduled::run;
-pub(crate) use status::metrics;
+pub(crate) use status::{metrics, publish_status};

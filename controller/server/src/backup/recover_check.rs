@@ -1,7 +1,8 @@
 //! Queries the nodes before `skiff recover`. A server that is only cut off from its peers has no quorum either, and
 //! recovering it would create a second cluster.
 
-use crate::{ServerState, node_admin};
+use crate::ServerState;
+use crate::nodes::tunnel;
 use anyhow::Context as _;
 use axum::body::Body;
 use serde::Deserialize;
@@ -47,7 +48,7 @@ pub(super) async fn run(shared: &ServerState) -> Result<Vec<String>, Status> {
 }
 
 async fn query(shared: &ServerState, node: &str) -> anyhow::Result<Survey> {
-    let response = node_admin::request(shared, node, http::Request::get(SURVEY_PATH).body(Body::empty())?).await?;
+    let response = tunnel::request(shared, node, http::Request::get(SURVEY_PATH).body(Body::empty())?).await?;
     Ok(skiff_json::from_slice(&axum::body::to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?)?)
 }
 

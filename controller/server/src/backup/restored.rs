@@ -3,7 +3,8 @@
 //! Both leave a marker file. At the next start the server checks its flags against it, and lets new machines take over
 //! the Nodes of the former servers.
 
-use crate::{Options, ServerState};
+use crate::Options;
+use crate::ServerState;
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -8,6 +8,7 @@ use crate::ServerState;
 use jiff::{SignedDuration, Timestamp};
 use skiff_backup::{Bucket, list_folder};
 use skiff_daemon::clock::ClockSteps;
+use skiff_daemon::tasks::{self, TaskResult};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +18,11 @@ const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
 /// The longest time until a failure is retried.
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 
-pub(crate) async fn run(shared: Arc<ServerState>) {
-    shared.backups.send_modify(|status| status.server.clone_from(&shared.options.name));
-    match shared.options.backup.interval {
-        Some(interval) => drop(tokio::join!(follow_schedule(&shared, interval), report_overdue(&shared))),
-        None => status::publish(&shared).await,
+pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
+    if let Some(interval) = server.options.backup.interval {
+        tokio::join!(follow_schedule(&server, interval), report_overdue(&server));
     }
-    std::future::pending().await
+    Ok(())
 }
 
 async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
@@ -46,6 +45,8 @@ async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
             is_uploaded = uploaded.is_ok();
             error = error.or(uploaded.err().map(|failure| format!("{failure:#}")));
         }
+        tasks::report(error.as_ref().map_or(Ok(()), Err));
+
         let error = error.or(incomplete.clone());
         next = update_status(shared, started, interval, error).await;
         let longest = interval.min(POLL_INTERVAL);
@@ -75,7 +76,6 @@ async fn update_status(
     let new = skiff_backup::ServerStatus { last, deadline, error, ..old.clone() };
     if new != old {
         shared.backups.send_replace(new.clone());
-        status::publish(shared).await;
     }
     if let Some(problem) = new.problem(now).filter(|_| new.error.is_some() && (old.error.is_none() || old.last != last))
     {
@@ -118,6 +118,7 @@ async fn upload(shared: &ServerState, bucket: &Bucket) -> anyhow::Result<()> {
 
     for old in index.expired(shared, &series, &remote, &index.bucket, newest.name()) {
         bucket.delete(old.name()).await?;
+        tracing::info!(backup = old.location, "deleted an expired backup");
         index.bucket.remove(old.name());
     }
     index.save(shared)

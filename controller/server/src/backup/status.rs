@@ -1,11 +1,14 @@
 //! Publishes this server's backup status in the store, as events and as metrics, and reads that of all servers.
 
 use crate::ServerState;
+use anyhow::Context as _;
 use jiff::Timestamp;
 use skiff_backup::{ClusterStatus, ServerStatus, Stored};
 use skiff_daemon::metrics::single;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
+use std::sync::Arc;
 
 /// Followed by the member ID.
 const KEYS: &str = "/skiff/backup/status/";
@@ -17,13 +20,25 @@ fn own(shared: &ServerState) -> ServerStatus {
     ServerStatus { files: files.into_iter().map(on_this_server).collect(), ..shared.backups.borrow().clone() }
 }
 
-/// Shares this server's status with the others. Without a quorum they keep the old one, which becomes overdue.
-pub(super) async fn publish(shared: &ServerState) {
-    let Ok(status) = skiff_json::to_vec(&own(shared)) else { return };
-    let put = shared.store.txn(Txn::of(Op::put(format!("{KEYS}{:x}", shared.store.id()), status)));
-    if let Ok(Err(error)) = tokio::time::timeout(std::time::Duration::from_secs(10), put).await {
-        tracing::debug!("publishing the backup status: {error}");
+/// Shares each change of this server's status with the others. Without a quorum they keep the old one, which becomes
+/// overdue.
+pub(crate) async fn publish_status(server: Arc<ServerState>) -> TaskResult {
+    let mut changes = server.backups.subscribe();
+    if server.options.backup.interval.is_some() {
+        // Keep the status of the last run until the schedule has read the folder.
+        changes.wait_for(|status| status.deadline.is_some()).await?;
     }
+
+    loop {
+        publish(&server).await?;
+        changes.changed().await?;
+    }
+}
+
+pub(super) async fn publish(server: &ServerState) -> anyhow::Result<()> {
+    let put = Op::put(format!("{KEYS}{:x}", server.store.id()), skiff_json::to_vec(&own(server))?);
+    server.store.txn(Txn::of(put)).await.context("publishing the backup status")?;
+    Ok(())
 }
 
 /// Reads local state, so that it works without a quorum.

@@ -16,12 +16,13 @@ mod keyring;
 mod records;
 mod rewrite;
 
-use super::ServerState;
+use crate::ServerState;
 use anyhow::Context as _;
 use decide::{KeyAction, KeySyncInput};
 pub use keyring::KeyManager;
 use keyring::plan_txn;
 use records::{KeyPlan, KeyRecords, ServerKeyRecord};
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_identity::encryption::EncryptionKey;
 use skiff_identity::handover::{self, KeyRequest};
 use skiff_store::{KeyRange, MemberId, Op, Term, Txn, WatchRequest};
@@ -32,30 +33,28 @@ use std::time::Duration;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Runs for the life of the process.
-pub(crate) async fn run(shared: Arc<ServerState>) {
-    let mut task = KeySyncTask { shared, request: None, logged: String::new() };
+pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
+    let mut task = KeySyncTask { shared, request: None };
     loop {
         let range = KeyRange::prefix(records::PREFIX);
-        let Ok(mut watcher) = task.shared.store.watch(WatchRequest { range, ..Default::default() }).await else {
-            // Only a stopped store rejects a watch from the current revision.
-            return;
-        };
+        let mut watcher = task.shared.store.watch(WatchRequest { range, ..Default::default() }).await?;
         let mut leadership = task.shared.store.leadership();
         let mut members = Vec::new();
         loop {
             members.clone_from(&task.members());
-            task.settle(&members).await;
+            let settled = tasks::report(task.settle(&members).await.context("syncing the encryption keys"));
+
             let changed = async {
                 loop {
                     tokio::time::sleep(PERIOD).await;
-                    if task.members() != members || !task.logged.is_empty() {
+                    if task.members() != members || settled.is_none() {
                         return;
                     }
                 }
             };
             tokio::select! {
                 batch = watcher.next() => if batch.is_err() { break },
-                moved = leadership.changed() => if moved.is_err() { return },
+                moved = leadership.changed() => moved?,
                 () = changed => {}
             }
         }
@@ -66,8 +65,6 @@ struct KeySyncTask {
     shared: Arc<ServerState>,
     /// The private key of this server's pending key request.
     request: Option<KeyRequest>,
-    /// The last logged error, which is not repeated until it clears.
-    logged: String,
 }
 
 impl KeySyncTask {
@@ -76,24 +73,9 @@ impl KeySyncTask {
     }
 
     /// Executes actions until none is left or one fails.
-    async fn settle(&mut self, members: &[MemberId]) {
-        loop {
-            match self.step(members).await {
-                Ok(true) => self.logged.clear(),
-                Ok(false) => {
-                    self.logged.clear();
-                    return;
-                }
-                Err(error) => {
-                    let text = format!("{error:#}");
-                    if text != self.logged {
-                        tracing::warn!("syncing the encryption keys: {text}; retrying");
-                        self.logged = text;
-                    }
-                    return;
-                }
-            }
-        }
+    async fn settle(&mut self, members: &[MemberId]) -> anyhow::Result<()> {
+        while self.step(members).await? {}
+        Ok(())
     }
 
     async fn step(&mut self, members: &[MemberId]) -> anyhow::Result<bool> {

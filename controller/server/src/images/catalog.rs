@@ -52,5 +52,8 @@ pub async fn remove(store: &Store, name: &str) -> Result<Option<pb::ImageRecord>
     let txn = Txn { success: vec![Op::delete(key(name))], ..Default::default() };
     let response = store.txn(txn).await.map_err(unavailable)?;
     let Some(OpResponse::Delete { prev, .. }) = response.responses.into_iter().next() else { return Ok(None) };
+    if !prev.is_empty() {
+        tracing::info!(image = name, "removed an image from the catalog");
+    }
     Ok(prev.first().and_then(|kv| pb::ImageRecord::decode(kv.value.clone()).ok()))
 }

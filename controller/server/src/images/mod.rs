@@ -12,24 +12,25 @@ mod registry_api;
 mod replicate;
 mod store;
 
-use super::ServerState;
+use crate::ServerState;
 use replicate::record;
 use skiff_apiserver::Service;
 use skiff_client::transfer;
+use skiff_daemon::tasks::Tasks;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::{Credentials, Digest, ImageName, PullProgress};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-pub use replicate::run as keep;
+pub use replicate::run as replicate;
 pub use store::ServerImages;
 use store::{blocking, rejected};
 
 /// Returns the registry service for the API server, and starts the cleanup of abandoned uploads.
-pub fn registry(shared: &Arc<ServerState>) -> Service {
-    let (registry, service) = registry_api::open(shared);
-    tokio::spawn(async move {
+pub fn registry(tasks: &Tasks<Arc<ServerState>>) -> Service {
+    let (registry, service) = registry_api::open(tasks.context());
+    tasks.with(registry).spawn("registry-uploads", |registry| async move {
         loop {
             tokio::time::sleep(replicate::RESYNC_INTERVAL).await;
             registry.prune(std::time::Instant::now());

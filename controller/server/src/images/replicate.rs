@@ -4,8 +4,10 @@
 use super::blocking;
 use super::catalog::{self, PREFIX};
 use crate::ServerState;
+use anyhow::Context as _;
 use skiff_client::grpc;
 use skiff_client::transfer;
+use skiff_daemon::tasks::TaskResult;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
 use skiff_runtime::ImageStore;
@@ -15,7 +17,6 @@ use skiff_store::{KeyRange, WatchRequest, Watcher};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 /// Resync interval.
@@ -26,36 +27,26 @@ const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for an image lookup on another server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs until `stop`.
-pub async fn run(shared: Arc<ServerState>, stop: CancellationToken) {
-    tokio::select! { () = follow(&shared) => {}, () = stop.cancelled() => {} }
-}
-
-async fn follow(shared: &Arc<ServerState>) {
+pub async fn run(server: Arc<ServerState>) -> TaskResult {
     loop {
-        let range = KeyRange::prefix(PREFIX);
-        match shared.store.watch(WatchRequest { range, ..Default::default() }).await {
-            Ok(watcher) => follow_one(shared, watcher).await,
-            Err(e) => tracing::debug!("watching the image catalog: {e}"),
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        let request = WatchRequest { range: KeyRange::prefix(PREFIX), ..Default::default() };
+        let watcher = server.store.watch(request).await.context("watching the image catalog")?;
+        follow(&server, watcher).await?;
     }
 }
 
 /// Reconciles on catalog changes until the watch closes.
-async fn follow_one(shared: &Arc<ServerState>, mut watcher: Watcher) {
+async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
     loop {
-        match reconcile(shared).await {
-            Ok(()) => {}
-            Err(e) => tracing::debug!("{e}"),
-        }
+        reconcile(server).await?;
+
         let next_look = tokio::time::Instant::now() + RESYNC_INTERVAL;
         loop {
             match tokio::time::timeout_at(next_look, watcher.next()).await {
                 // A progress notification.
                 Ok(Ok(batch)) if batch.events.is_empty() => continue,
                 Ok(Ok(_)) | Err(_) => break,
-                Ok(Err(_)) => return,
+                Ok(Err(_)) => return Ok(()),
             }
         }
     }

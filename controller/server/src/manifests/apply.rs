@@ -45,6 +45,11 @@ pub async fn apply(api: &ApiServer, document: &Document) -> Result<(), Failure> 
     let client = api.client(UserInfo::apiserver()).with_manager(FIELD_MANAGER);
     let how = PatchType::Apply { force: true };
     let applied = client.patch(&kind, namespace(document), meta::name(object), "", how, object).await;
+
+    // Other failures are the document's, and their messages can quote a Secret.
+    if applied.as_ref().err().is_none_or(|status| matches!(status.code, 503 | 504 | 507)) {
+        skiff_manager::report_write(&document.location(""), applied.as_ref().err());
+    }
     applied.map(drop).map_err(|status| rejection(document, &status))
 }
 

@@ -6,12 +6,14 @@ mod apply;
 mod scan;
 
 use crate::ServerState;
+use anyhow::Context as _;
 use apply::Failure;
 use jiff::Timestamp;
 use scan::Stamp;
 use skiff_api::manifest::{self, Document};
 use skiff_api::meta;
 use skiff_apiserver::{ApiServer, UserInfo};
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -146,17 +148,20 @@ async fn emit(api: &ApiServer, server: &str, file: &str, (severity, reason): (&s
 }
 
 /// Runs for the life of the process.
-pub(crate) async fn run(shared: Arc<ServerState>) {
-    let (root, Some(api)) = (shared.files.manifests(), shared.api.get()) else { return };
-    if let Err(error) = std::fs::create_dir_all(&root) {
-        tracing::warn!("cannot create {}: {error}", root.display());
-    }
-    let (mut directory, mut backoff, mut retry_at) = (Directory::default(), POLL_INTERVAL, Instant::now());
+pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
+    let api = shared.api.get().context("the API is not ready")?;
+    let root = shared.files.manifests();
+    std::fs::create_dir_all(&root).with_context(|| format!("creating {}", root.display()))?;
+
+    let mut directory = Directory::default();
+    let mut backoff = POLL_INTERVAL;
+    let mut retry_at = Instant::now();
     loop {
         let root = root.clone();
-        let refreshed = tokio::task::spawn_blocking(move || (directory.refresh(&root), directory)).await;
-        let Ok((is_changed, refreshed)) = refreshed else { return };
+        let (is_changed, refreshed) =
+            tokio::task::spawn_blocking(move || (directory.refresh(&root), directory)).await?;
         directory = refreshed;
+
         if is_changed || Instant::now() >= retry_at {
             let has_progress = directory.apply_pending(api, &shared.options.name).await || is_changed;
             backoff = if has_progress { POLL_INTERVAL } else { (backoff * 2).min(BACKOFF_MAX) };

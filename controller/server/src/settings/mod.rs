@@ -7,6 +7,7 @@
 pub(crate) mod decide;
 mod in_use;
 pub(crate) mod local;
+pub(crate) mod ranges;
 pub(crate) mod sync;
 pub(crate) mod table;
 

@@ -8,10 +8,10 @@ use crate::ServerState;
 use anyhow::Context as _;
 use axum::response::{IntoResponse as _, Response};
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
 use skiff_store::{Compare, KeyRange, Op, RangeRequest, Revision, Txn};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// It is outside the API's keys, so older servers ignore it.
@@ -135,12 +135,10 @@ pub async fn confirm(shared: &ServerState) -> anyhow::Result<bool> {
 }
 
 /// Keeps the local copy current and reports differences, for the life of the process.
-pub async fn follow(shared: Arc<ServerState>) {
+pub async fn follow(shared: Arc<ServerState>) -> TaskResult {
     let mut seen = None;
     loop {
-        if let Err(error) = refresh(&shared, &mut seen).await {
-            tracing::debug!("cannot synchronize the cluster's settings, retrying: {error:#}");
-        }
+        refresh(&shared, &mut seen).await.context("synchronizing the cluster's settings")?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -173,7 +171,7 @@ pub async fn offer(shared: &ServerState) -> anyhow::Result<Values> {
 
 /// Serves `/skiff/admin/settings`: the cluster's values, and where this server differs from them.
 pub async fn handle(shared: &ServerState) -> Result<Response, Status> {
-    if !shared.accepts_joins.load(Ordering::Acquire) {
+    if !*shared.is_ready.borrow() {
         return Err(Status::service_unavailable("this server is starting; try again"));
     }
 

@@ -2,6 +2,7 @@
 //! it. `skiff_timeline` makes the decisions.
 
 mod api;
+pub mod elections;
 mod record;
 mod servers;
 mod stored;

@@ -2,12 +2,15 @@
 
 use super::stored::{self, now_ms};
 use crate::ServerState;
+use crate::state::Leader;
+use anyhow::Context as _;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_fleet::Heartbeats;
 use skiff_manager::LeaderContext;
 use skiff_timeline::{Incident, Observation, Recorder, Write};
 use skiff_view::Changes;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
@@ -25,11 +28,11 @@ struct Outbox {
 }
 
 /// Records the history until the term ends.
-pub async fn run(leading: LeaderContext, shared: Arc<ServerState>, beats: Arc<Heartbeats>) {
+pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     let outbox = Outbox::default();
     tokio::select! {
-        () = record(&leading, &shared, &beats, &outbox) => {}
-        () = store(&shared, leading.term, &outbox) => {}
+        result = record(&leading, &server, &outbox) => result,
+        result = store(&server, leading.term, &outbox) => result,
     }
 }
 
@@ -39,17 +42,18 @@ fn observing<T>(leading: &LeaderContext, beats: &Heartbeats, work: impl FnOnce(&
     work(&Observation { now_ms: now_ms(), view: &view, liveness: &liveness, silence_ms: &silence_ms })
 }
 
-async fn record(leading: &LeaderContext, shared: &ServerState, beats: &Heartbeats, outbox: &Outbox) {
-    let mut revision = leading.view.revision.clone();
-    if revision.wait_for(|revision| *revision >= leading.from_revision).await.is_err() {
-        return;
-    }
-    let (mut changes, ready_ms) = (leading.changes.subscribe(), now_ms());
-    let Ok((_, history)) = stored::read(shared, 0).await else { return };
+async fn record(leading: &LeaderContext, shared: &ServerState, outbox: &Outbox) -> TaskResult {
+    let beats = &shared.heartbeats;
+    leading.wait_for_view().await?;
+
+    let mut changes = leading.changes.subscribe();
+    let ready_ms = now_ms();
+    let (_, history) = stored::read(shared, 0).await.context("reading the timeline")?;
     let mut recorder = observing(leading, beats, |at| Recorder::new(history.into_iter().map(|(_, one)| one), at));
     if let Some(election) = shared.elections.take(leading.term) {
         recorder.elected(&shared.options.name, election, ready_ms);
     }
+
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -62,7 +66,7 @@ async fn record(leading: &LeaderContext, shared: &ServerState, beats: &Heartbeat
                     changes = changes.resubscribe();
                     observing(leading, beats, |at| recorder.resync(at));
                 }
-                Err(RecvError::Closed) => return,
+                Err(RecvError::Closed) => return Ok(()),
             },
             _ = ticks.tick(), if recorder.is_active() => {
                 let tick = |at: &Observation<'_>| stored::with_traffic(shared, |traffic| recorder.tick(at, traffic));
@@ -76,14 +80,13 @@ async fn record(leading: &LeaderContext, shared: &ServerState, beats: &Heartbeat
     }
 }
 
-async fn store(shared: &ServerState, term: u64, outbox: &Outbox) {
+async fn store(shared: &ServerState, term: u64, outbox: &Outbox) -> TaskResult {
     let pending = || outbox.pending.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
         let batch: Vec<Write> = std::iter::from_fn(|| pending().pop_first()).take(BATCH_MAX).collect();
         if batch.is_empty() {
             outbox.filled.notified().await;
-        } else if let Err(error) = stored::write(shared, term, &batch).await {
-            tracing::debug!("storing the timeline failed, retrying: {error}");
+        } else if tasks::report(stored::write(shared, term, &batch).await.context("storing the timeline")).is_none() {
             for (id, incident) in batch {
                 pending().entry(id).or_insert(incident);
             }

@@ -60,7 +60,7 @@ impl ServerProbe {
 /// Returns a server's state, and the connection if it works.
 async fn probe(shared: &ServerState, member: &Member, channel: Option<Channel>) -> (Probed, Option<Channel>) {
     if member.id == shared.store.id() {
-        return (Probed::At(crate::members::progress(shared)), None);
+        return (Probed::At(crate::membership::members::progress(shared)), None);
     }
     let connect = || grpc::with_trust(&member.client_addr, shared.authority.trust(), Some(&shared.own)).ok();
     let Some(channel) = channel.or_else(connect) else { return (Probed::Down, None) };

@@ -7,6 +7,7 @@
 use crate::peers::transport;
 use crate::serving::store::Store;
 use crate::types::MemberId;
+use skiff_daemon::tasks::TaskResult;
 use skiff_proto::store as pb;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -115,10 +116,10 @@ impl Store {
 }
 
 /// Looks for missing members until the store stops.
-pub async fn run(store: Store, contact_host: Option<String>) {
+pub async fn run(store: Store, contact_host: Option<String>) -> TaskResult {
     let mut seen = BTreeSet::new();
     let mut referrals = Vec::new();
-    while !*store.stopped().borrow() && store.failure().borrow().is_none() {
+    while store.failure().borrow().is_none() {
         let mut addresses = store.search_addresses(contact_host.as_deref(), &mut seen);
         if store.leadership().borrow().leader.is_none() {
             addresses.extend(referrals);
@@ -127,11 +128,8 @@ pub async fn run(store: Store, contact_host: Option<String>) {
 
         let exchanges: JoinSet<_> =
             addresses.into_iter().map(|address| store.clone().exchange_addresses(address)).collect();
-        let mut stopped = store.stopped();
-        let round = async { tokio::join!(exchanges.join_all(), tokio::time::sleep(ROUND_INTERVAL)).0 };
-        referrals = tokio::select! {
-            _ = stopped.wait_for(|is_stopped| *is_stopped) => return,
-            known = round => known.concat(),
-        };
+        let (known, ()) = tokio::join!(exchanges.join_all(), tokio::time::sleep(ROUND_INTERVAL));
+        referrals = known.concat();
     }
+    Ok(())
 }

@@ -8,6 +8,8 @@ use crate::lock::lock;
 use crate::raft::replica::{Progress, most_up_to_date};
 use crate::serving::store::Store;
 use crate::types::*;
+use anyhow::Context as _;
+use skiff_daemon::tasks::{self, TaskResult};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -30,23 +32,21 @@ const TRANSFEREE_LAG_MAX: u64 = 1000;
 const QUOTA_CLEAR_PERCENT: usize = 90;
 
 /// Tracks lease TTLs while this member leads, and proposes revoking expired leases.
-pub async fn expire_leases(store: Store) {
+pub async fn expire_leases(store: Store) -> TaskResult {
     let shared = store.shared().clone();
-    let mut stopped = store.stopped();
     let mut leadership = store.leadership();
     loop {
         let now = leadership.borrow_and_update().clone();
         let counting = lock(&shared.lessor).term();
         if !now.is_leader() {
             lock(&shared.lessor).stop();
-            tokio::select! {
-                _ = stopped.wait_for(|s| *s) => return,
-                _ = leadership.changed() => continue,
-            }
+            leadership.changed().await?;
+            continue;
         }
         if counting != Some(now.term) {
             // Applies the grants of earlier leaders first.
-            if store.barrier().await.is_err() || store.term() != now.term {
+            store.barrier().await.context("catching up with the log")?;
+            if store.term() != now.term {
                 continue;
             }
             let machine = shared.read_machine();
@@ -68,7 +68,13 @@ pub async fn expire_leases(store: Store) {
                 .collect();
             let mut failed = false;
             for revocation in revocations {
-                failed |= !matches!(revocation.await, Ok(Ok(_) | Err(Error::LeaseNotFound(_))));
+                match revocation.await? {
+                    Ok(_) | Err(Error::LeaseNotFound(_)) => {}
+                    Err(error) => {
+                        tasks::report_item_error(&format_args!("revoking an expired lease: {error}"));
+                        failed = true;
+                    }
+                }
             }
             if failed {
                 tokio::time::sleep(REVOKE_RETRY_DELAY).await;
@@ -77,7 +83,6 @@ pub async fn expire_leases(store: Store) {
         }
         let wait = next.map_or(Duration::from_secs(60), |at| Duration::from_millis(at.saturating_sub(now_ms).max(1)));
         tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
             _ = leadership.changed() => {}
             () = shared.lessor_changed.notified() => {}
             // Deadlines count time in suspend and timers do not, so the wait is capped.
@@ -87,14 +92,10 @@ pub async fn expire_leases(store: Store) {
 }
 
 /// Compacts old history, and raises or clears the space alarm according to the quota.
-pub async fn compact_and_enforce_quota(store: Store) {
-    let mut stopped = store.stopped();
+pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
     let mut seen = RevisionSamples::default();
     loop {
-        tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(COMPACT_EVERY) => {}
-        }
+        tokio::time::sleep(COMPACT_EVERY).await;
         if !store.leadership().borrow().is_leader() {
             seen = RevisionSamples::default();
             continue;
@@ -115,27 +116,30 @@ pub async fn compact_and_enforce_quota(store: Store) {
             (due, full, eased)
         };
         if let Some(revision) = due {
-            let _ = store.compact(revision, false).await;
+            // A client may have compacted further meanwhile.
+            match store.compact(revision, false).await {
+                Ok(()) | Err(Error::Compacted { .. }) => tracing::debug!(revision, "compacted the history"),
+                Err(error) => tasks::report_item_error(&format_args!("compacting the history: {error}")),
+            }
         }
         if full {
-            let _ = store.alarm(Alarm { member: store.id(), kind: AlarmKind::NoSpace }, true).await;
+            store
+                .alarm(Alarm { member: store.id(), kind: AlarmKind::NoSpace }, true)
+                .await
+                .context("raising the space alarm")?;
         }
         for alarm in eased {
-            let _ = store.alarm(alarm, false).await;
+            store.alarm(alarm, false).await.context("clearing the space alarm")?;
         }
     }
 }
 
 /// Transfers leadership while this member's disk is full. A group tolerates one full disk, but a leader with one
 /// rejects puts. A voter without space does not take over.
-pub async fn transfer_leadership_when_full(store: Store) {
-    let mut stopped = store.stopped();
+pub async fn transfer_leadership_when_full(store: Store) -> TaskResult {
     let mut candidates = TransferCandidates::default();
     loop {
-        tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(DISK_CHECK_INTERVAL) => {}
-        }
+        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
         let full = store.shared().disk_full.load(Ordering::Acquire);
         if !full || !store.leadership().borrow().is_leader() {
             candidates = TransferCandidates::default();

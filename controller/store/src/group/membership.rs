@@ -7,7 +7,9 @@ use crate::peers::keys::{REMOVED, removed};
 use crate::peers::transport;
 use crate::serving::store::{REQUEST_TIMEOUT, Store};
 use crate::types::*;
+use anyhow::Context as _;
 use raft::eraftpb::ConfState;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_proto::store as pb;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -156,20 +158,17 @@ impl Store {
 }
 
 /// Stops a member that finds its own removal in the log; it would otherwise wait for a leader forever.
-pub async fn stop_when_removed(store: Store) {
-    let mut stopped = store.stopped();
+pub async fn stop_when_removed(store: Store) -> TaskResult {
     let mut belonged = false;
     loop {
-        tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
         let belongs = {
             let machine = store.shared().read_machine();
             machine.members.contains_key(&store.id()) || in_conf_state(&machine.conf_state, store.id())
         };
         if belonged && !belongs {
-            return store.shared().fail(removed("its own log"));
+            store.shared().fail(removed("its own log"));
+            return Ok(());
         }
         belonged = belongs;
     }
@@ -183,32 +182,26 @@ fn in_conf_state(conf: &ConfState, id: MemberId) -> bool {
 
 /// Announces this member's name and addresses if they changed with this start. With a `bound` key, always announces its
 /// key hash, and repeats that (see [`reannounce_key`]) because older members may have dropped it.
-pub async fn announce(store: Store, mut this: Member, bound: bool) {
-    let (mut leadership, mut stopped) = (store.leadership(), store.stopped());
+pub async fn announce(store: Store, mut this: Member, bound: bool) -> TaskResult {
+    let mut leadership = store.leadership();
     loop {
-        let led = tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
-            led = tokio::time::timeout(NO_LEADER_TIMEOUT, leadership.wait_for(|l| l.leader.is_some())) => led.map(|led| led.is_ok()),
-        };
-        match led {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(_) => {
-                store.announce_to_peers(&this).await;
-                continue;
-            }
+        let has_leader = leadership.wait_for(|leadership| leadership.leader.is_some());
+        if tokio::time::timeout(NO_LEADER_TIMEOUT, has_leader).await.is_err() {
+            store.announce_to_peers(&this).await;
+            continue;
         }
+
         let trigger = AnnounceTrigger::current(&store);
         if let Some(known) = store.record(this.id) {
             this.learner = known.learner;
             if !bound {
                 this.key_hash = known.key_hash.clone();
             }
-            if (known == this && !bound) || store.submit(0, CommandKind::Member(this.clone())).await.is_ok() {
+            if (known == this && !bound) || submit_record(&store, this.clone()).await {
                 if bound {
-                    reannounce_key(store, this, trigger).await;
+                    reannounce_key(store, this, trigger).await?;
                 }
-                return;
+                return Ok(());
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -234,24 +227,25 @@ impl AnnounceTrigger {
 /// enough: a member that ran an older version during the last announcement has dropped the key, from its snapshots too.
 /// Once upgraded, that member announces its own key, which triggers the others. Announcing a known key changes nothing,
 /// so the exchange terminates.
-async fn reannounce_key(store: Store, this: Member, mut last: AnnounceTrigger) {
-    let mut stopped = store.stopped();
+async fn reannounce_key(store: Store, this: Member, mut last: AnnounceTrigger) -> TaskResult {
     loop {
-        tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
         let now = AnnounceTrigger::current(&store);
         if now == last {
             continue;
         }
         // Takes the other fields from the current record, since an operator may have changed them.
         let Some(known) = store.record(this.id) else { continue };
-        let command = CommandKind::Member(Member { key_hash: this.key_hash.clone(), ..known });
-        if store.submit(0, command).await.is_ok() {
+        if submit_record(&store, Member { key_hash: this.key_hash.clone(), ..known }).await {
             last = now;
         }
     }
+}
+
+/// Returns whether the record was committed.
+async fn submit_record(store: &Store, member: Member) -> bool {
+    let submitted = store.submit(0, CommandKind::Member(member)).await;
+    tasks::report(submitted.context("announcing this member's address and key")).is_some()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::raft::replica::{Input, conf_change, most_up_to_date};
 use crate::serving::store::Store;
 use crate::types::*;
 use raft::eraftpb::ConfChangeType;
+use skiff_daemon::tasks::{self, TaskResult};
 use std::time::Duration;
 
 /// A learner may be promoted once it lags by at most this many entries.
@@ -263,22 +264,11 @@ impl Store {
 }
 
 /// Promotes members that have caught up. Runs on every member, but acts only on the leader.
-pub async fn auto_promote(store: Store) {
+pub async fn auto_promote(store: Store) -> TaskResult {
     let mut leadership = store.leadership();
-    let mut stopped = store.stopped();
     loop {
-        tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
-            led = leadership.wait_for(Leadership::is_leader) => {
-                if led.is_err() {
-                    return;
-                }
-            }
-        }
-        tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
+        leadership.wait_for(Leadership::is_leader).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let ready: Vec<_> = {
             let machine = store.shared().read_machine();
             let learners = machine.conf_state.learners.iter();
@@ -290,8 +280,10 @@ pub async fn auto_promote(store: Store) {
                 steps.push((id, ConfChangeType::AddNode));
             }
         }
-        if !steps.is_empty() {
-            let _ = store.change(&steps).await;
+        if !steps.is_empty()
+            && let Err(error) = store.change(&steps).await
+        {
+            tasks::report_item_error(&format_args!("promoting a learner: {error}"));
         }
     }
 }

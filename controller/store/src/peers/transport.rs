@@ -19,6 +19,7 @@ use crate::types::*;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use raft::eraftpb::Message;
+use skiff_daemon::tasks::TaskResult;
 use skiff_proto::store as pb;
 use skiff_proto::store::peer_client::PeerClient;
 use std::collections::HashMap;
@@ -372,14 +373,21 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const FORWARDS_MAX: usize = 4;
 
 /// Delivers this process's pending commands to the leader, and resends them when the leader changes.
-pub async fn deliver_proposals(shared: Arc<Shared>, transport: Transport, mut stopped: watch::Receiver<bool>) {
+pub async fn deliver_proposals(
+    shared: Arc<Shared>,
+    transport: Transport,
+    mut stopped: watch::Receiver<bool>,
+) -> TaskResult {
     let in_flight = Arc::new(Semaphore::new(FORWARDS_MAX));
     let mut leadership = shared.leadership.subscribe();
     let mut led_by = None;
     let mut timer = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
     loop {
         tokio::select! {
-            _ = stopped.wait_for(|s| *s) => return lock(&shared.pending).fail_all(&crate::error::Error::Stopped),
+            _ = stopped.wait_for(|s| *s) => {
+                lock(&shared.pending).fail_all(&crate::error::Error::Stopped);
+                return Ok(());
+            }
             _ = leadership.changed() => {}
             () = shared.pending_changed.notified() => {}
             _ = timer.tick() => {
@@ -403,7 +411,7 @@ pub async fn deliver_proposals(shared: Arc<Shared>, transport: Transport, mut st
             shared.input(Input::Propose(proposals));
             continue;
         }
-        let Ok(slot) = in_flight.clone().acquire_owned().await else { return };
+        let slot = in_flight.clone().acquire_owned().await?;
         let (shared, channel) = (shared.clone(), transport.channel_to(leader));
         tokio::spawn(async move {
             if !forward(channel, &proposals).await {

@@ -6,6 +6,7 @@
 use crate::command::{Command, CommandKind, Proposal};
 use crate::config::Limits;
 use crate::error::{Error, WatchError};
+use crate::injected;
 use crate::kv::sweep::Hasher;
 use crate::lock::lock;
 use crate::machine::Machine;
@@ -18,10 +19,12 @@ use crate::snapshots::file as snapshot;
 use crate::types::*;
 use bytes::Bytes;
 use rand::RngExt as _;
+use skiff_daemon::tasks::{TaskResult, Tasks};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 /// Election attempts after a leader's connection closes.
 const CAMPAIGN_ATTEMPTS: u64 = 5;
@@ -55,13 +58,16 @@ struct Inner {
     writes: Semaphore,
     reads: mpsc::Sender<oneshot::Sender<Result<u64, Error>>>,
     stopped: watch::Sender<bool>,
+    stop_token: CancellationToken,
 }
 
 impl Store {
     /// Creates the handle for a running replica.
     pub(crate) fn from_replica(shared: Arc<Shared>, transport: Transport, limits: Limits) -> Store {
         let (reads, read_queue) = mpsc::channel(READS_MAX);
-        tokio::spawn(serve_read_index(shared.clone(), read_queue));
+        let stop_token = CancellationToken::new();
+        Tasks::until(&stop_token, ()).spawn_once("store-reads", serve_read_index(shared.clone(), read_queue));
+
         let inner = Inner {
             shared,
             transport,
@@ -70,6 +76,7 @@ impl Store {
             writes: Semaphore::new(WRITES_MAX),
             reads,
             stopped: watch::Sender::new(false),
+            stop_token,
         };
         Store { inner: Arc::new(inner) }
     }
@@ -84,6 +91,7 @@ impl Store {
             let mut leadership = self.leadership();
             let _ = tokio::time::timeout(Duration::from_secs(2), leadership.wait_for(|l| !l.is_leader())).await;
         }
+        self.inner.stop_token.cancel();
         let _ = self.shared().inbox.send(Wake::Stop);
         self.inner.stopped.send_replace(true);
         self.shared().hub.close();
@@ -104,6 +112,11 @@ impl Store {
     /// True once [`Store::stop`] was called.
     pub fn stopped(&self) -> watch::Receiver<bool> {
         self.inner.stopped.subscribe()
+    }
+
+    /// Cancelled just before the member stops, for the tasks that use it.
+    pub fn stop_token(&self) -> &CancellationToken {
+        &self.inner.stop_token
     }
 
     /// This member's id.
@@ -164,6 +177,7 @@ impl Store {
     /// Reads keys. Linearizable unless the request sets `serializable`.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         if request.serializable {
+            injected::check()?;
             return self.shared().read_machine().kv.range(&request);
         }
         self.linearizable(|machine| machine.kv.range(&request)).await?
@@ -184,6 +198,7 @@ impl Store {
 
     /// Reads the state once it includes every write that any member acknowledged before this call.
     pub(crate) async fn linearizable<T>(&self, read: impl Fn(&Machine) -> T) -> Result<T, Error> {
+        injected::check()?;
         let shared = self.shared();
         // Under a read lease, no other member can have acknowledged a write that this one has not seen committed.
         if shared.has_lease() {
@@ -341,6 +356,7 @@ impl Store {
     }
 
     pub(crate) async fn submit(&self, fence: Term, kind: CommandKind) -> Result<TxnResponse, Error> {
+        injected::check()?;
         let shared = self.shared();
         if shared.failed.load(Ordering::Acquire) {
             return Err(Error::Failed(shared.failure.borrow().clone().unwrap_or_default()));
@@ -519,7 +535,10 @@ async fn is_refused(addr: &str) -> bool {
 
 /// Serves all waiting reads with one ReadIndex round. Raft silently drops the request until a new leader has committed
 /// in its term, so it is retried, each time with a new number.
-async fn serve_read_index(shared: Arc<Shared>, mut queue: mpsc::Receiver<oneshot::Sender<Result<u64, Error>>>) {
+async fn serve_read_index(
+    shared: Arc<Shared>,
+    mut queue: mpsc::Receiver<oneshot::Sender<Result<u64, Error>>>,
+) -> TaskResult {
     while let Some(first) = queue.recv().await {
         let mut waiting = vec![first];
         while let Ok(more) = queue.try_recv() {
@@ -555,4 +574,5 @@ async fn serve_read_index(shared: Arc<Shared>, mut queue: mpsc::Receiver<oneshot
             let _ = waiter.send(result.clone());
         }
     }
+    Ok(())
 }

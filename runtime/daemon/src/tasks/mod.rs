@@ -30,6 +30,7 @@ const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
 const STEADY: Duration = Duration::from_secs(60);
 /// A restarted task has recovered once it runs for this long without an error.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
+const ITEM_ERROR_TTL: Duration = Duration::from_secs(20);
 
 pub type TaskResult = anyhow::Result<()>;
 
@@ -41,7 +42,7 @@ tokio::task_local! {
 }
 
 /// A handle to a group of tasks that share a context and stop together.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "dropping the last handle of a new group cancels its tasks"]
 pub struct Tasks<C = ()> {
     context: C,
@@ -49,6 +50,7 @@ pub struct Tasks<C = ()> {
     group: Arc<Group>,
 }
 
+#[derive(Debug)]
 struct Group {
     cancel: CancellationToken,
     tracker: TaskTracker,
@@ -139,7 +141,7 @@ async fn supervise(record: Arc<Record>, mut start: Start) {
             record.succeed();
             return;
         };
-        record.fail(error);
+        record.fail(error, None);
 
         if started.elapsed() > STEADY {
             delay = RESTART_DELAY_MIN;
@@ -195,8 +197,27 @@ pub fn report_success() {
 
 /// The error case of [`report`]. Outside a task, the error is only logged.
 pub fn report_error(error: &dyn Display) {
-    if CURRENT.try_with(|record| record.fail(format!("{error:#}"))).is_err() {
+    record_error(error, None);
+}
+
+/// Like [`report_error`], for one item of a queue. The item may never be retried, so the task also counts as recovered
+/// after 20 s without another error.
+pub fn report_item_error(error: &dyn Display) {
+    record_error(error, Some(Instant::now() + ITEM_ERROR_TTL));
+}
+
+fn record_error(error: &dyn Display, expires: Option<Instant>) {
+    if CURRENT.try_with(|record| record.fail(format!("{error:#}"), expires)).is_err() {
         tracing::warn!("{error:#}");
+    }
+}
+
+/// Makes `work` log and report as part of the current task when it is spawned separately.
+pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    let work = work.in_current_span();
+    match CURRENT.try_with(Arc::clone) {
+        Ok(record) => CURRENT.scope(record, work).left_future(),
+        Err(_) => work.right_future(),
     }
 }
 

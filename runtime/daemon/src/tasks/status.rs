@@ -50,6 +50,8 @@ pub(super) struct Record {
 struct Health {
     state: TaskState,
     since: Instant,
+    /// When a failure ends by itself.
+    expires: Option<Instant>,
     errors: u64,
     last_error: Option<String>,
     /// The last error that was logged as a warning.
@@ -62,8 +64,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Record {
     pub fn register(name: &'static str, subject: &str) -> Arc<Record> {
-        let health =
-            Health { state: TaskState::Running, since: Instant::now(), errors: 0, last_error: None, logged: None };
+        let health = Health {
+            state: TaskState::Running,
+            since: Instant::now(),
+            expires: None,
+            errors: 0,
+            last_error: None,
+            logged: None,
+        };
         let record = Arc::new(Record { name, subject: subject.to_owned(), health: Mutex::new(health) });
         lock(&ERRORS).entry(name).or_default();
 
@@ -73,20 +81,29 @@ impl Record {
         record
     }
 
-    pub fn errors(&self) -> u64 {
-        lock(&self.health).errors
+    fn health(&self) -> MutexGuard<'_, Health> {
+        let mut health = lock(&self.health);
+        if let Some(expired) = health.expires.take_if(|expires| *expires <= Instant::now()) {
+            health.state = TaskState::Running;
+            health.since = expired;
+        }
+        health
     }
 
-    pub fn fail(&self, mut error: String) {
+    pub fn errors(&self) -> u64 {
+        self.health().errors
+    }
+
+    pub fn fail(&self, mut error: String, expires: Option<Instant>) {
         error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
         *lock(&ERRORS).entry(self.name).or_default() += 1;
 
-        let mut health = lock(&self.health);
-        let was_failing = health.state == TaskState::Failing;
-        if !was_failing {
+        let mut health = self.health();
+        if health.state == TaskState::Running {
             health.state = TaskState::Failing;
             health.since = Instant::now();
         }
+        health.expires = expires;
         health.errors += 1;
 
         let is_due = health.logged.as_ref().is_none_or(|(at, logged)| {
@@ -103,7 +120,7 @@ impl Record {
     }
 
     pub fn succeed(&self) {
-        let mut health = lock(&self.health);
+        let mut health = self.health();
         if health.state == TaskState::Running {
             return;
         }
@@ -112,11 +129,12 @@ impl Record {
             tracing::info!("task recovered");
         }
         health.state = TaskState::Running;
+        health.expires = None;
         health.since = Instant::now();
     }
 
     fn status(&self) -> TaskStatus {
-        let health = lock(&self.health);
+        let health = self.health();
         TaskStatus {
             name: self.name.to_owned(),
             subject: self.subject.clone(),

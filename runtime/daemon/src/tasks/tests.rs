@@ -82,3 +82,18 @@ async fn a_group_stops_with_its_last_handle_or_its_token() {
     sleep(STEADY).await;
     assert_eq!((status("until-token"), status("until-drop")), (None, None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_item_error_counts_for_its_parent_task_and_expires() {
+    let tasks = Tasks::new(());
+    tasks.spawn("queue", |()| async {
+        tokio::spawn(inherit(async { report_item_error(&"no quorum") })).await?;
+        pending().await
+    });
+
+    sleep(ITEM_ERROR_TTL / 2).await;
+    assert_eq!(status("queue").unwrap().state, TaskState::Failing);
+
+    sleep(ITEM_ERROR_TTL).await;
+    assert_eq!(status("queue").unwrap().state, TaskState::Running);
+}

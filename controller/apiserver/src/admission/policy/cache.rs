@@ -8,6 +8,7 @@ use skiff_api::admission::mutating::MutatingPolicy;
 use skiff_api::admission::policies::Binding;
 use skiff_api::admission::validating::ValidatingPolicy;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,8 +91,8 @@ pub struct Policies {
 
 impl Policies {
     /// Watches the store until it stops.
-    pub async fn follow(self, store: ObjectStore) {
-        self.tables.follow(store, format!("{}{GROUP}/", keys::ROOT)).await;
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
+        self.tables.follow(store, format!("{}{GROUP}/", keys::ROOT)).await
     }
 
     pub fn now(&self) -> Arc<ActivePolicies> {

@@ -4,11 +4,13 @@
 //! their status.
 
 use super::Policies;
+use crate::background::report_round;
 use crate::client::{Client, Select};
 use skiff_api::admission::typing;
 use skiff_api::kinds::{self, Kind};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,17 +19,17 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Updates the status of each policy whose observed generation is outdated.
-pub async fn reconcile_status(client: Client, policies: Policies) {
+pub async fn reconcile_status(client: Client, policies: Policies) -> TaskResult {
     let Some(kind) = kinds::by_resource("admissionregistration.k8s.io", "v1", "validatingadmissionpolicies") else {
-        return;
+        anyhow::bail!("ValidatingAdmissionPolicies are not served");
     };
     let mut leadership = client.state.store.store().leadership();
     loop {
         let leads = leadership.borrow_and_update().is_leader();
         let before = policies.now();
-        let is_done = !leads || reconcile_once(&client, &kind).await.is_ok();
+        let is_done = !leads || report_round("type-checking policies", reconcile_once(&client, &kind).await).is_some();
         tokio::select! {
-            changed = leadership.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => changed?,
             () = policies.changed(&before) => {}
             () = tokio::time::sleep(RETRY_DELAY), if !is_done => {}
         }

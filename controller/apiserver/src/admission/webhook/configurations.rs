@@ -5,6 +5,7 @@ use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::admission::webhook::Webhook;
 use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,8 +56,8 @@ impl Webhooks {
     }
 
     /// Watches the store until it stops.
-    pub async fn follow(self, store: ObjectStore) {
-        self.0.follow(store, format!("{}admissionregistration.k8s.io/", keys::ROOT)).await;
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
+        self.0.follow(store, format!("{}admissionregistration.k8s.io/", keys::ROOT)).await
     }
 
     /// Waits until the cache has caught up with this store member.

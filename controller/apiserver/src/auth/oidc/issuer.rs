@@ -7,12 +7,12 @@ use super::keys::{KeySet, Token, Verdict};
 use crate::auth::user::UserInfo;
 use crate::dialer::download;
 use skiff_api::meta;
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 
 /// Periodic refresh interval, after which withdrawn keys are no longer accepted.
 const REFRESH: Duration = Duration::from_secs(600);
@@ -29,7 +29,7 @@ pub struct Issuer {
     pub config: IssuerConfig,
     rules: ClaimRules,
     keys: Arc<Keys>,
-    _reading: AbortOnDropHandle<()>,
+    _reading: Tasks,
 }
 
 #[derive(Debug, Default)]
@@ -56,8 +56,9 @@ impl Issuer {
             let set = before.keys.cache.borrow().set.clone();
             keys.cache.send_modify(|cache| cache.set = set);
         }
-        let reading = tokio::spawn(refresh_keys(config.clone(), keys.clone()));
-        Issuer { config, rules, keys, _reading: AbortOnDropHandle::new(reading) }
+        let tasks = Tasks::new(()).about(&config.url);
+        tasks.with((config.clone(), keys.clone())).spawn("oidc-keys", |(config, keys)| refresh_keys(config, keys));
+        Issuer { config, rules, keys, _reading: tasks }
     }
 
     /// Verifies a token that names this issuer, and maps it to a user. `now` is in Unix seconds.
@@ -88,17 +89,14 @@ impl Issuer {
 }
 
 /// Fetches the keys at startup, on demand and periodically.
-async fn refresh_keys(config: IssuerConfig, keys: Arc<Keys>) {
+async fn refresh_keys(config: IssuerConfig, keys: Arc<Keys>) -> TaskResult {
     let mut backoff = BACKOFF_MIN;
     loop {
         let started = Instant::now();
         let read = read(&config).await;
         let has_failed = read.is_err();
-        if let Err(why) = &read
-            && keys.cache.borrow().problem.is_empty()
-        {
-            tracing::warn!(issuer = config.url, %why, "failed to fetch OIDC issuer keys; retrying");
-        }
+        tasks::report(read.as_ref().map_err(|why| format!("failed to fetch OIDC issuer keys: {why}")));
+
         keys.cache.send_modify(|cache| {
             cache.attempts += 1;
             cache.problem = read.as_ref().err().cloned().unwrap_or_default();

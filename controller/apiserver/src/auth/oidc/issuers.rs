@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::config_file;
 use anyhow::{Context as _, bail};
 use skiff_api::validate::FieldError;
+use skiff_daemon::tasks::Tasks;
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// Accepted API versions, which are equivalent.
@@ -111,14 +112,16 @@ impl Issuers {
     }
 
     /// Activates the issuers, and watches the configuration file for changes.
-    pub fn activate(&self, config: &Config, trusted: IssuerSettings) {
+    pub fn activate(&self, config: &Config, trusted: IssuerSettings, tasks: &Tasks) {
         self.replace(trusted);
         if let Some(path) = config.authentication.configuration.clone() {
-            let (issuers, own) = (self.clone(), config.tokens.issuer().to_owned());
-            tokio::spawn(config_file::watch_file(path, move |text| {
-                issuers.replace(IssuerSettings::parse(text, &own)?);
-                Ok(())
-            }));
+            let tasks = tasks.with((self.clone(), config.tokens.issuer().to_owned()));
+            tasks.spawn("authentication-config", move |(issuers, own)| {
+                config_file::watch_file(path.clone(), move |text| {
+                    issuers.replace(IssuerSettings::parse(text, &own)?);
+                    Ok(())
+                })
+            });
         }
     }
 

@@ -6,6 +6,7 @@ use super::access::{AccessWebhook, WebhookConfig};
 use crate::config_file;
 use serde::Deserialize;
 use skiff_api::validate::FieldError;
+use skiff_daemon::tasks::Tasks;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -54,7 +55,7 @@ pub struct Authorizers(Arc<RwLock<AuthorizerChain>>);
 impl Authorizers {
     /// # Errors
     /// The configuration is invalid. The error names the file, the field and the reason.
-    pub fn load(options: &AuthorizerOptions) -> anyhow::Result<Authorizers> {
+    pub fn load(options: &AuthorizerOptions, tasks: &Tasks) -> anyhow::Result<Authorizers> {
         let ordered: AuthorizerChain = match (&options.configuration, &options.webhook) {
             (Some(_), Some(_)) => {
                 anyhow::bail!(
@@ -70,12 +71,13 @@ impl Authorizers {
         };
         let found = Authorizers(Arc::new(RwLock::new(ordered)));
         if let Some(path) = options.configuration.clone() {
-            let shared = found.clone();
-            tokio::spawn(config_file::watch_file(path, move |text| {
-                let ordered = parse(text)?;
-                *shared.0.write().unwrap_or_else(PoisonError::into_inner) = ordered;
-                Ok(())
-            }));
+            tasks.with(found.clone()).spawn("authorization-config", move |shared| {
+                config_file::watch_file(path.clone(), move |text| {
+                    let ordered = parse(text)?;
+                    *shared.0.write().unwrap_or_else(PoisonError::into_inner) = ordered;
+                    Ok(())
+                })
+            });
         }
         Ok(found)
     }

@@ -19,6 +19,7 @@ use crate::storage::objects::ObjectStore;
 use crate::storage::read::Consistency;
 use crate::storage::watch_cache::WatchCache;
 use skiff_api::kinds::Registry;
+use skiff_daemon::tasks::TaskResult;
 use skiff_store::Revision;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +32,8 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub struct SelectorCache(WatchCache<SelectorIndex>);
 
 impl SelectorCache {
-    pub async fn follow(self, store: ObjectStore) {
-        self.0.follow(store, keys::ROOT.to_owned()).await;
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
+        self.0.follow(store, keys::ROOT.to_owned()).await
     }
 
     /// The sorted keys (relative to the object root) that match, and the revision at which they do. `fresh` sets the

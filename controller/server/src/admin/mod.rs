@@ -1,0 +1,63 @@
+//! Routes the administration API under `/skiff/admin/`: backups, debugging, settings, upgrades and key rotation.
+//!
+//! These requests hand out the cluster's keys or run code on every machine, so they need every permission, as the role
+//! `cluster-admin` has. A rule for non-resource URLs is not enough.
+
+mod debug;
+mod relay;
+pub mod upgrade;
+
+use crate::ServerState;
+use crate::backup;
+use crate::credentials::token_keys;
+use crate::settings;
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::BoxFuture;
+use http::{Method, Request, StatusCode};
+use skiff_api::status::Status;
+use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
+use std::sync::Arc;
+
+const PREFIX: &str = "/skiff/admin/";
+
+pub fn service(shared: &Arc<ServerState>) -> Service {
+    Service(Arc::new(AdminService(shared.clone())))
+}
+
+struct AdminService(Arc<ServerState>);
+
+impl ExtraService for AdminService {
+    fn handles(&self, path: &str) -> bool {
+        path.starts_with(PREFIX)
+    }
+
+    fn required_permission(&self, _: &Method, _: &str) -> Option<Permission> {
+        Some(Permission { verb: "*".into(), group: "*".into(), resource: "*".into(), ..Permission::default() })
+    }
+
+    fn error_response(&self, status: &Status) -> Response {
+        error_response(status)
+    }
+
+    fn handle(&self, request: Request<Body>, _: PermissionCheck) -> BoxFuture<'static, Response> {
+        let shared = self.0.clone();
+        Box::pin(async move { route(shared, request).await.unwrap_or_else(|status| error_response(&status)) })
+    }
+}
+
+async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
+    match request.uri().path()[PREFIX.len()..].split('/').next() {
+        Some("backup") => backup::handle(shared, request).await,
+        Some("debug") => debug::handle(&shared, request).await,
+        Some("settings") => settings::sync::handle(&shared).await,
+        Some("token-keys") => token_keys::handle(shared, request).await,
+        Some("upgrade") => upgrade::handle(shared, request).await,
+        _ => Err(Status::failure(404, "NotFound", "this server does not support the request; upgrade it")),
+    }
+}
+
+pub fn error_response(status: &Status) -> Response {
+    let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    (code, axum::Json(status.to_value())).into_response()
+}

@@ -1,0 +1,148 @@
+//! The cluster CA on this server: its trust bundle, its issuing key, and CA rotation.
+//!
+//! ```text
+//!   the step in the store (plan)  ->  every server applies it (this file): files, trust, its certificate, its report
+//!   welcome, heartbeats           ->  every agent does the same
+//!   an administrator's command    ->  the next step, once all have reported this one (rotation)
+//! ```
+//!
+//! The files are written first and suffice for startup: `ca.crt` has the trusted certificates, and `ca.key` the issuing
+//! key, which identifies the issuer among them. A server that crashes during a step therefore resumes it.
+
+mod issuer;
+mod plan;
+mod rotation;
+
+pub use rotation::RotationHandler;
+
+use crate::ServerState;
+use crate::credentials::renew;
+use anyhow::Context as _;
+pub use issuer::{ClusterCa, STEP};
+use issuer::{REPORTS, is_issuer, state_after_step};
+use plan::Rotation;
+use skiff_apiserver::ObjectStore;
+use skiff_daemon::tasks::TaskResult;
+use skiff_store::{KeyRange, Op, RangeRequest, Txn};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// Polling interval for the rotation step, which is a local in-memory read.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Reads a store key from this member's local state.
+async fn read(store: &ObjectStore, key: &str) -> anyhow::Result<Option<bytes::Bytes>> {
+    let request = RangeRequest { range: KeyRange::key(key.to_owned()), serializable: true, ..Default::default() };
+    Ok(store.range(request).await?.kvs.into_iter().next().map(|kv| kv.value.clone()))
+}
+
+/// Applies the cluster's current rotation step, for the life of the process.
+pub async fn follow(server: Arc<ServerState>) -> TaskResult {
+    loop {
+        sync_once(&server).await.context("applying the CA rotation step")?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn sync_once(shared: &ServerState) -> anyhow::Result<()> {
+    let step = read(&shared.objects, STEP).await?.map(|json| skiff_json::from_slice::<Rotation>(&json)).transpose()?;
+    ensure_step(shared, step.as_ref())?;
+    report(shared).await
+}
+
+/// Applies the step if needed, and reissues this server's certificate if its issuer has changed.
+fn ensure_step(shared: &ServerState, step: Option<&Rotation>) -> anyhow::Result<()> {
+    let authority = &shared.authority;
+    let _turn = authority.lock();
+    if let Some(rotation) = step
+        && (rotation.bundle() != authority.bundle() || !is_issuer(&authority.ca(), rotation))
+    {
+        authority.apply_step(shared, rotation)?;
+        crate::state::write_admin_kubeconfig(shared)?;
+    }
+    if skiff_identity::issuer_hash(&shared.own.pair().certificate) != authority.ca().hash().ok() {
+        renew::renew(shared)?;
+        crate::state::write_admin_kubeconfig(shared)?;
+    }
+    Ok(())
+}
+
+/// Records this server's rotation state in the store, after it has taken effect.
+async fn report(shared: &ServerState) -> anyhow::Result<()> {
+    let stance = skiff_identity::trust_fingerprint(&shared.authority.bundle(), &shared.own.pair().certificate);
+    let key = format!("{REPORTS}{:x}", shared.store.id());
+    if read(&shared.objects, &key).await?.as_deref() != Some(stance.as_bytes()) {
+        shared.store.txn(Txn::of(Op::put(key, stance))).await?;
+    }
+    Ok(())
+}
+
+impl ClusterCa {
+    /// Applies a rotation step: the files first, then the trust bundle, then the issuing key.
+    fn apply_step(&self, shared: &ServerState, rotation: &Rotation) -> anyhow::Result<()> {
+        let (pair, ca) = state_after_step(rotation, shared.files.ca()?.key)?;
+        let (bundle, ca) = (pair.certificate.clone(), ca.with_leaf_life(self.leaf_life));
+        shared.files.replace_ca(&pair)?;
+        self.trust.replace(&bundle)?;
+        shared.peer_tls.replace(&crate::state::peer_pem(&bundle, shared.own.pair()))?;
+        *self.issuing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(ca);
+        self.bundle.send_replace(bundle);
+        tracing::info!(step = rotation.step.as_str(), "this server has applied a CA rotation step");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_identity::{Ca, CertPair};
+
+    /// Rotation works when an operator's `ca.crt` has surrounding text or additional CAs.
+    #[test]
+    fn rotation_tolerates_extra_text_in_ca_file() {
+        let (ours, other) = (Ca::generate().unwrap(), Ca::generate().unwrap());
+        let (own, key) = (ours.certificate(), &ours.pair().key);
+        for text in [
+            own.to_owned(),
+            format!("\nIssued for the cluster by its operator\n\n{own}\n\n"),
+            format!("{own}{}", other.certificate()),
+            format!("{}\n{own}", other.certificate()),
+        ] {
+            let current_key = Ca::load(CertPair { certificate: text.clone(), key: key.clone() }).unwrap();
+            let begun = rotation::begin(current_key.certificate()).unwrap();
+            let server = Subject::Server { name: "s1".into(), names: Vec::new(), addresses: Vec::new() };
+            let mut step = begun.clone();
+            let mut key = key.clone();
+            for next in [Some(plan::Step::Issue), Some(plan::Step::Finish), None] {
+                let (pair, ca) = state_after_step(&step, key).unwrap();
+                let shown = ca.issue(&server).unwrap().certificate;
+                assert_eq!(
+                    skiff_identity::trust_fingerprint(&pair.certificate, &shown),
+                    step.stance(),
+                    "{:?} of {text}",
+                    step.step
+                );
+                key = pair.key;
+                if let Some(next) = next {
+                    step = step.next(next).unwrap();
+                }
+            }
+            // An older version started the rotation with the entire file.
+            if current_key.hash().ok() == skiff_identity::hash(&text).ok() {
+                let begun = Rotation { old: text.clone(), ..begun };
+                let (pair, ca) = state_after_step(&begun, ours.pair().key.clone()).unwrap();
+                let shown = ca.issue(&server).unwrap().certificate;
+                assert_eq!(skiff_identity::trust_fingerprint(&pair.certificate, &shown), begun.stance(), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn rejects_step_with_key_of_another_ca() {
+        let (ours, other) = (Ca::generate().unwrap(), Ca::generate().unwrap());
+        let begun = rotation::begin(ours.certificate()).unwrap();
+        assert!(state_after_step(&begun, other.pair().key.clone()).is_err(), "the key belongs to no trusted CA");
+        let new = begun.new_key.clone().unwrap();
+        assert!(state_after_step(&begun, new).is_err(), "of the one that does not issue yet");
+    }
+}

@@ -1,0 +1,290 @@
+//! CertificateSigningRequest controller: signs approved requests for the `kubernetes.io/` signers with the cluster CA,
+//! and deletes old requests.
+//!
+//! Source of the rules: Kubernetes documentation, "Certificates and Certificate Signing Requests", "Kubernetes
+//! signers". A CSR cannot make its holder a node or server: those join with a token and are identified by their keys. A
+//! joined node may only get another certificate for its existing key. This API would reject any other node certificate,
+//! but aggregated API servers and pods that trust the CA would accept it.
+
+use crate::credentials::ca::ClusterCa;
+use crate::credentials::cert_check;
+use crate::state::Leader;
+use jiff::{SignedDuration, Timestamp};
+use skiff_api::status::Status;
+use skiff_api::{base64, kinds, meta};
+use skiff_apiserver::{Client, DeleteOptions, UserInfo};
+use skiff_daemon::tasks::TaskResult;
+use skiff_identity::CsrSubject;
+use skiff_json::{Value, json};
+use skiff_view::{Changes, Key};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::Instant;
+
+const GROUP: &str = "certificates.k8s.io";
+const PLURAL: &str = "certificatesigningrequests";
+const CLIENTS: &str = "kubernetes.io/kube-apiserver-client";
+const KUBELETS: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+const SERVING: &str = "kubernetes.io/kubelet-serving";
+/// The prefix of node user names.
+const NODE: &str = "system:node:";
+const NO_NODE: &str =
+    "subject organization is not system:nodes, or subject common name does not begin with system:node:";
+/// Privileged groups that a client CSR may not claim.
+const RESERVED_GROUPS: [&str; 3] = ["system:masters", "system:nodes", "system:skiff-servers"];
+
+/// The maximum and default certificate lifetime.
+const MAX_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
+/// Retention of processed requests and of pending ones.
+const PROCESSED_TTL: SignedDuration = SignedDuration::from_hours(1);
+const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The action to take for a request.
+#[derive(Debug, PartialEq)]
+enum CsrAction {
+    Nothing,
+    Sign { request: String, usages: Vec<String>, life: SignedDuration },
+    Reject(String),
+    Delete,
+}
+
+/// Runs while this server leads.
+pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
+    let user = UserInfo::service_account("kube-system", "certificate-controller", "");
+    let client = leading.api.client(user).with_manager("kube-controller-manager").fenced(leading.term);
+    let mut changes = leading.changes.subscribe();
+    let everything = || {
+        let view = leading.view.read();
+        let all = view.identities_in("").filter(|one| one.resource.plural == PLURAL && one.resource.group == GROUP);
+        all.map(|one| Key::clone(&one.key)).collect::<BTreeSet<_>>()
+    };
+    let mut due = everything();
+    let mut resync_at = Instant::now() + RESYNC_INTERVAL;
+
+    loop {
+        for key in std::mem::take(&mut due) {
+            let key_of = |node: &str| cert_check::claimed_key(&leading.view.read(), node);
+            let failure = reconcile(&client, &server.authority, &key.name, &key_of).await.err();
+            skiff_manager::report_write(&key, failure.as_ref());
+
+            match failure {
+                Some(status) if skiff_manager::is_rejection(&status) && status.code != 404 => {
+                    tracing::warn!(request = key.name, "cannot process a CertificateSigningRequest: {status}");
+                }
+                Some(_) => resync_at = resync_at.min(Instant::now() + RETRY_INTERVAL),
+                None => {}
+            }
+        }
+
+        tokio::select! {
+            update = changes.recv() => match update {
+                Ok(Changes::These(update)) => {
+                    let ours = update.iter().filter(|change| change.resource.plural == PLURAL && !change.gone);
+                    due = ours.map(|change| change.key.clone()).collect();
+                }
+                Ok(Changes::Everything) | Err(RecvError::Lagged(_)) => due = everything(),
+                Err(RecvError::Closed) => return Ok(()),
+            },
+            () = tokio::time::sleep_until(resync_at) => {
+                due = everything();
+                resync_at = Instant::now() + RESYNC_INTERVAL;
+            }
+        }
+    }
+}
+
+/// Looks up the key hash of a node.
+type KeyOf<'a> = &'a (dyn Fn(&str) -> Option<String> + Sync);
+
+async fn reconcile(client: &Client, authority: &ClusterCa, name: &str, key_of: KeyOf<'_>) -> Result<(), Status> {
+    let Some(kind) = kinds::by_resource(GROUP, "v1", PLURAL) else { return Ok(()) };
+    let Some(mut object) = client.find(&kind, "", name).await? else { return Ok(()) };
+    let signed = match next(&object, Timestamp::now(), key_of) {
+        CsrAction::Nothing => return Ok(()),
+        CsrAction::Delete => return client.delete(&kind, "", name, &DeleteOptions::default()).await.map(drop),
+        CsrAction::Reject(reason) => Err(reason),
+        CsrAction::Sign { request, usages, life } => {
+            authority.ca().sign_csr(&request, &usages, life).map_err(|error| error.to_string())
+        }
+    };
+    match signed {
+        Ok(certificate) => object["status"]["certificate"] = base64::encode(certificate.as_bytes()).into(),
+        Err(reason) => {
+            let failed =
+                json!({"type": "Failed", "status": "True", "reason": "SignerValidationFailure", "message": reason});
+            if let Some(conditions) = object["status"]["conditions"].as_array_mut() {
+                conditions.push(failed);
+            }
+        }
+    }
+    client.update_status(&kind, "", object).await.map(drop)
+}
+
+/// Decides the next action for a request.
+fn next(object: &Value, now: Timestamp, key_of: KeyOf<'_>) -> CsrAction {
+    let conditions = meta::list_at(object, &["status", "conditions"]);
+    let is = |kind: &str| conditions.iter().any(|one| one["type"] == kind && one["status"] != "False");
+    let has_certificate = !meta::str_at(object, &["status", "certificate"]).is_empty();
+    let is_processed = has_certificate || is("Denied") || is("Failed");
+    let age = meta::creation_timestamp(object).map_or(SignedDuration::ZERO, |made| now.duration_since(made));
+    if age > if is_processed || is("Approved") { PROCESSED_TTL } else { PENDING_TTL } {
+        return CsrAction::Delete;
+    }
+    if is_processed || !is("Approved") {
+        return CsrAction::Nothing;
+    }
+    let usages: Vec<String> =
+        meta::list_at(object, &["spec", "usages"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    let request = base64::decode(meta::str_at(object, &["spec", "request"])).unwrap_or_default();
+    let request = String::from_utf8_lossy(&request).into_owned();
+    let rejection = match (CsrSubject::of(&request), meta::str_at(object, &["spec", "signerName"])) {
+        (_, signer) if ![CLIENTS, KUBELETS, SERVING].contains(&signer) => return CsrAction::Nothing,
+        (Err(error), _) => Some(error.to_string()),
+        (Ok(requester), CLIENTS) => validate_client(&requester, &usages),
+        (Ok(requester), KUBELETS) => validate_node(&requester, &usages).or_else(|| {
+            let node = requester.name.strip_prefix(NODE).unwrap_or_default();
+            let is_its_own = key_of(node).is_some_and(|key| skiff_identity::request_key_hash(&request).ok() == Some(key));
+            (!is_its_own).then(|| {
+                format!("the cluster has no node {node:?} with this key, and a CSR cannot add a node: join it with a token (skiff token create)")
+            })
+        }),
+        (Ok(requester), _) => validate_serving(&requester, &usages),
+    };
+    let life = meta::i64_at(object, &["spec", "expirationSeconds"]).map_or(MAX_LIFETIME, SignedDuration::from_secs);
+    match rejection {
+        Some(reason) => CsrAction::Reject(reason),
+        None => CsrAction::Sign { request, usages, life: life.min(MAX_LIFETIME) },
+    }
+}
+
+/// Whether `usages` includes `needed` and otherwise only the permitted companions.
+fn are_for(usages: &[String], needed: &str) -> bool {
+    let goes_along = |usage: &String| usage == needed || usage == "digital signature" || usage == "key encipherment";
+    usages.iter().any(|usage| usage == needed) && usages.iter().all(goes_along)
+}
+
+fn validate_client(requester: &CsrSubject, usages: &[String]) -> Option<String> {
+    if !are_for(usages, "client auth") {
+        return Some(
+            "usages did not match [client auth], with digital signature and key encipherment allowed beside it".into(),
+        );
+    }
+    if requester.name.is_empty() {
+        return Some("the request has no user name: its subject needs a common name".into());
+    }
+    let reserved = requester.organizations.iter().find(|one| RESERVED_GROUPS.contains(&one.as_str()));
+    reserved.map(|reserved| format!("the organization {reserved:?} cannot be requested"))
+}
+
+fn is_of_node(requester: &CsrSubject) -> bool {
+    requester.organizations == ["system:nodes"] && requester.name.starts_with(NODE)
+}
+
+fn validate_node(requester: &CsrSubject, usages: &[String]) -> Option<String> {
+    let reason = match () {
+        () if !are_for(usages, "client auth") => {
+            "usages did not match [client auth], with digital signature and key encipherment allowed beside it"
+        }
+        () if !is_of_node(requester) => NO_NODE,
+        () if requester.has_alt_names => "subjectAltNames are not allowed",
+        () => return None,
+    };
+    Some(reason.into())
+}
+
+fn validate_serving(requester: &CsrSubject, usages: &[String]) -> Option<String> {
+    let reason = match () {
+        () if !are_for(usages, "server auth") => {
+            "usages did not match [server auth], with digital signature and key encipherment allowed beside it"
+        }
+        () if !is_of_node(requester) => NO_NODE,
+        () if !requester.has_alt_names => "DNS or IP subjectAltName is required",
+        () => return None,
+    };
+    Some(reason.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, DnType, KeyPair};
+
+    fn csr_pem(name: &str, group: &str, hosts: &[&str]) -> String {
+        let mut params =
+            CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, name);
+        if !group.is_empty() {
+            params.distinguished_name.push(DnType::OrganizationName, group);
+        }
+        params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+    }
+
+    fn object(request: &str, signer: &str, usages: &[&str], conditions: &[&str]) -> Value {
+        let conditions: Vec<_> = conditions.iter().map(|kind| json!({"type": kind, "status": "True"})).collect();
+        json!({"metadata": {"name": "r", "creationTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"request": base64::encode(request.as_bytes()), "signerName": signer, "usages": usages, "expirationSeconds": 7200},
+            "status": {"conditions": conditions}})
+    }
+
+    #[test]
+    fn signs_only_permitted_requests() {
+        skiff_identity::install_crypto();
+        let now = "2026-01-01T00:10:00Z".parse().unwrap();
+        let joined = csr_pem("system:node:n", "system:nodes", &[]);
+        let key = skiff_identity::request_key_hash(&joined).ok();
+        let key_of = |node: &str| key.clone().filter(|_| node == "n");
+        let check = |what: &str, object: Value, expect: &str| {
+            let found = match next(&object, now, &key_of) {
+                CsrAction::Sign { life, .. } => format!("signed for {} s", life.as_secs()),
+                CsrAction::Reject(reason) => reason,
+                other => format!("{other:?}"),
+            };
+            assert!(found.contains(expect), "{what}: {found}");
+        };
+        let (ann, client) = (csr_pem("ann", "devs", &[]), ["client auth"].as_slice());
+        check("not approved", object(&ann, CLIENTS, client, &[]), "Nothing");
+        check("approved", object(&ann, CLIENTS, client, &["Approved"]), "signed for 7200 s");
+        check("and denied", object(&ann, CLIENTS, client, &["Approved", "Denied"]), "Nothing");
+        check("another signer", object(&ann, "example.com/x", client, &["Approved"]), "Nothing");
+        check("for a server", object(&ann, CLIENTS, &["server auth"], &["Approved"]), "usages did not match");
+        check("a node's own key", object(&joined, KUBELETS, client, &["Approved"]), "signed");
+        for (what, name, group, hosts, expect) in [
+            ("another key", "system:node:n", "system:nodes", [].as_slice(), "no node \"n\" with this key"),
+            ("a node that never joined", "system:node:m", "system:nodes", &[], "skiff token create"),
+            ("a user", "ann", "devs", &[], "subject organization"),
+            ("a host", "system:node:n", "system:nodes", &["n"], "subjectAltNames are not allowed"),
+        ] {
+            check(what, object(&csr_pem(name, group, hosts), KUBELETS, client, &["Approved"]), expect);
+        }
+        let both =
+            CsrSubject { name: "ann".into(), organizations: vec!["devs".into(), "ops".into()], ..Default::default() };
+        assert_eq!(validate_client(&both, &["client auth".into()]), None);
+        for group in RESERVED_GROUPS {
+            check(group, object(&csr_pem("ann", group, &[]), CLIENTS, client, &["Approved"]), "cannot be requested");
+        }
+        check("no request at all", object("x", CLIENTS, client, &["Approved"]), "certificate");
+        let serving = ["server auth", "digital signature"].as_slice();
+        let node = |hosts: &[&str]| csr_pem("system:node:n", "system:nodes", hosts);
+        check("a node's server", object(&node(&["n"]), SERVING, serving, &["Approved"]), "signed");
+        check("of no host", object(&node(&[]), SERVING, serving, &["Approved"]), "subjectAltName is required");
+        check("not a node's", object(&ann, SERVING, serving, &["Approved"]), "subject organization");
+    }
+
+    #[test]
+    fn deletes_expired_requests() {
+        let check = |conditions: &[&str], minutes: i64, expect: bool| {
+            let now = "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap() + SignedDuration::from_mins(minutes);
+            let found = next(&object("", "example.com/x", &[], conditions), now, &|_| None);
+            assert_eq!(found == CsrAction::Delete, expect, "{conditions:?} after {minutes} min");
+        };
+        check(&[], 23 * 60, false);
+        check(&[], 25 * 60, true);
+        check(&["Denied"], 59, false);
+        check(&["Denied"], 61, true);
+        check(&["Approved"], 61, true);
+    }
+}

@@ -1,0 +1,9 @@
+//! The cluster CA, the certificates that it issues, and the keys that sign service account tokens.
+
+pub mod ca;
+pub mod cert_check;
+pub mod csr_signer;
+pub mod kubelet_certificate;
+pub mod renew;
+pub mod revoked;
+pub mod token_keys;

@@ -1,0 +1,47 @@
+//! Renews the server's certificate at half its lifetime, with the same key and the local CA. Open connections,
+//! including store peers, are unaffected; new ones use the new certificate.
+//!
+//! A step of the clock also renews it, because it was issued at startup, when the clock may have been wrong.
+
+use crate::ServerState;
+use crate::state::write_admin_kubeconfig;
+use anyhow::Context as _;
+use skiff_daemon::clock::ClockSteps;
+use skiff_daemon::tasks::{self, TaskResult};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum interval between checks.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub async fn run(server: Arc<ServerState>) -> TaskResult {
+    let mut clock = ClockSteps::subscribe();
+    let mut has_failed = false;
+
+    loop {
+        let wait = if has_failed { Duration::ZERO } else { server.own.pair().renewal_in() };
+        let wait = wait.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL);
+        let has_stepped = tokio::time::timeout(wait, clock.stepped()).await.is_ok();
+
+        let _turn = server.authority.lock();
+        if has_failed || has_stepped || server.own.pair().renewal_due() {
+            has_failed = tasks::report(renew_with_kubeconfig(&server)).is_none();
+        }
+    }
+}
+
+fn renew_with_kubeconfig(server: &ServerState) -> anyhow::Result<()> {
+    renew(server).context("renewing this server's certificate")?;
+    write_admin_kubeconfig(server).context("renewing the administrator's kubeconfig")?;
+    tracing::info!("this server's certificate was renewed");
+    Ok(())
+}
+
+/// The caller must hold the [lock](super::ca::ClusterCa::lock). The store's certificate is replaced first,
+/// because the API's determines whether renewal is due.
+pub fn renew(shared: &ServerState) -> anyhow::Result<()> {
+    let pair = shared.authority.ca().issue_for(&shared.subject, &shared.own.pair().key)?;
+    shared.peer_tls.replace(&crate::state::peer_pem(&shared.authority.bundle(), pair.clone()))?;
+    Ok(shared.own.replace(pair)?)
+}

@@ -1,0 +1,38 @@
+//! Triggers revalidation of client certificates when a Node or server is removed or the CA changes. Connections with an
+//! invalid certificate are then closed; new requests are always checked individually.
+
+use crate::ServerState;
+use skiff_daemon::tasks::TaskResult;
+use skiff_view::Changes;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast;
+
+/// Polling interval for removed servers.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Increments [`ServerState::revocations`] on each such change.
+pub async fn watch_revocations(shared: Arc<ServerState>) -> TaskResult {
+    let mut changes = shared.changes.subscribe();
+    let mut bundles = shared.authority.bundles();
+    let members = || shared.store.members().into_iter().map(|m| m.id).collect::<Vec<_>>();
+    let mut known = members();
+
+    loop {
+        let again = tokio::select! {
+            update = changes.recv() => match update {
+                Ok(Changes::These(update)) => update.iter().any(|c| c.gone && c.resource.plural == "nodes"),
+                Ok(Changes::Everything) | Err(broadcast::error::RecvError::Lagged(_)) => true,
+                Err(broadcast::error::RecvError::Closed) => return Ok(()),
+            },
+            changed = bundles.changed() => changed.map(|()| true)?,
+            () = tokio::time::sleep(PERIOD) => {
+                let now = members();
+                std::mem::replace(&mut known, now) != known
+            }
+        };
+        if again {
+            shared.revocations.send_modify(|count| *count += 1);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Rotation of the key that signs service account tokens.
+//!
+//! ```text
+//!   rotate  ->  the plan gets a next key  ->  every server accepts it and reports  ->  any server promotes it to sign
+//!   retire  ->  the plan loses its previous keys
+//! ```
+//!
+//! The plan in the store is authoritative. Each server copies it to its files, so that it starts with the right keys.
+
+mod plan;
+
+use crate::ServerState;
+use anyhow::Context as _;
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
+use http::Request;
+use jiff::Timestamp;
+use plan::KeyPlan;
+use serde::{Deserialize, Serialize};
+use skiff_api::{meta, status::Status};
+use skiff_apiserver::TokenSigner;
+use skiff_daemon::tasks::TaskResult;
+use skiff_store::{Compare, KeyRange, Op, RangeRequest, Revision, Txn};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// `GET` returns a [`KeyStatus`], as does `POST` on `/rotate` and on `/retire/ID` below it. `ID` is the key that stays.
+pub const PATH: &str = "/skiff/admin/token-keys";
+
+/// The store key of the plan. It extends that of the CA rotation, a prefix that every release encrypts at rest. With a
+/// prefix of its own, servers of different releases would disagree on what they encrypt.
+const PLAN: &str = "/skiff/authority/step.token-keys";
+/// Followed by a member ID: the IDs of the keys that the server has applied.
+const REPORTS: &str = "/skiff/token-keys/servers/";
+/// Polling interval for the plan, which is a local in-memory read.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The cluster's keys, by the `kid` of their tokens.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct KeyStatus {
+    pub signing: String,
+    /// When that key started to sign; `None` for the cluster's first key.
+    pub since: Option<String>,
+    /// The key that signs once every server accepts it.
+    pub next: Option<String>,
+    /// Keys that no longer sign, and whose tokens are still valid.
+    pub previous: Vec<String>,
+    /// The servers that have not applied this state yet.
+    pub waiting: Vec<String>,
+}
+
+impl KeyStatus {
+    /// Whether no change is in progress.
+    pub fn is_settled(&self) -> bool {
+        self.next.is_none() && self.waiting.is_empty()
+    }
+}
+
+/// Reads this member's local state.
+fn local(range: KeyRange) -> RangeRequest {
+    RangeRequest { range, serializable: true, ..Default::default() }
+}
+
+/// Returns the stored plan, if any, with its revision.
+async fn read_plan(shared: &ServerState) -> anyhow::Result<Option<(KeyPlan, Revision)>> {
+    let found = shared.objects.range(local(KeyRange::key(PLAN))).await?.kvs.into_iter().next();
+    found.map(|kv| Ok((skiff_json::from_slice(&kv.value)?, kv.mod_revision))).transpose()
+}
+
+/// Returns false if the plan has changed since `revision`.
+async fn write_plan(shared: &ServerState, plan: &KeyPlan, revision: Revision) -> anyhow::Result<bool> {
+    let put = Txn::of(Op::put(PLAN, skiff_json::to_vec(plan)?));
+    let response = shared.objects.txn(Txn { compare: vec![Compare::mod_revision(PLAN, revision)], ..put }).await?;
+    Ok(response.succeeded)
+}
+
+fn ids(keys: &[String]) -> anyhow::Result<Vec<String>> {
+    keys.iter().map(|key| TokenSigner::key_id(key)).collect()
+}
+
+/// Returns each server's name and report. A server of an older release has no report.
+async fn reports(shared: &ServerState) -> anyhow::Result<Vec<(String, Option<String>)>> {
+    let stored = shared.store.range(local(KeyRange::prefix(REPORTS))).await?.kvs;
+    let report = |id| {
+        let found = stored.iter().find(|kv| kv.key == format!("{REPORTS}{id:x}").as_bytes());
+        found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
+    };
+    Ok(shared.store.members().into_iter().map(|member| (member.name, report(member.id))).collect())
+}
+
+async fn status(shared: &ServerState, plan: &KeyPlan) -> anyhow::Result<KeyStatus> {
+    let applied = Some(ids(&plan.keys())?.join(","));
+    let waiting = reports(shared).await?.into_iter().filter(|(_, report)| *report != applied);
+    Ok(KeyStatus {
+        signing: TokenSigner::key_id(&plan.signing)?,
+        since: plan.since.clone(),
+        next: plan.next.as_deref().map(TokenSigner::key_id).transpose()?,
+        previous: ids(&plan.previous)?,
+        waiting: waiting.map(|(name, _)| name).collect(),
+    })
+}
+
+/// Follows the plan for the life of the process.
+pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
+    // After a restart, the local state can be older than the files.
+    server.store.barrier().await.context("catching up with the store")?;
+
+    let mut applied = None;
+    loop {
+        sync_once(&server, &mut applied).await.context("syncing the service account keys")?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// `applied` is the revision of the plan that this server has reported; 0 for no plan.
+async fn sync_once(shared: &ServerState, applied: &mut Option<Revision>) -> anyhow::Result<()> {
+    let stored = read_plan(shared).await?;
+    let revision = stored.as_ref().map_or(0, |(_, revision)| *revision);
+    if *applied != Some(revision) {
+        let keys = match &stored {
+            Some((plan, _)) => plan.keys(),
+            None => shared.files.token_keys()?,
+        };
+        apply(shared, &keys, stored.is_some()).await?;
+        *applied = Some(revision);
+    }
+    if let Some((plan, _)) = stored
+        && let Some(promoted) = plan.promoted(meta::format_time(Timestamp::now()))
+        && status(shared, &plan).await?.waiting.is_empty()
+        && write_plan(shared, &promoted, revision).await?
+    {
+        tracing::info!("every server accepts the new service account key, which now signs tokens");
+    }
+    Ok(())
+}
+
+/// Puts keys into effect: the files first, then the signer, then this server's report.
+async fn apply(shared: &ServerState, keys: &[String], is_planned: bool) -> anyhow::Result<()> {
+    let (key, report) = (format!("{REPORTS}{:x}", shared.store.id()), ids(keys)?.join(","));
+    if is_planned {
+        shared.files.save_token_keys(keys)?;
+    }
+    if let Some(api) = shared.api.get() {
+        api.token_signer().replace_keys(keys)?;
+    }
+    let stored = shared.store.range(local(KeyRange::key(key.clone()))).await?.kvs;
+    if stored.first().is_none_or(|kv| kv.value != report.as_bytes()) {
+        shared.store.txn(Txn::of(Op::put(key, report))).await?;
+    }
+    Ok(())
+}
+
+/// Handles an administrator's request.
+pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
+    let (method, step) = (request.method().as_str(), request.uri().path().trim_start_matches(PATH));
+    let failed = |error: anyhow::Error| error.downcast().unwrap_or_else(|e| Status::internal_error(format!("{e:#}")));
+    Ok(axum::Json(perform(&shared, method, step).await.map_err(failed)?).into_response())
+}
+
+fn conflict(message: impl Into<String>) -> anyhow::Error {
+    Status::failure(409, "Conflict", message).into()
+}
+
+async fn perform(shared: &ServerState, method: &str, step: &str) -> anyhow::Result<KeyStatus> {
+    shared.store.barrier().await.map_err(skiff_apiserver::store_status)?;
+    let (plan, revision) = match read_plan(shared).await? {
+        Some(stored) => stored,
+        None => (KeyPlan::of(shared.files.token_keys()?), 0),
+    };
+    let now = status(shared, &plan).await?;
+    let changed = match (method, step, step.strip_prefix("/retire/")) {
+        ("GET", "", _) => return Ok(now),
+        // An interrupted command can be repeated without adding another key.
+        ("POST", "/rotate", _) if plan.next.is_some() => return Ok(now),
+        ("POST", "/rotate", _) => {
+            require_support(shared).await?;
+            KeyPlan { next: Some(skiff_identity::request(None)?.0), ..plan }
+        }
+        ("POST", _, Some(_)) if plan.previous.is_empty() && plan.next.is_none() => return Ok(now),
+        ("POST", _, Some(kept)) if now.is_settled() && kept == now.signing => KeyPlan { previous: Vec::new(), ..plan },
+        ("POST", _, Some(_)) => {
+            return Err(conflict("not every server signs with the new key yet; see `skiff token-key status`"));
+        }
+        _ => return Err(Status::failure(404, "NotFound", "unknown path or method").into()),
+    };
+    if !write_plan(shared, &changed, revision).await? {
+        return Err(conflict("another command has just changed the keys; see `skiff token-key status`"));
+    }
+    status(shared, &changed).await
+}
+
+/// Fails if a server would never accept a new key.
+async fn require_support(shared: &ServerState) -> anyhow::Result<()> {
+    let older = reports(shared).await?.into_iter().filter(|(_, report)| report.is_none());
+    let older: Vec<_> = older.map(|(name, _)| name).collect();
+    if older.is_empty() {
+        return Ok(());
+    }
+    Err(conflict(format!(
+        "nothing was changed, because these servers run a release without key rotation or are still starting: {}. \
+         Upgrade or remove them first",
+        older.join(", ")
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_plan_is_under_an_encrypted_prefix() {
+        assert!(super::PLAN.starts_with(crate::credentials::ca::STEP));
+    }
+}

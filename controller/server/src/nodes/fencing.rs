@@ -1,0 +1,28 @@
+//! Renews the fencing leases that nodes need to run at-most-once pods. Only the leader renews them, after confirming
+//! its leadership.
+
+use crate::ServerState;
+use futures_util::future::BoxFuture;
+use skiff_api::fencing::is_lease_withheld;
+use skiff_view::Key;
+use std::sync::Arc;
+
+/// Returns the renewal callback for the fleet ([`skiff_fleet::RenewLease`]).
+pub fn lease_renewer(shared: &Arc<ServerState>) -> skiff_fleet::RenewLease {
+    let shared = shared.clone();
+    Arc::new(move |node| Box::pin(renew_lease(shared.clone(), node)) as BoxFuture<_>)
+}
+
+async fn renew_lease(shared: Arc<ServerState>, node: String) -> Option<u64> {
+    let leadership = shared.store.leadership();
+    let leads_in = || Some(leadership.borrow()).filter(|now| now.is_leader()).map(|now| now.term);
+    let term = leads_in()?;
+    // A quorum confirms leadership. Any newer leader started after this heartbeat arrived and waits a full lease.
+    shared.store.barrier().await.ok()?;
+    if leads_in() != Some(term) {
+        return None;
+    }
+    let view = shared.view.read();
+    let is_marked = is_lease_withheld(view.nodes.get(&Key::new("", node.as_str()))?);
+    shared.renewals.renew(&node, term, is_marked, view.revision)
+}

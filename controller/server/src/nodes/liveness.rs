@@ -1,0 +1,90 @@
+//! The leader's task that runs the failure detector, and publishes the nodes' liveness to the controllers.
+
+use super::failure_detector::{DETECT_INTERVAL, NodeMonitor, NodeTimeouts};
+use crate::state::Leader;
+use jiff::Timestamp;
+use skiff_api::suspicion;
+use skiff_daemon::tasks::TaskResult;
+use skiff_fleet::Heartbeats;
+use skiff_reconcile::{Liveness, Stage};
+use skiff_view::{Change, Changes, Key, Resource};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The number of failure detector intervals between two rounds of indirect probes.
+const TICKS_PER_PROBE: u64 = 2;
+
+pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> TaskResult {
+    let beats = &server.heartbeats;
+    let timeouts = NodeTimeouts {
+        suspicion: server.options.node_suspicion_timeout,
+        grace_period: server.options.node_monitor_grace_period,
+    };
+    let mut monitor = NodeMonitor::begin(beats, timeouts, Instant::now());
+    let mut period = tokio::time::interval(DETECT_INTERVAL);
+    period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
+    for tick in 0_u64.. {
+        period.tick().await;
+        let view = leading.view.read();
+        let old = liveness.borrow().clone();
+        // The node controller reports an invalid timeout.
+        let nodes =
+            view.nodes.iter().map(|(key, node)| (key.name.as_str(), suspicion::timeout_of(node).and_then(Result::ok)));
+        let new = monitor.next(beats, &nodes.collect(), &old, (Instant::now(), Timestamp::now()));
+
+        if tick.is_multiple_of(TICKS_PER_PROBE) {
+            request_probes(beats, &new);
+        }
+        if new == *old {
+            continue;
+        }
+
+        let changed: Vec<Change> = new
+            .0
+            .iter()
+            .filter(|(name, state)| old.0.get(*name) != Some(*state))
+            .map(|(name, _)| Change::synthetic(Resource::new("", "v1", "nodes"), Key::new("", name)))
+            .collect();
+        log_changes(&old, &new);
+        let changes = Changes::These(changed.into());
+        let new = Arc::new(new);
+        liveness.send_replace(new.clone());
+        new.0.keys().for_each(|name| server.renewals.set_liveness(name, new.stage(name).is_some()));
+        let _ = leading.changes.send(changes);
+    }
+    Ok(())
+}
+
+/// Starts probing a node at its first missed heartbeat, so that the results arrive before its timeout.
+fn request_probes(beats: &Heartbeats, liveness: &Liveness) {
+    let now = Instant::now();
+    let overdue_after = beats.interval() * 3 / 2;
+    let is_overdue = |node: &str| beats.silence(node, now).is_none_or(|silence| silence > overdue_after);
+
+    let targets = liveness.0.keys().filter(|node| is_overdue(node) && liveness.lost_since(node).is_none());
+    beats.probes.request(targets.cloned().collect(), |node| !is_overdue(node));
+}
+
+/// Logs each stage of a node's silence, and its return.
+fn log_changes(old: &Liveness, new: &Liveness) {
+    for node in new.0.keys().filter(|node| old.stage(node) != new.stage(node)) {
+        match new.stage(node) {
+            Some(Stage::Disconnected) => {
+                tracing::warn!(node, "node sends no heartbeats but may still serve; keeping its endpoints")
+            }
+            Some(_) if old.lost_since(node).is_none() => {
+                tracing::warn!(node, "node stopped sending heartbeats; withdrawing its endpoints")
+            }
+            Some(_) => tracing::warn!(node, "the node's grace period is over; marking it and its pods as not Ready"),
+            None if new.is_live(node) => tracing::info!(node, "node is sending heartbeats again"),
+            None => {}
+        }
+    }
+
+    let is_holding =
+        |liveness: &Liveness| liveness.is_partitioned() && liveness.0.keys().any(|name| liveness.stage(name).is_some());
+    if is_holding(new) && !is_holding(old) {
+        tracing::warn!("more than half of the nodes are unreachable; pod replacement is paused until that changes");
+    }
+}

@@ -1,0 +1,37 @@
+//! Builds the `Welcome` message of cluster-wide settings for agents, and republishes it when servers or CAs change.
+
+use crate::ServerState;
+use skiff_daemon::tasks::TaskResult;
+use skiff_fleet::Welcome;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+fn now(shared: &ServerState) -> Welcome {
+    Welcome {
+        service_cidr: shared.options.service_cidr.clone(),
+        cluster_cidr: shared.options.cluster_cidr.clone(),
+        cluster_dns: shared.cluster_dns().to_string(),
+        cluster_domain: "cluster.local".into(),
+        servers: shared.servers(),
+        ca: shared.authority.bundle(),
+        issuer: shared.authority.ca().hash().unwrap_or_default(),
+    }
+}
+
+/// Sends the message to the agents if it has changed.
+pub fn publish(server: &ServerState) {
+    server.welcome.send_if_modified(|published| {
+        let before = std::mem::replace(published, now(server));
+        before != *published
+    });
+}
+
+pub async fn publish_changes(server: Arc<ServerState>) -> TaskResult {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        publish(&server);
+    }
+}

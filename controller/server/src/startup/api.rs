@@ -1,0 +1,142 @@
+//! Builds a server's API: the Kubernetes API, Skiff's own routes and the agents' gRPC service, on one listener.
+
+use super::descriptors;
+use crate::credentials::ca::RotationHandler;
+use crate::credentials::cert_check;
+use crate::membership::cluster_id;
+use crate::nodes::api::NodeClients;
+use crate::nodes::streams::AgentConnector;
+use crate::nodes::{fencing, grpc_auth, welcome};
+use crate::scheduling::placer;
+use crate::{ServerState, admin, backup, encryption, images, timeline};
+use skiff_apiserver::{
+    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, SkiffPaths,
+    TokenSigner, UsageSource,
+};
+use skiff_daemon::supervise;
+use skiff_daemon::tasks::{self, Tasks};
+use skiff_fleet::{FleetService, Sessions};
+use std::sync::Arc;
+use std::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// The issuer of service account tokens, as in-cluster clients expect it.
+const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+
+pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer> {
+    let server = tasks.context();
+    let mut config = api_config(server)?;
+    config.extra_services = vec![images::registry(tasks), admin::service(server), timeline::service(server)];
+    add_callbacks(&mut config, server);
+
+    let api = ApiServer::new(config, server.objects.clone(), Arc::new(AgentConnector::new(server.calls.clone())))?;
+    let fleet = fleet_service(server, &api);
+    let grpc = grpc_auth::grpc_service(fleet, server.store.clone(), server.authority.trust().clone());
+    Ok(api.with_grpc(cluster_id::wrap(grpc, server.store.clone())?))
+}
+
+/// Serves until `stop`, and then drains the connections for as long as the result is kept.
+pub(super) fn listen(
+    server: &ServerState,
+    api: &ApiServer,
+    listener: std::net::TcpListener,
+    stop: CancellationToken,
+) -> anyhow::Result<Tasks> {
+    let tls = skiff_identity::server_with(server.authority.trust(), &server.own)?;
+    listener.set_nonblocking(true)?;
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+
+    let tasks = Tasks::new(());
+    let api = api.clone();
+    tasks.spawn_once("api-listener", async move { api.serve(listener, Some(tls), stop).await });
+    Ok(tasks)
+}
+
+/// Builds the API server configuration from the options and the cluster's files.
+fn api_config(server: &ServerState) -> anyhow::Result<ApiConfig> {
+    let options = &server.options;
+    let api_addr = options.api_addr();
+
+    let mut config = ApiConfig::new(Arc::new(TokenSigner::from_keys(ISSUER, &server.files.token_keys()?)?));
+    config.token_file = options.token_file.clone();
+    config.authentication = options.authentication.clone();
+    config.authorizers = options.authorizers.clone();
+    config.admission = options.admission.clone();
+    config.audit = options.audit.clone();
+    config.service_cidr = server.ranges.services[0];
+    config.second_service_cidr = server.ranges.services.get(1).copied();
+    config.balancer_pool = options.balancer_pool.clone();
+    config.anonymous = options.anonymous;
+    config.verb_labels = options.verb_labels;
+    config.ca_pem = server.authority.bundle();
+    config.trust = Some(server.authority.trust().clone());
+
+    // Pods cannot reach a loopback address, and the API rejects one in Endpoints.
+    if !options.advertise.is_loopback() {
+        config.endpoints = vec![api_addr.parse()?];
+    }
+    config.advertise = api_addr;
+    config.cluster_dns = Some(server.cluster_dns());
+    config.controllers = options.controllers;
+
+    let limits = ApiLimits { requests: options.requests, ..ApiLimits::default() };
+    config.limits = limits.with_descriptors(descriptors::raise());
+    Ok(config)
+}
+
+/// Connects the API server to the state that this process holds in memory.
+fn add_callbacks(config: &mut ApiConfig, server: &Arc<ServerState>) {
+    let state = server.clone();
+    let check = Arc::new(move |der: &[u8]| cert_check::check(&state.view, &state.store, state.authority.trust(), der));
+    config.certificates = Some(CertificateCheck { check, revocations: server.revocations.subscribe() });
+
+    let usage = server.usage.clone();
+    config.usage = Some(UsageSource(Arc::new(move || usage.now())));
+
+    let heartbeats = server.heartbeats.clone();
+    config.heartbeats = Some(HeartbeatSource(Arc::new(move |node| heartbeats.silence(node, Instant::now()))));
+
+    let state = server.clone();
+    config.extra_metrics = Some(ExtraMetrics(Arc::new(move || metrics(&state))));
+
+    let state = server.clone();
+    config.skiff_paths = Some(SkiffPaths(Arc::new(move |method, path| {
+        let state = state.clone();
+        Box::pin(async move { encryption::admin::handle(&state, &method, &path).await })
+    })));
+}
+
+fn metrics(server: &ServerState) -> String {
+    let families = [
+        server.heartbeats.metrics(Instant::now()),
+        supervise::metrics(),
+        tasks::metrics(&[]),
+        skiff_manager::metrics(),
+        placer::metrics(),
+        backup::metrics(server),
+    ];
+    families.concat()
+}
+
+fn fleet_service(server: &Arc<ServerState>, api: &ApiServer) -> FleetService {
+    // An agent can connect before the task that publishes this has run.
+    welcome::publish(server);
+
+    let rotation =
+        RotationHandler { store: server.objects.clone(), view: server.view.clone(), beats: server.heartbeats.clone() };
+    let sessions = Sessions {
+        view: server.view.clone(),
+        fleet_publisher: server.publisher.clone(),
+        welcome: server.welcome.subscribe(),
+        api: Arc::new(NodeClients::new(server.clone(), api.clone(), rotation)),
+    };
+
+    FleetService {
+        sessions,
+        beats: server.heartbeats.clone(),
+        calls: server.calls.clone(),
+        usage_reports: server.usage.clone(),
+        traffic: server.traffic.clone(),
+        renew_lease: fencing::lease_renewer(server),
+    }
+}

@@ -1,0 +1,125 @@
+//! The background tasks of a server, by when they start. The store and the API server start their own.
+
+use super::boot_clock;
+use crate::credentials::{ca, csr_signer, renew, revoked, token_keys};
+use crate::membership::{join, promotion};
+use crate::nodes::{embedded_agent, liveness, tunnel, welcome};
+use crate::state::Leader;
+use crate::{ServerState, acme, backup, encryption, images, manifests, scheduling, settings, timeline};
+use skiff_apiserver::ApiServer;
+use skiff_daemon::clock::when_trusted;
+use skiff_daemon::tasks::{TaskResult, Tasks};
+use skiff_manager::{Candidate, LeaderContext, leadership};
+use skiff_reconcile::{Liveness, Settings};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The tasks that need neither a quorum nor the API.
+pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
+    let options = &tasks.context().options;
+
+    tasks.with(boot_clock::check(&options.data_dir)).spawn("clock", boot_clock::run);
+    tasks.spawn("quorum", |server| join::report_missing_quorum(server.store.clone(), server.options.data_dir.clone()));
+    tasks.spawn("elections", |server| server.elections.clone().run(server.store.clone()));
+
+    tasks.spawn("encryption-keys", encryption::run);
+    tasks.spawn("certificate", renew::run);
+    tasks.spawn("ca", ca::follow);
+    tasks.spawn("revocations", revoked::watch_revocations);
+
+    tasks.spawn("fleet", publish_node_state);
+    tasks.spawn("welcome", welcome::publish_changes);
+    if options.agent_flags.is_some() {
+        tasks.spawn("agent", embedded_agent::run);
+    }
+}
+
+/// The tasks that use the API.
+pub(super) fn spawn_when_ready(tasks: &Tasks<Arc<ServerState>>) {
+    tasks.spawn("promotion", promotion::run);
+    tasks.spawn("settings", settings::sync::follow);
+    tasks.spawn("token-keys", token_keys::run);
+    tasks.spawn("images", images::replicate);
+    tasks.spawn("manifests", manifests::run);
+    tasks.spawn("backups", |server| when_trusted(backup::run(server)));
+    tasks.spawn("backup-status", backup::publish_status);
+    if tasks.context().options.agent_flags.is_some() {
+        tasks.spawn("node-role", embedded_agent::keep_role);
+    }
+}
+
+/// The tasks of each term in which this server is the leader, besides the controllers.
+fn spawn_as_leader(tasks: &Tasks<Leader>) {
+    tasks.spawn("failure-detector", liveness::detect_failures);
+    tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
+    tasks.spawn("timeline", timeline::run);
+    tasks.spawn("csr-signer", |leader| when_trusted(csr_signer::run(leader)));
+    tasks.spawn("acme", |leader| when_trusted(acme::run(leader)));
+    tasks.spawn("csi", |leader| skiff_csi_controller::run(leader.leading, tunnel::dial(leader.server.calls.clone())));
+}
+
+/// Starts the task that starts and stops the leader's tasks.
+pub(super) fn spawn_leadership(tasks: &Tasks<Arc<ServerState>>, api: &ApiServer) {
+    if tasks.context().options.controllers {
+        let api = api.clone();
+        tasks.spawn("leadership", move |server| lead(server, api.clone()));
+    }
+}
+
+async fn lead(server: Arc<ServerState>, api: ApiServer) -> TaskResult {
+    let candidate = Candidate {
+        name: server.options.name.clone(),
+        api,
+        view: server.view.clone(),
+        changes: server.changes.clone(),
+        reached: Arc::new(server.publisher.reached(server.view.clone(), server.heartbeats.clone())),
+        settings: controller_settings(&server),
+        bundles: server.authority.bundles(),
+    };
+
+    leadership::run(candidate, |tasks, liveness| {
+        let leading = tasks.context().clone();
+        server.renewals.lead(leading.term, leading.from_revision);
+        spawn_as_leader(&tasks.with(Leader { server: server.clone(), leading, liveness }));
+    })
+    .await
+}
+
+fn controller_settings(server: &ServerState) -> Settings {
+    Settings {
+        ca: server.authority.bundle(),
+        eviction_grace_ms: server.options.eviction_grace_ms,
+        stateful_failover: server.options.stateful_failover,
+        event_ttl_seconds: 3600,
+        balancer_pool: server.options.balancer_pool.clone(),
+        pod_ranges: server.ranges.pods.clone(),
+    }
+}
+
+async fn publish_node_state(server: Arc<ServerState>) -> TaskResult {
+    server.publisher.clone().run(server.view.clone(), server.changes.subscribe(), server.heartbeats.clone()).await;
+    anyhow::bail!("the view has stopped")
+}
+
+/// Runs the controllers and scheduler without agents, treating every node as live, until dropped. For tests.
+pub async fn run_without_agents(api: ApiServer, settings: Settings) -> TaskResult {
+    let (view, changes) = skiff_manager::follow(api.objects().clone());
+    let term = api.store().leadership().wait_for(|leadership| leadership.is_leader()).await?.term;
+    api.ready().await;
+
+    let liveness = watch::Sender::new(Arc::new(Liveness::default()));
+    let tasks = Tasks::new(LeaderContext {
+        from_revision: api.store().revision(),
+        api,
+        term,
+        view,
+        changes,
+        liveness: liveness.subscribe(),
+        settings: Arc::new(settings),
+        reached: Arc::new(|_| true),
+        events: Arc::default(),
+    });
+    tasks.spawn("scheduler", scheduling::run);
+    leadership::spawn_controllers(&tasks);
+    std::future::pending().await
+}
