@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn streams_round_trip_at_part_boundaries() {
-        let dir = std::env::temp_dir().join(format!("skiff-backup-parts-{}", std::process::id()));
+        let temporary = skiff_test_support::temp_dir("backup-parts");
+        let dir = temporary.path().to_owned();
         let data: Vec<u8> = (0..PART_BYTES + 3).map(|n| (n % 251) as u8).collect();
         let sizes = [0, PART_BYTES as usize, data.len()];
         let mut bytes = Vec::new();
@@ -199,7 +200,6 @@ mod tests {
         writer.finish(&Ok(Summary::default())).unwrap();
         read(&bytes[..], &Identities::default(), &dir, |_| true).unwrap();
         sizes.iter().for_each(|size| assert!(std::fs::read(dir.join(format!("v/{size}"))).unwrap() == data[..*size]));
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

@@ -314,11 +314,8 @@ mod tests {
 
     /// Deterministic pseudo-random numbers.
     fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
-        let mut state = seed.wrapping_mul(2).wrapping_add(1);
-        move |below| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) % below
-        }
+        let mut random = skiff_test_support::Random::new(seed);
+        move |end| random.below(end)
     }
 
     /// In any order of events, a key with in-flight or unobserved writes is not planned, and every added key is

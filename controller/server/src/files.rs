@@ -251,7 +251,8 @@ mod tests {
     /// Startup recursively restricts permissions left by an older version.
     #[test]
     fn restricts_permissions_of_existing_directory() {
-        let base = std::env::temp_dir().join(format!("skiff-files-{}", std::process::id()));
+        let temporary = skiff_test_support::temp_dir("files");
+        let base = temporary.path().to_owned();
         let deep = base.join("server/store/wal");
         std::fs::create_dir_all(&deep).unwrap();
         std::fs::write(deep.join("1.log"), "every Secret").unwrap();
@@ -264,13 +265,13 @@ mod tests {
         {
             assert_eq!(std::fs::metadata(base.join(path)).unwrap().mode() & 0o7777, mode, "{path}");
         }
-        std::fs::remove_dir_all(base).unwrap();
     }
 
     /// Concurrent writers must not interfere through the temporary file.
     #[test]
     fn supports_concurrent_writes() {
-        let base = std::env::temp_dir().join(format!("skiff-files-at-once-{}", std::process::id()));
+        let temporary = skiff_test_support::temp_dir("files-at-once");
+        let base = temporary.path().to_owned();
         let files = ServerFiles::new(base.clone()).unwrap();
         std::thread::scope(|scope| {
             let writer = |content: &'static str| {
@@ -286,6 +287,5 @@ mod tests {
             .map(|e| e.unwrap().file_name().into_string().unwrap())
             .collect();
         assert_eq!(left, ["admin.kubeconfig"]);
-        std::fs::remove_dir_all(base).unwrap();
     }
 }

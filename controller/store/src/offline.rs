@@ -362,7 +362,8 @@ mod tests {
 
     #[test]
     fn recovery_forgets_removed_members() {
-        let base = std::env::temp_dir().join(format!("skiff-store-recover-{}", std::process::id()));
+        let temporary = skiff_test_support::temp_dir("store-recover");
+        let base = temporary.path().to_owned();
         let dir = base.join("store");
         init_data_dir(&dir, with_a_removed_member(), 7, 1).unwrap();
         assert_eq!(read_dir(&dir).unwrap().machine.removed_keys, ["gone"]);
@@ -370,6 +371,5 @@ mod tests {
         let machine = read_dir(&dir).unwrap().machine;
         assert_eq!(machine.removed_keys, Vec::<String>::new());
         assert_eq!(machine.members[&1].key_hash, "mine", "it is the same member");
-        std::fs::remove_dir_all(base).unwrap();
     }
 }

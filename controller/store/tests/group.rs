@@ -1,30 +1,10 @@
 //! Integration tests of Raft groups of one to three store members in one process, with loopback sockets and real files.
 
 use skiff_store::*;
+use skiff_test_support::temp_dir;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
-
-/// A temporary directory, removed on drop.
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn new(name: &str) -> TempDir {
-        let dir = std::env::temp_dir().join(format!("skiff-store-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).unwrap();
-        TempDir(dir)
-    }
-    fn sub(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
 
 async fn member(dir: &Path, name: &str, join: &[String]) -> (Store, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -70,15 +50,15 @@ async fn a_member_alone_writes_reads_and_watches() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_a_restart() {
-    let dir = TempDir::new("restart");
-    let (store, _) = member(&dir.sub("1"), "one", &[]).await;
+    let dir = temp_dir("restart");
+    let (store, _) = member(&dir.path().join("1"), "one", &[]).await;
     for i in 0..200 {
         put(&store, &format!("k{i}"), "v").await;
     }
     let (revision, id) = (store.revision(), store.id());
     store.stop().await;
     drop(store);
-    let (store, _) = member(&dir.sub("1"), "one", &[]).await;
+    let (store, _) = member(&dir.path().join("1"), "one", &[]).await;
     assert_eq!(get(&store, "k199").await.as_deref(), Some("v"));
     assert_eq!((store.revision(), store.id()), (revision, id));
     store.stop().await;
@@ -86,11 +66,11 @@ async fn acknowledged_writes_survive_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_grows_to_three_and_outlives_its_leader() {
-    let dir = TempDir::new("three");
-    let (one, addr) = member(&dir.sub("1"), "one", &[]).await;
+    let dir = temp_dir("three");
+    let (one, addr) = member(&dir.path().join("1"), "one", &[]).await;
     put(&one, "before", "1").await;
-    let (two, _) = member(&dir.sub("2"), "two", std::slice::from_ref(&addr)).await;
-    let (three, _) = member(&dir.sub("3"), "three", &[addr]).await;
+    let (two, _) = member(&dir.path().join("2"), "two", std::slice::from_ref(&addr)).await;
+    let (three, _) = member(&dir.path().join("3"), "three", &[addr]).await;
     for store in [&one, &two, &three] {
         assert_eq!(get(store, "before").await.as_deref(), Some("1"));
     }
@@ -124,9 +104,9 @@ async fn work_of_a_past_term_is_fenced_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_of_two_members_restarts_alone_after_removal() {
-    let dir = TempDir::new("left");
-    let (one, addr) = member(&dir.sub("1"), "one", &[]).await;
-    let (two, _) = member(&dir.sub("2"), "two", &[addr]).await;
+    let dir = temp_dir("left");
+    let (one, addr) = member(&dir.path().join("1"), "one", &[]).await;
+    let (two, _) = member(&dir.path().join("2"), "two", &[addr]).await;
     while one.members().iter().filter(|m| !m.learner).count() < 2 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -135,7 +115,7 @@ async fn last_of_two_members_restarts_alone_after_removal() {
     two.stop().await;
     one.stop().await;
     drop(one);
-    let (one, _) = member(&dir.sub("1"), "one", &[]).await;
+    let (one, _) = member(&dir.path().join("1"), "one", &[]).await;
     assert_eq!(get(&one, "a").await.as_deref(), Some("1"));
     put(&one, "a", "2").await;
     one.stop().await;

@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn rotates_full_file() {
-        let folder = std::env::temp_dir().join(format!("skiff-audit-log-{}", std::process::id()));
+        let temporary = skiff_test_support::temp_dir("audit-log");
+        let folder = temporary.path().to_owned();
         let path = folder.join("deep/audit.log");
         let mut log = Log::open(&path, Rotation { bytes_max: 10, backups_max: 2, days_max: 0 }).unwrap();
         for line in ["one\n", "two\n", "three\n", "four is long\n", "five\n", "six\n"] {
@@ -172,7 +173,6 @@ mod tests {
         let mut names: Vec<_> = fs::read_dir(path.parent().unwrap()).unwrap().map(|e| e.unwrap().path()).collect();
         names.sort();
         let read: Vec<String> = names.iter().map(|name| fs::read_to_string(name).unwrap()).collect();
-        fs::remove_dir_all(&folder).unwrap();
         assert_eq!(read, ["three\n", "four is long\n", "five\nsix\n"]);
     }
 }

@@ -67,8 +67,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reloads_files_named_by_kubeconfig() {
-        let folder = std::env::temp_dir().join(format!("skiff-kubeconfig-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let temporary = skiff_test_support::temp_dir("kubeconfig");
+        let folder = temporary.path().to_owned();
         let (config, token) = (folder.join("config"), folder.join("token"));
         std::fs::write(&token, "one\n").unwrap();
         let text = json!({
@@ -90,15 +90,13 @@ mod tests {
         assert_eq!(found(), "two", "and so it does while the file is being written");
         std::fs::write(&token, "three\n").unwrap();
         tokio::time::advance(RELOAD_INTERVAL).await;
-        let last = found();
-        std::fs::remove_dir_all(&folder).unwrap();
-        assert_eq!(last, "three");
+        assert_eq!(found(), "three");
     }
 
     #[tokio::test(start_paused = true)]
     async fn new_certificate_waits_for_matching_key() {
-        let folder = std::env::temp_dir().join(format!("skiff-kubeconfig-pair-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let temporary = skiff_test_support::temp_dir("kubeconfig-pair");
+        let folder = temporary.path().to_owned();
         let ca = skiff_identity::Ca::generate().unwrap();
         let pair = || ca.issue(&Subject::User { name: "us".into(), group: None }).unwrap();
         let (old, new) = (pair(), pair());
@@ -115,7 +113,6 @@ mod tests {
             tokio::time::advance(RELOAD_INTERVAL).await;
             found.push(followed.now().credentials.clone());
         }
-        std::fs::remove_dir_all(&folder).unwrap();
         let is = |pair: &CertPair| Credentials {
             certificate: pair.certificate.clone().into(),
             key: pair.key.clone().into(),

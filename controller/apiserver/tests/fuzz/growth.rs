@@ -135,7 +135,7 @@ async fn products_are_rejected_before_they_are_built() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sequences_of_patches_leave_a_readable_object() {
     let (_alone, server) = (MEASURING.lock().await, start().await);
-    let mut random = Random(setting("SKIFF_FUZZ_SEED", 1));
+    let mut random = Random::new(setting("SKIFF_FUZZ_SEED", 1));
     assert_eq!(send(&server, "POST", THINGS, JSON, thing("grows", json!({"a": {}}))).await, 201);
     let path = format!("{THINGS}/grows?fieldManager=m");
     let mut codes = std::collections::BTreeSet::new();

@@ -153,7 +153,7 @@ async fn random_requests_do_not_break_the_server() {
     let (mut codes, mut faults, mut half) = (BTreeMap::new(), BTreeMap::new(), None);
     let (mut number, mut slowest) = (0, (Duration::ZERO, String::new()));
     while began.elapsed() < until && faults.len() < 20 {
-        let mut random = Random(seed.wrapping_mul(1_000_003).wrapping_add(number));
+        let mut random = Random::new(seed.wrapping_mul(1_000_003).wrapping_add(number));
         let asked = fuzz_request(&mut random, &server.kinds().now());
         let sent = Instant::now();
         let answered = send_checked(&server, &asked).await;

@@ -1,9 +1,8 @@
-//! A seeded random number generator, and a dictionary of valid, almost valid and hostile values.
+//! Generates valid, almost valid and hostile values.
 
 use skiff_json::{Value, json};
 
-/// SplitMix64 (Steele, Lea and Flood, 2014).
-pub struct Random(pub u64);
+pub struct Random(skiff_test_support::Random);
 
 const WORDS: [&str; 64] = [
     "",
@@ -75,17 +74,17 @@ const NUMBERS: [i64; 14] =
     [0, 1, -1, 2, 3, 80, 443, 65535, 65536, 0x7fff_ffff, -0x8000_0000, i64::MAX, i64::MIN, 1_000_000];
 
 impl Random {
+    pub fn new(seed: u64) -> Random {
+        Random(skiff_test_support::Random::new(seed))
+    }
+
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ z >> 31
+        self.0.next_u64()
     }
 
     /// A number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
-        (self.next() % end.max(1) as u64) as usize
+        self.0.index(end)
     }
 
     /// True with the given probability in percent.

@@ -80,7 +80,7 @@ pub async fn start() -> ApiServer {
     admin.create(&accounts, "default", json!({"metadata": {"name": "default"}})).await.expect("an account");
     let definitions = kinds::by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions").expect("a kind");
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let mut first = languages::definition(&mut Random(1));
+    let mut first = languages::definition(&mut Random::new(1));
     first["spec"]["versions"] =
         json!([{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]);
     admin.create(&definitions, "", first).await.expect("a definition");

@@ -26,16 +26,12 @@ const BOATS: &str = "/apis/sea.example.com/v1/namespaces/default/boats";
 
 /// Polls until the response satisfies the predicate.
 async fn until(cluster: &Cluster, path: &str, wanted: impl Fn(&RawResponse) -> bool) -> anyhow::Result<RawResponse> {
-    let mut last = None;
-    for _ in 0..1000 {
-        let answer = RawRequest::get(path).send(cluster).await?;
-        if wanted(&answer) {
-            return Ok(answer);
-        }
-        last = Some(answer);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    anyhow::bail!("{path} did not reach the expected state; last: {last:?}")
+    skiff_test_support::until(path, || async {
+        let response = RawRequest::get(path).send(cluster).await?;
+        anyhow::ensure!(wanted(&response), "{response:?}");
+        Ok(Some(response))
+    })
+    .await
 }
 
 /// The condition of an APIService: its status, its reason and its message.

@@ -58,12 +58,7 @@ async fn is_healthy(cluster: &Cluster) -> anyhow::Result<bool> {
 }
 
 async fn until_healthy(cluster: &Cluster) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    while !is_healthy(cluster).await? {
-        anyhow::ensure!(begun.elapsed() < TIMEOUT, "the server does not serve again");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    Ok(())
+    skiff_test_support::until("the server to serve again", || is_healthy(cluster)).await
 }
 
 /// Clients that stall before the handshake, or in the request line, headers or body.

@@ -34,15 +34,12 @@ fn ship(version: &str, name: &str, masts: i64) -> Value {
 
 /// Polls until the response satisfies the predicate.
 async fn until(cluster: &Cluster, path: &str, wanted: impl Fn(&TestResponse) -> bool) -> anyhow::Result<TestResponse> {
-    let mut last = TestResponse::default();
-    for _ in 0..500 {
-        last = admin_request(cluster, "GET", path, Value::Null).await?;
-        if wanted(&last) {
-            return Ok(last);
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    anyhow::bail!("{path} did not reach the expected state within 10 s: {}", last.text)
+    skiff_test_support::until(path, || async {
+        let response = admin_request(cluster, "GET", path, Value::Null).await?;
+        anyhow::ensure!(wanted(&response), "{}", response.text);
+        Ok(Some(response))
+    })
+    .await
 }
 
 fn condition(reply: &TestResponse, name: &str) -> String {

@@ -32,15 +32,12 @@ async fn until(
     name: &str,
     wanted: impl Fn(Option<&Value>) -> bool,
 ) -> anyhow::Result<()> {
-    let mut last = None;
-    for _ in 0..1500 {
-        last = client.find(kind, "", name).await.map_err(anyhow::Error::msg)?;
-        if wanted(last.as_ref()) {
-            return Ok(());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    anyhow::bail!("{name} is not as wanted after 30 s: {last:?}")
+    skiff_test_support::until(name, || async {
+        let found = client.find(kind, "", name).await?;
+        anyhow::ensure!(wanted(found.as_ref()), "{found:?}");
+        Ok(true)
+    })
+    .await
 }
 
 #[tokio::test]

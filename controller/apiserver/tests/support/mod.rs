@@ -19,7 +19,6 @@ use skiff_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// A running server. Dropping it stops the server and deletes its directory.
@@ -30,12 +29,7 @@ pub struct Cluster {
     /// For kubeconfigs and caches.
     pub folder: PathBuf,
     _stop: DropGuard,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
-    }
+    _temporary: skiff_test_support::TempDir,
 }
 
 impl Cluster {
@@ -62,11 +56,9 @@ impl Cluster {
         connector: Arc<dyn NodeConnector>,
         configure: impl FnOnce(&mut Config, &Path) -> anyhow::Result<()>,
     ) -> anyhow::Result<Cluster> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
         skiff_identity::install_crypto();
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let folder = std::env::temp_dir().join(format!("skiff-apiserver-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&folder)?;
+        let temporary = skiff_test_support::temp_dir("apiserver");
+        let folder = temporary.path().to_owned();
         let ca = Ca::generate()?;
         let addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
         let own = ca.issue(&Subject::Server { name: "test".into(), names: vec!["localhost".into()], addresses })?;
@@ -84,15 +76,12 @@ impl Cluster {
         let keys = Keyring::new(EncryptionKeys::generate()?)?;
         let objects =
             ObjectStore::new(skiff_store::Store::in_memory().await, EncryptionAtRest::new(keys, &["secrets".into()])?);
-        let server = ApiServer::new(config, objects, connector).inspect_err(|_| {
-            // Clean up here, because no `Cluster` exists to do it on drop.
-            let _ = std::fs::remove_dir_all(&folder);
-        })?;
+        let server = ApiServer::new(config, objects, connector)?;
         let stop = CancellationToken::new();
         let (serving, until) = (server.clone(), stop.clone());
         tokio::spawn(async move { serving.serve(listener, Some(tls), until).await });
         server.ready().await;
-        Ok(Cluster { address, server, ca, folder, _stop: stop.drop_guard() })
+        Ok(Cluster { address, server, ca, folder, _stop: stop.drop_guard(), _temporary: temporary })
     }
 
     pub fn admin(&self) -> Client {

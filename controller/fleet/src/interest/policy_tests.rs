@@ -101,11 +101,8 @@ fn pod(draw: &mut dyn FnMut(u64) -> u64) -> Value {
 #[test]
 fn agents_have_exactly_their_policies() {
     for seed in 1..20_u64 {
-        let mut lots = seed;
-        let mut draw = |below: u64| {
-            lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (lots >> 33) % below
-        };
+        let mut random = skiff_test_support::Random::new(seed);
+        let mut draw = |end| random.below(end);
         let mut world = World::new();
         NODES.iter().for_each(|node| drop(world.change("nodes", "", node, json!({}))));
         let mut agents: Vec<Agent> = NODES.iter().map(|_| Agent::default()).collect();

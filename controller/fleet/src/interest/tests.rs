@@ -157,11 +157,8 @@ fn pod(node: &str, map: &str, secret: &str) -> Value {
 #[test]
 fn incremental_updates_match_full_scan() {
     for seed in 1..40_u64 {
-        let mut lots = seed;
-        let mut draw = |below: u64| {
-            lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (lots >> 33) % below
-        };
+        let mut random = skiff_test_support::Random::new(seed);
+        let mut draw = |end| random.below(end);
         let mut world = World::new();
         let nodes = ["n1", "n2", "n3"];
         for node in nodes {

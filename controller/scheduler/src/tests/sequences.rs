@@ -5,31 +5,11 @@
 //! `SKIFF_SEED` replays one sequence, and `SKIFF_SEQUENCES` sets how many are run.
 
 use super::*;
+use skiff_test_support::Random;
 use std::collections::BTreeMap;
 
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-    fn below(&mut self, n: usize) -> usize {
-        (self.next() % n as u64) as usize
-    }
-    fn one_in(&mut self, n: usize) -> bool {
-        self.below(n) == 0
-    }
-    fn of<T: Copy>(&mut self, list: &[T]) -> T {
-        list[self.below(list.len())]
-    }
-}
-
 struct Sim {
-    random: Rng,
+    random: Random,
     view: View,
     pods: BTreeMap<Key, Value>,
     nodes: BTreeMap<Key, Value>,
@@ -60,7 +40,7 @@ impl Sim {
     }
 
     fn change_node(&mut self) {
-        let name = format!("n{}", self.random.below(9));
+        let name = format!("n{}", self.random.index(9));
         let key = Key::new("", name.as_str());
         if self.random.one_in(4) {
             if self.nodes.contains_key(&key) {
@@ -68,15 +48,15 @@ impl Sim {
             }
             return;
         }
-        let mut node = node(&name, self.random.of(&["1", "2", "4"]), json!({}));
-        node["status"]["allocatable"]["pods"] = json!(self.random.of(&["4", "8", "110"]));
+        let mut node = node(&name, self.random.choose(&["1", "2", "4"]), json!({}));
+        node["status"]["allocatable"]["pods"] = json!(self.random.choose(&["4", "8", "110"]));
         for (label, values) in [("zone", ["a", "b", "c"]), ("rack", ["1", "2", "3"])] {
             if !self.random.one_in(5) {
-                node["metadata"]["labels"][label] = json!(self.random.of(&values));
+                node["metadata"]["labels"][label] = json!(self.random.choose(&values));
             }
         }
         if self.random.one_in(6) {
-            let effect = self.random.of(&["NoSchedule", "NoExecute", "PreferNoSchedule"]);
+            let effect = self.random.choose(&["NoSchedule", "NoExecute", "PreferNoSchedule"]);
             node["spec"]["taints"] = json!([{"key": "t", "effect": effect}]);
         }
         node["spec"]["unschedulable"] = json!(self.random.one_in(10));
@@ -84,17 +64,17 @@ impl Sim {
     }
 
     fn selector(&mut self) -> Value {
-        match self.random.below(4) {
+        match self.random.index(4) {
             0 => json!({}),
             1 => json!({"matchExpressions": [{"key": "app", "operator": "NotIn", "values": ["a"]}]}),
-            _ => json!({"matchLabels": {"app": self.random.of(&["a", "b", "c"])}}),
+            _ => json!({"matchLabels": {"app": self.random.choose(&["a", "b", "c"])}}),
         }
     }
 
     fn term(&mut self) -> Value {
-        let key = self.random.of(&["kubernetes.io/hostname", "zone", "rack"]);
+        let key = self.random.choose(&["kubernetes.io/hostname", "zone", "rack"]);
         let mut term = json!({"topologyKey": key, "labelSelector": self.selector()});
-        match self.random.below(6) {
+        match self.random.index(6) {
             0 => term["namespaces"] = json!(["d", "e"]),
             1 => term["namespaceSelector"] = json!({"matchLabels": {"team": "x"}}),
             2 => term["matchLabelKeys"] = json!(["rev"]),
@@ -105,9 +85,9 @@ impl Sim {
     }
 
     fn spread(&mut self) -> Value {
-        let mut spread = json!({"maxSkew": 1 + self.random.below(2), "labelSelector": self.selector(),
-            "topologyKey": self.random.of(&["zone", "rack", "kubernetes.io/hostname"]),
-            "whenUnsatisfiable": self.random.of(&["DoNotSchedule", "ScheduleAnyway"])});
+        let mut spread = json!({"maxSkew": 1 + self.random.index(2), "labelSelector": self.selector(),
+            "topologyKey": self.random.choose(&["zone", "rack", "kubernetes.io/hostname"]),
+            "whenUnsatisfiable": self.random.choose(&["DoNotSchedule", "ScheduleAnyway"])});
         if self.random.one_in(4) {
             spread["minDomains"] = json!(3);
         }
@@ -124,26 +104,26 @@ impl Sim {
     }
 
     fn new_pod(&mut self, key: &Key) -> Value {
-        let app = self.random.of(&["a", "b", "c"]);
-        let mut pod = pod(&key.name, self.random.of(&["100m", "100m", "500m"]), json!({}));
+        let app = self.random.choose(&["a", "b", "c"]);
+        let mut pod = pod(&key.name, self.random.choose(&["100m", "100m", "500m"]), json!({}));
         self.created += 1;
         pod["metadata"]["uid"] = json!(format!("u{}", self.created));
         pod["metadata"]["namespace"] = json!(key.namespace);
-        pod["metadata"]["labels"] = json!({"app": app, "rev": self.random.of(&["1", "2"])});
+        pod["metadata"]["labels"] = json!({"app": app, "rev": self.random.choose(&["1", "2"])});
         pod["metadata"]["ownerReferences"][0]["uid"] = json!(app);
         let (spec, required, preferred) = (
             &mut pod["spec"],
             "requiredDuringSchedulingIgnoredDuringExecution",
             "preferredDuringSchedulingIgnoredDuringExecution",
         );
-        let weight = 1 + self.random.below(50);
-        match self.random.below(12) {
+        let weight = 1 + self.random.index(50);
+        match self.random.index(12) {
             0 => spec["affinity"] = json!({"podAntiAffinity": {required: [self.term()]}}),
             1 => spec["affinity"] = json!({"podAffinity": {required: [self.term()]}}),
             2 => spec["affinity"] = json!({"podAffinity": {required: [self.term(), self.term()]}}),
             3 => {
                 let wish = json!([{"weight": weight, "podAffinityTerm": self.term()}]);
-                let side = self.random.of(&["podAffinity", "podAntiAffinity"]);
+                let side = self.random.choose(&["podAffinity", "podAntiAffinity"]);
                 spec["affinity"] = json!({side: {preferred: wish}});
             }
             4 => spec["topologySpreadConstraints"] = json!([self.spread()]),
@@ -159,7 +139,7 @@ impl Sim {
             _ => {}
         }
         if self.random.one_in(10) {
-            spec["schedulerName"] = json!(self.random.of(&[ROUND_ROBIN, RANDOM, "another"]));
+            spec["schedulerName"] = json!(self.random.choose(&[ROUND_ROBIN, RANDOM, "another"]));
         }
         if self.random.one_in(6) {
             spec["priority"] = json!(7);
@@ -168,19 +148,19 @@ impl Sim {
     }
 
     fn change_pod(&mut self) {
-        let key = Key::new(self.random.of(&["d", "e"]), format!("p{}", self.random.below(30)));
+        let key = Key::new(self.random.choose(&["d", "e"]), format!("p{}", self.random.index(30)));
         let Some(mut pod) = self.pods.get(&key).cloned() else {
             let mut pod = self.new_pod(&key);
             if self.random.one_in(6) {
-                pod["spec"]["nodeName"] = json!(format!("n{}", self.random.below(10)));
+                pod["spec"]["nodeName"] = json!(format!("n{}", self.random.index(10)));
             }
             return self.set("pods", &key, Some(pod));
         };
-        match self.random.below(7) {
+        match self.random.index(7) {
             0 | 1 => return self.set("pods", &key, None),
-            2 => pod["metadata"]["labels"]["app"] = json!(self.random.of(&["a", "b", "c"])),
+            2 => pod["metadata"]["labels"]["app"] = json!(self.random.choose(&["a", "b", "c"])),
             3 => pod["metadata"]["deletionTimestamp"] = json!("2020-01-01T00:00:00Z"),
-            4 => pod["status"]["phase"] = json!(self.random.of(&["Running", "Succeeded", "Failed"])),
+            4 => pod["status"]["phase"] = json!(self.random.choose(&["Running", "Succeeded", "Failed"])),
             5 => pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("200m"),
             _ => pod = self.new_pod(&key),
         }
@@ -188,15 +168,15 @@ impl Sim {
     }
 
     fn change_namespace(&mut self) {
-        let name = self.random.of(&["d", "e"]);
+        let name = self.random.choose(&["d", "e"]);
         let object = (!self.random.one_in(4))
-            .then(|| json!({"metadata": {"name": name, "labels": {"team": self.random.of(&["x", "y"])}}}));
+            .then(|| json!({"metadata": {"name": name, "labels": {"team": self.random.choose(&["x", "y"])}}}));
         self.set("namespaces", &Key::new("", name), object);
     }
 
     fn place(&mut self) {
-        let budget = 1 + self.random.below(8);
-        let number = self.random.next();
+        let budget = 1 + self.random.index(8);
+        let number = self.random.next_u64();
         for decision in self.scheduler.place(self.now, budget, &mut || number) {
             match decision {
                 Decision::Bind { pod, uid, node } => self.bindings.push((pod, uid, node)),
@@ -221,7 +201,7 @@ impl Sim {
         if self.bindings.is_empty() {
             return;
         }
-        let at = self.random.below(self.bindings.len());
+        let at = self.random.index(self.bindings.len());
         let (key, uid, node) = self.bindings.swap_remove(at);
         let waiting = self.pods.get(&key).filter(|p| {
             p["metadata"]["uid"] == uid
@@ -263,7 +243,7 @@ impl Sim {
 
 fn run(seed: u64, steps: usize) -> usize {
     let mut sim = Sim {
-        random: Rng(seed),
+        random: Random::new(seed),
         view: View::default(),
         pods: BTreeMap::new(),
         nodes: BTreeMap::new(),
@@ -275,7 +255,7 @@ fn run(seed: u64, steps: usize) -> usize {
         placed: 0,
     };
     for step in 0..steps {
-        match sim.random.below(20) {
+        match sim.random.index(20) {
             0..2 => sim.change_node(),
             2..9 => sim.change_pod(),
             9 => sim.change_namespace(),

@@ -213,7 +213,8 @@ mod tests {
 
     #[test]
     fn gc_waits_for_incomplete_images() {
-        let dir = std::env::temp_dir().join(format!("skiff-keep-{}", std::process::id()));
+        let temporary = skiff_test_support::temp_dir("keep");
+        let dir = temporary.path().to_owned();
         let store = ImageStore::open(&dir, &[]).unwrap();
         let put = |text: &str| store.put_blob(text.as_bytes(), None).unwrap().0.to_string();
         let config = put("{}");
@@ -236,6 +237,5 @@ mod tests {
         check(&[(&whole, 1), ("", 1)], None);
         // An image that does not fit must not block collection.
         check(&[(&whole, 1), (&elsewhere, u64::MAX)], Some(2));
-        std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -68,8 +68,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn directory_lock_is_exclusive() {
-        let dir = std::env::temp_dir().join(format!("skiff-claim-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
+        let temporary = skiff_test_support::temp_dir("claim");
+        let dir = temporary.path().to_owned();
         assert!(DirLock::try_acquire(&dir).unwrap().is_none());
         let first = DirLock::acquire(&dir).await.unwrap();
         let refused = DirLock::acquire(&dir).await.unwrap_err().to_string();
@@ -80,6 +80,5 @@ mod tests {
         assert!(looking.is_some() && DirLock::try_acquire(&dir).is_err());
         drop(looking);
         DirLock::acquire(&dir).await.unwrap();
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

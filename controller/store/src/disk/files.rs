@@ -279,10 +279,10 @@ mod tests {
 
     #[test]
     fn errors_name_the_file_and_preserve_kind() {
-        let dir = std::env::temp_dir().join(format!("skiff-disk-{}", std::process::id()));
+        let temporary = skiff_test_support::temp_dir("disk");
+        let dir = temporary.path().to_owned();
         let disk = RealDisk::new(dir.clone()).unwrap();
         let error = disk.write_at("log-1", 0, b"x").unwrap_err();
-        std::fs::remove_dir_all(&dir).unwrap();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert!(error.to_string().contains(&dir.join("log-1").display().to_string()), "{error}");
         let full = explain("writing", Path::new("/data/log-1"))(io::Error::from_raw_os_error(libc::ENOSPC));

@@ -338,21 +338,17 @@ mod tests {
     fn matches_a_reference_map() {
         let mut checked = Checked::new();
         let key = |n: u64| format!("k{:03}", n % 300).into_bytes();
-        let mut lots = 1_u64;
-        let mut draw = |below: u64| {
-            lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (lots >> 33) % below
-        };
+        let mut random = skiff_test_support::Random::new(1);
         for phase in 0..4 {
             for _ in 0..1500 {
                 // The index alternately grows and shrinks.
-                match draw(10) {
-                    n if n < if phase % 2 == 0 { 7 } else { 2 } => checked.push(&key(draw(1000))),
-                    7 => checked.relocate(&key(draw(1000)), draw(3) as usize),
-                    _ => checked.drop_oldest(&key(draw(1000)), draw(4) as usize),
+                match random.below(10) {
+                    n if n < if phase % 2 == 0 { 7 } else { 2 } => checked.push(&key(random.below(1000))),
+                    7 => checked.relocate(&key(random.below(1000)), random.below(3) as usize),
+                    _ => checked.drop_oldest(&key(random.below(1000)), random.below(4) as usize),
                 }
-                let (start, end) = (key(draw(1000)), key(draw(1000)));
-                checked.check(&start, Some(&end).filter(|_| draw(5) > 0).map(|end| &end[..]));
+                let (start, end) = (key(random.below(1000)), key(random.below(1000)));
+                checked.check(&start, Some(&end).filter(|_| random.below(5) > 0).map(|end| &end[..]));
             }
             checked.check(b"", None);
         }

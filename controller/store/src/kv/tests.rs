@@ -247,31 +247,27 @@ impl Model {
 fn relocation_and_freeing_do_not_affect_reads() {
     let mut kv = Kv { index: Index::with_leaf_keys(4), blocks: Blocks::with_block_bytes(400), ..Kv::new() };
     let mut plain = Model::default();
-    let mut lots = 7_u64;
-    let mut draw = |below: u64| {
-        lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (lots >> 33) % below
-    };
+    let mut random = skiff_test_support::Random::new(7);
     for _ in 0..120 {
-        for _ in 0..draw(20) {
-            let key = Bytes::from(format!("k{:02}", draw(40)));
-            let value = Bytes::from(vec![b'v'; [3, 20, 50, 500][draw(4) as usize]]);
-            let op = match draw(4) {
+        for _ in 0..random.below(20) {
+            let key = Bytes::from(format!("k{:02}", random.below(40)));
+            let value = Bytes::from(vec![b'v'; [3, 20, 50, 500][random.below(4) as usize]]);
+            let op = match random.below(4) {
                 0 => Op::delete(key),
                 _ => Op::put(key, value),
             };
             let (_, events) = kv.txn(&Txn::of(op)).unwrap();
             plain.versions.extend(events.iter().map(|event| (*event.kv).clone()));
         }
-        if draw(3) == 0 && kv.revision() > plain.compacted + 5 {
-            plain.compacted = kv.revision() - draw(5);
+        if random.below(3) == 0 && kv.revision() > plain.compacted + 5 {
+            plain.compacted = kv.revision() - random.below(5);
             kv.compact(plain.compacted).unwrap();
         }
-        for _ in 0..draw(4) {
+        for _ in 0..random.below(4) {
             kv.sweep(3);
         }
         plain.check(&kv);
-        if draw(20) == 0 {
+        if random.below(20) == 0 {
             let (pairs, _) = kv.chunk_after(None, usize::MAX, kv.revision());
             let pairs = pairs.iter().map(|pair| (**pair).clone());
             let back = Kv::restore(kv.revision(), kv.compacted(), kv.leases(), pairs);

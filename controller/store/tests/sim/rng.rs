@@ -1,20 +1,16 @@
-//! The simulation's only random number generator. Its output depends only on the seed, on every machine and library
-//! version.
+//! The simulation's only source of randomness. Recorded seeds depend on how many numbers each method consumes.
 
-/// SplitMix64.
-pub struct Rng(u64);
+use skiff_test_support::Random;
+
+pub struct Rng(Random);
 
 impl Rng {
     pub fn new(seed: u64) -> Self {
-        Rng(seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ 0x5eed)
+        Rng(Random::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ 0x5eed))
     }
 
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
+        self.0.next_u64()
     }
 
     /// A number below `n`, or 0 if `n` is 0.

@@ -4,9 +4,10 @@
 use skiff_api::meta::parse_time;
 use skiff_api::schema::{Schema, Shape, TypeDef};
 use skiff_json::{Map, Value, json};
+use skiff_test_support::Random;
 
 /// A seeded pseudo-random generator.
-pub struct Odd(u64);
+pub struct Odd(Random);
 
 /// The kinds that the control plane reads: group, version, kind, plural.
 pub const KINDS: [(&str, &str, &str, &str); 16] = [
@@ -68,12 +69,11 @@ const TIMES: [&str; 6] = [
 
 impl Odd {
     pub fn new(seed: u64) -> Odd {
-        Odd(seed.wrapping_mul(2).wrapping_add(1))
+        Odd(Random::new(seed))
     }
 
     pub fn below(&mut self, most: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % most
+        self.0.index(most)
     }
 
     fn pick<T: Copy>(&mut self, list: &[T]) -> T {

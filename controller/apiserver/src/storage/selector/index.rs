@@ -291,21 +291,21 @@ mod tests {
     #[test]
     fn index_matches_full_scan() {
         let mut all = Checked::new();
-        let mut lots = 7_u64;
-        let mut draw = |below: u64| {
-            lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (lots >> 33) % below
-        };
+        let mut random = skiff_test_support::Random::new(7);
         for round in 0..2000 {
-            let key = format!("core/pods/{}/p{}", ["a", "ab", "b"][draw(3) as usize], draw(40));
-            match draw(4) {
+            let key = format!("core/pods/{}/p{}", ["a", "ab", "b"][random.below(3) as usize], random.below(40));
+            match random.below(4) {
                 0 => all.remove(&key),
                 _ => {
-                    let (app, tier) = (["web", "db", ""][draw(3) as usize], format!("t{}", draw(5)));
+                    let (app, tier) = (["web", "db", ""][random.below(3) as usize], format!("t{}", random.below(5)));
                     let labels = json!({"app": app, "tier": tier});
                     all.put(
                         &key,
-                        pod(labels, ["", "n1", "n2"][draw(3) as usize], ["Pending", "Running"][draw(2) as usize]),
+                        pod(
+                            labels,
+                            ["", "n1", "n2"][random.below(3) as usize],
+                            ["Pending", "Running"][random.below(2) as usize],
+                        ),
                     );
                 }
             }

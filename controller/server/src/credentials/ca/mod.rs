@@ -95,6 +95,7 @@ impl ClusterCa {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_identity::Subject;
     use skiff_identity::{Ca, CertPair};
 
     /// Rotation works when an operator's `ca.crt` has surrounding text or additional CAs.

@@ -111,11 +111,10 @@ impl World {
 
     /// Runs steps in an order chosen by `seed` until all servers are idle.
     fn settle(&mut self, seed: u64) {
-        let mut random = seed;
-        for turn in 0..5000 {
+        let mut random = skiff_test_support::Random::new(seed);
+        for _ in 0..5000 {
             let ids: Vec<_> = self.servers.iter().filter(|(_, s)| !s.away).map(|(id, _)| *id).collect();
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(turn);
-            let first = usize::try_from(random >> 33).unwrap() % ids.len();
+            let first = random.index(ids.len());
             // Try the other servers only if the chosen one is idle.
             if !ids[first..].iter().chain(&ids[..first]).any(|id| self.step(*id)) {
                 return;

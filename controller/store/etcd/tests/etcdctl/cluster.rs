@@ -1,6 +1,6 @@
 //! etcdctl tests of a three-member cluster: endpoints, snapshots, alarms and offline recovery.
 
-use crate::support::{Member, StartOptions, TempDir, Test, ctl, ensure_eq, holds, until};
+use crate::support::{Member, StartOptions, TempDir, Test, ctl, ensure_eq, holds, temp_dir, until};
 use anyhow::{Context as _, ensure};
 use skiff_store::{Peer, RestoreOptions};
 use std::net::TcpListener;
@@ -22,7 +22,7 @@ async fn bootstrap_three(dir: &TempDir) -> anyhow::Result<Vec<Member>> {
     }
     let starts = NAMES.iter().zip(listeners).map(|(name, listener)| {
         let begin = StartOptions { initial: initial.clone(), listener: Some(listener), ..Default::default() };
-        let dir = dir.sub(name);
+        let dir = dir.path().join(name);
         tokio::spawn(async move { Member::start(&dir, name, begin).await })
     });
     let mut members = Vec::new();
@@ -33,7 +33,7 @@ async fn bootstrap_three(dir: &TempDir) -> anyhow::Result<Vec<Member>> {
 }
 
 async fn three() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let members = bootstrap_three(&dir).await?;
     let all = members.iter().map(|m| m.endpoint.as_str()).collect::<Vec<_>>().join(",");
     for (i, member) in members.iter().enumerate() {
@@ -67,12 +67,12 @@ async fn three() -> anyhow::Result<()> {
 }
 
 async fn snapshot() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     for i in 0..20 {
         m.ctl(&format!("put k{} {i}", i % 7)).await?;
     }
-    let file = dir.sub("saved.db");
+    let file = dir.path().join("saved.db");
     holds(&m.ctl(&format!("snapshot save {}", file.display())).await?, "Snapshot saved")?;
     m.ctl("put k0 later").await?;
     let status = skiff_store::snapshot_status(&file)?;
@@ -88,7 +88,7 @@ async fn snapshot() -> anyhow::Result<()> {
     let mut starts = Vec::new();
     for (peer, listener) in initial.iter().zip(listeners) {
         let options = RestoreOptions {
-            data_dir: dir.sub(&peer.name),
+            data_dir: dir.path().join(&peer.name),
             initial: initial.clone(),
             initial_token: "restored".into(),
             peer_addr: peer.addr.clone(),
@@ -96,7 +96,7 @@ async fn snapshot() -> anyhow::Result<()> {
         };
         skiff_store::restore(&file, &options)?;
         ensure!(skiff_store::restore(&file, &options).is_err(), "a directory with data is left alone");
-        let (dir, name) = (dir.sub(&peer.name), peer.name.clone());
+        let (dir, name) = (dir.path().join(&peer.name), peer.name.clone());
         let begin = StartOptions { listener: Some(listener), ..Default::default() };
         starts.push(tokio::spawn(async move { Member::start(&dir, &name, begin).await }));
     }
@@ -120,7 +120,7 @@ async fn snapshot() -> anyhow::Result<()> {
 }
 
 async fn recovery() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let members = bootstrap_three(&dir).await?;
     members[0].ctl("put kept 1").await?;
     for member in &members {
@@ -130,7 +130,7 @@ async fn recovery() -> anyhow::Result<()> {
     for member in members {
         member.stop().await;
     }
-    let data = dir.sub("one");
+    let data = dir.path().join("one");
     until("the files pass verification", || async { Ok(skiff_store::verify(&data).is_ok()) }).await?;
     let plan = skiff_store::recover(&data, None, false)?;
     ensure!(plan.lost.len() == 2 && plan.report.revision == revision && !plan.backup.exists(), "{plan:?}");
@@ -143,7 +143,7 @@ async fn recovery() -> anyhow::Result<()> {
     ensure_eq(&one.ctl("put more 1").await?, "OK\n")?;
     ensure!(one.ctl("member list").await?.lines().count() == 1);
     let begin = StartOptions { join: vec![one.peer.clone()], ..Default::default() };
-    let two = Member::start(&dir.sub("two-again"), "two", begin).await?;
+    let two = Member::start(&dir.path().join("two-again"), "two", begin).await?;
     ensure_eq(&two.ctl("get more --print-value-only").await?, "1\n")?;
     two.stop().await;
     one.store.stop().await;
@@ -151,7 +151,7 @@ async fn recovery() -> anyhow::Result<()> {
 }
 
 async fn lease_and_leader() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let members = bootstrap_three(&dir).await?;
     let said = members[0].ctl("lease grant 60").await?;
     let lease = said.split_whitespace().nth(1).context("no lease id")?.to_owned();

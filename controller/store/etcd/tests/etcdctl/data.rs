@@ -1,6 +1,6 @@
 //! etcdctl tests of keys, transactions, compaction, watches, leases, locks and elections on one member.
 
-use crate::support::{Member, StartOptions, TempDir, Test, ensure_eq, holds, until};
+use crate::support::{Member, StartOptions, Test, ensure_eq, holds, temp_dir, until};
 use anyhow::{Context as _, ensure};
 use skiff_etcd::EtcdSettings;
 
@@ -20,7 +20,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 async fn get() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("b", "9"), ("d", "0")] {
         ensure_eq(&m.ctl(&format!("put {key} {value}")).await?, "OK\n")?;
@@ -54,7 +54,7 @@ async fn get() -> anyhow::Result<()> {
 }
 
 async fn put() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     ensure_eq(&m.ctl("put a 1 --prev-kv").await?, "OK\n")?;
     ensure_eq(&m.ctl("put a 2 --prev-kv").await?, "OK\na\n1\n")?;
@@ -77,7 +77,7 @@ async fn put() -> anyhow::Result<()> {
 }
 
 async fn del() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     for key in ["a", "b1", "b2", "c", "d", "e"] {
         m.ctl(&format!("put {key} v{key}")).await?;
@@ -98,7 +98,7 @@ async fn del() -> anyhow::Result<()> {
 }
 
 async fn txn() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     m.ctl("put a 1").await?;
     let table = [
@@ -117,7 +117,7 @@ async fn txn() -> anyhow::Result<()> {
 }
 
 async fn compaction() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     for i in 1..6 {
         m.ctl(&format!("put k {i}")).await?;
@@ -134,7 +134,7 @@ async fn compaction() -> anyhow::Result<()> {
 }
 
 async fn watch() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     m.ctl("put a 1").await?;
     m.ctl("put b 1").await?;
@@ -159,7 +159,7 @@ async fn watch() -> anyhow::Result<()> {
 
 async fn watch_interactive() -> anyhow::Result<()> {
     use tokio::io::AsyncWriteExt as _;
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     let mut watch = m.begin("watch -i")?;
     let mut input = watch.input.take().context("no input")?;
@@ -180,7 +180,7 @@ async fn watch_interactive() -> anyhow::Result<()> {
 }
 
 async fn lease() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     let id = |said: &str| said.split_whitespace().nth(1).map(str::to_owned).context("no lease id");
     let said = m.ctl("lease grant 120").await?;
@@ -208,7 +208,7 @@ async fn lease() -> anyhow::Result<()> {
 }
 
 async fn lock() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     holds(&m.ctl("lock once echo held").await?, "held")?;
     let mut first = m.begin("lock name")?;
@@ -229,7 +229,7 @@ async fn lock() -> anyhow::Result<()> {
 }
 
 async fn elect() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     let mut first = m.begin("elect office one")?;
     ensure!(first.line().await?.starts_with("office/"));
@@ -253,10 +253,10 @@ async fn elect() -> anyhow::Result<()> {
 }
 
 async fn limits() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let settings = EtcdSettings { request_bytes_max: 4096, ..Default::default() };
     let begin = StartOptions { settings, quota_bytes: 8 << 10, ..Default::default() };
-    let m = Member::start(&dir.sub("one"), "one", begin).await?;
+    let m = Member::start(&dir.path().join("one"), "one", begin).await?;
     let large = "x".repeat(5000);
     holds(&m.fails(&format!("put a {large}")).await?, "etcdserver: request is too large")?;
     let operations: String = (0..129).map(|i| format!("put k{i} v\n")).collect();
@@ -281,11 +281,11 @@ async fn limits() -> anyhow::Result<()> {
 }
 
 async fn check() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     holds(&m.ctl("check datascale --load=s").await?, "PASS")?;
     m.ctl("put mirrored/a 1").await?;
-    let to = Member::start(&dir.sub("two"), "two", StartOptions::default()).await?;
+    let to = Member::start(&dir.path().join("two"), "two", StartOptions::default()).await?;
     let mirror = m.begin(&format!("make-mirror --prefix mirrored/ {}", to.endpoint))?;
     until("the key is mirrored", || async { Ok(!to.ctl("get mirrored/a").await?.is_empty()) }).await?;
     m.ctl("put mirrored/b 2").await?;

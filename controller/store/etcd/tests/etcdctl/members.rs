@@ -1,6 +1,6 @@
 //! etcdctl tests of membership changes (add, promote, update, remove) and leader transfer.
 
-use crate::support::{Member, StartOptions, TempDir, Test, ensure_eq, holds, until};
+use crate::support::{Member, StartOptions, Test, ensure_eq, holds, temp_dir, until};
 use anyhow::{Context as _, ensure};
 use std::net::TcpListener;
 
@@ -16,7 +16,7 @@ fn id(output: &str) -> anyhow::Result<String> {
 }
 
 async fn members() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let one = Member::alone(&dir).await?;
     one.ctl("put before 1").await?;
     // The member is added by address first and started afterwards, as etcd operators do.
@@ -28,10 +28,10 @@ async fn members() -> anyhow::Result<()> {
     holds(&one.ctl("member list").await?, &format!("{second}, unstarted"))?;
     ensure_eq(&one.ctl("put still 1").await?, "OK\n").context("a member that never starts costs no majority")?;
     let begin = StartOptions { join: vec![one.peer.clone()], listener: Some(listener), ..Default::default() };
-    let two = Member::start(&dir.sub("two"), "two", begin).await?;
+    let two = Member::start(&dir.path().join("two"), "two", begin).await?;
     ensure!(format!("{:x}", two.store.id()) == second, "it is the member that was added");
     let begin = StartOptions { join: vec![one.peer.clone()], ..Default::default() };
-    let three = Member::start(&dir.sub("three"), "three", begin).await?;
+    let three = Member::start(&dir.path().join("three"), "three", begin).await?;
     until("all three vote", || async {
         Ok(three.ctl("member list").await?.matches("started, ").count() == 3
             && !three.ctl("member list").await?.contains("true"))
@@ -64,7 +64,7 @@ async fn members() -> anyhow::Result<()> {
 }
 
 async fn learner() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let one = Member::alone(&dir).await?;
     one.ctl("put before 1").await?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
@@ -76,7 +76,7 @@ async fn learner() -> anyhow::Result<()> {
         "etcdserver: can only promote a learner member which is in sync with leader",
     )?;
     let begin = StartOptions { join: vec![one.peer.clone()], listener: Some(listener), ..Default::default() };
-    let two = Member::start(&dir.sub("two"), "two", begin).await?;
+    let two = Member::start(&dir.path().join("two"), "two", begin).await?;
     ensure_eq(&two.ctl("get before --print-value-only").await?, "1\n")?;
     holds(&one.ctl("member list").await?, ", true")?;
     until("the learner has caught up", || async { Ok(one.ctl(&format!("member promote {second}")).await.is_ok()) })
@@ -93,7 +93,7 @@ async fn learner() -> anyhow::Result<()> {
 }
 
 async fn last() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let one = Member::alone(&dir).await?;
     let refused = one.fails(&format!("member remove {:x}", one.store.id())).await?;
     holds(&refused, "etcdserver: re-configuration failed due to not enough started members")?;

@@ -1,6 +1,6 @@
 //! etcdctl tests of output formats, request options and user commands.
 
-use crate::support::{Member, StartOptions, TempDir, Test, ctl, ensure_eq, holds, until, version};
+use crate::support::{Member, StartOptions, Test, ctl, ensure_eq, holds, temp_dir, until, version};
 use anyhow::{Context as _, ensure};
 use skiff_etcd::EtcdSettings;
 use std::net::TcpListener;
@@ -25,7 +25,7 @@ fn is_old() -> bool {
 }
 
 async fn formats() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     m.ctl("put key v").await?;
     ensure_eq(&m.ctl("--hex get key").await?, "\\x6b\\x65\\x79\n\\x76\n")?;
@@ -59,7 +59,7 @@ async fn formats() -> anyhow::Result<()> {
 }
 
 async fn txn() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     let said = m.ctl("lease grant 60").await?;
     let lease = said.split_whitespace().nth(1).context("no lease id")?.to_owned();
@@ -94,7 +94,7 @@ async fn txn() -> anyhow::Result<()> {
 }
 
 async fn watch_runs() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     m.ctl("put a 1").await?;
     let mut watch = m.begin("watch a --rev=1 -- printenv ETCD_WATCH_KEY ETCD_WATCH_VALUE ETCD_WATCH_EVENT_TYPE")?;
@@ -110,9 +110,9 @@ async fn watch_progress() -> anyhow::Result<()> {
     if is_old() {
         return Ok(());
     }
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let settings = EtcdSettings { progress_every: Duration::from_millis(100), ..Default::default() };
-    let m = Member::start(&dir.sub("one"), "one", StartOptions { settings, ..Default::default() }).await?;
+    let m = Member::start(&dir.path().join("one"), "one", StartOptions { settings, ..Default::default() }).await?;
     let mut watch = m.begin("watch quiet --progress-notify")?;
     ensure_eq(&watch.line().await?, "progress notify: 1")?;
     m.ctl("put other 1").await?;
@@ -123,7 +123,7 @@ async fn watch_progress() -> anyhow::Result<()> {
 }
 
 async fn newer() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     for key in ["a", "b", "c", "d"] {
         m.ctl(&format!("put {key} 1")).await?;
@@ -140,9 +140,9 @@ async fn newer() -> anyhow::Result<()> {
 }
 
 async fn mirror() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let from = Member::alone(&dir).await?;
-    let to = Member::start(&dir.sub("two"), "two", StartOptions::default()).await?;
+    let to = Member::start(&dir.path().join("two"), "two", StartOptions::default()).await?;
     for key in ["in/a", "in/b", "out"] {
         from.ctl(&format!("put {key} 1")).await?;
     }
@@ -162,7 +162,7 @@ async fn mirror() -> anyhow::Result<()> {
 }
 
 async fn users() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     ensure_eq(&m.ctl("user list").await?, "")?;
     ensure_eq(&m.ctl("role list").await?, "")?;
@@ -191,10 +191,10 @@ async fn users() -> anyhow::Result<()> {
 }
 
 async fn cluster() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let one = Member::alone(&dir).await?;
     let begin = StartOptions { join: vec![one.peer.clone()], ..Default::default() };
-    let two = Member::start(&dir.sub("two"), "two", begin).await?;
+    let two = Member::start(&dir.path().join("two"), "two", begin).await?;
     one.ctl("endpoint health --cluster").await?;
     for args in ["endpoint status --cluster", "defrag --cluster"] {
         let said = one.ctl(args).await?;
@@ -225,7 +225,7 @@ async fn cluster() -> anyhow::Result<()> {
 }
 
 async fn leases() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     holds(&m.ctl("lease keep-alive 123 --once").await.err().context("it should fail")?.to_string(), "lease not found")?;
     holds(&m.ctl("lease timetolive 123 -w json").await?, r#""ttl":-1"#)?;
@@ -251,7 +251,7 @@ async fn leases() -> anyhow::Result<()> {
 }
 
 async fn perf() -> anyhow::Result<()> {
-    let dir = TempDir::new()?;
+    let dir = temp_dir("etcdctl");
     let m = Member::alone(&dir).await?;
     // One minute at 150 puts per second. Passing depends on the machine, so this only checks that it finishes and
     // deletes its keys.

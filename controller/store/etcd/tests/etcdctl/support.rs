@@ -4,12 +4,12 @@ use anyhow::{Context as _, bail, ensure};
 use libtest_mimic::Failed;
 use skiff_etcd::{EtcdApi, EtcdSettings};
 use skiff_store::{Config, Limits, Peer, Store};
+pub use skiff_test_support::{TempDir, temp_dir, until};
 use std::future::Future;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::process::Stdio;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
@@ -47,29 +47,6 @@ pub fn version() -> Option<String> {
 pub fn run(test: fn() -> TestFuture) -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(test()).map_err(|e| Failed::from(format!("{e:#}")))
-}
-
-/// A temporary directory, removed on drop.
-pub struct TempDir(pub PathBuf);
-
-impl TempDir {
-    pub fn new() -> anyhow::Result<TempDir> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("skiff-etcdctl-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let dir = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&dir)?;
-        Ok(TempDir(dir))
-    }
-
-    pub fn sub(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }
 
 /// A running member.
@@ -122,7 +99,7 @@ impl Member {
     }
 
     pub async fn alone(dir: &TempDir) -> anyhow::Result<Member> {
-        Member::start(&dir.sub("one"), "one", StartOptions::default()).await
+        Member::start(&dir.path().join("one"), "one", StartOptions::default()).await
     }
 
     pub async fn stop(self) {
@@ -214,19 +191,6 @@ impl CtlProcess {
         tokio::time::timeout(WAIT_MAX, self.child.wait()).await.context("it does not end")??;
         Ok(())
     }
-}
-
-/// Waits until a condition holds.
-pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
-    what: &str,
-    mut holds: impl FnMut() -> F,
-) -> anyhow::Result<()> {
-    let deadline = tokio::time::Instant::now() + WAIT_MAX;
-    while !holds().await? {
-        ensure!(tokio::time::Instant::now() < deadline, "timed out waiting for: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    Ok(())
 }
 
 /// Checks that the output equals `expected`.
