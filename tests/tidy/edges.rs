@@ -71,3 +71,15 @@ fn every_workspace_dependency_is_used() {
         declared.filter(|(name, _)| !is_used(name)).map(|(name, _)| format!("{name} is unused")).collect(),
     );
 }
+
+#[test]
+fn plain_cargo_test_covers_every_crate_of_the_binary() {
+    let tree = Tree::read();
+    let root = std::fs::read_to_string(tree.root.join("Cargo.toml")).expect("Cargo.toml");
+    let listed = root.split("default-members = [").nth(1).and_then(|rest| rest.split(']').next()).expect("a list");
+
+    let folders = tree.packages.iter().map(|package| tree.relative(&package.folder));
+    let folders = folders.filter(|folder| !folder.is_empty() && !folder.starts_with("tests/"));
+    let missing = folders.filter(|folder| !listed.contains(&format!("{folder:?}")));
+    assert_no_faults(missing.map(|folder| format!("{folder} is not in default-members")).collect());
+}

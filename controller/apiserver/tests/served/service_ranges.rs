@@ -7,7 +7,6 @@ use skiff_apiserver::{Client, DeleteOptions};
 use skiff_json::{Value, json};
 use skiff_store::{Op, Txn};
 use std::sync::Arc;
-use std::time::Duration;
 
 fn kind(group: &str, resource: &str) -> Arc<Kind> {
     kinds::by_resource(group, "v1", resource).expect("a kind")

@@ -1,6 +1,6 @@
 //! kube-apiserver (1.36) compatibility: one test per etcd request pattern, in the form that its client sends.
 
-#[allow(dead_code, reason = "the etcdctl tests use all of it")]
+#[allow(dead_code, unused_imports, reason = "the etcdctl tests use all of it")]
 #[path = "etcdctl/support.rs"]
 mod support;
 
