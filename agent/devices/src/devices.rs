@@ -18,8 +18,20 @@ use crate::registration;
 
 /// Maximum lifetime of a registration connection.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay after a failed accept, for example when file descriptors are exhausted.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The `kubelet.sock` of a device plugin directory. Cheap to clone.
+#[derive(Clone)]
+pub struct RegistrationSocket {
+    dir: PathBuf,
+    listener: Arc<UnixListener>,
+}
+
+impl RegistrationSocket {
+    /// Fails if another program is listening there.
+    pub fn bind(dir: &Path) -> io::Result<RegistrationSocket> {
+        Ok(RegistrationSocket { dir: dir.to_owned(), listener: Arc::new(bind(dir)?) })
+    }
+}
 
 /// The devices advertised for one resource.
 #[derive(Clone, Default)]
@@ -56,26 +68,22 @@ impl DeviceManager {
         self.offers.subscribe()
     }
 
-    /// Starts accepting plugin registrations in this directory.
-    pub fn listen(&self, dir: &Path) -> io::Result<()> {
-        let (listener, devices, dir) = (bind(dir)?, self.clone(), dir.to_owned());
-        tokio::spawn(async move {
-            loop {
-                let Ok((socket, _)) = listener.accept().await else {
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                };
-                let (devices, dir) = (devices.clone(), dir.clone());
-                let serve = registration::serve(socket, move |request| {
-                    devices.register(request.resource_name, dir.join(request.endpoint))
-                });
-                tokio::spawn(tokio::time::timeout(REGISTRATION_TIMEOUT, serve));
-            }
-        });
-        Ok(())
+    /// Accepts plugin registrations until `accept` fails. Registered plugins stay connected after that.
+    pub async fn serve(&self, socket: &RegistrationSocket) -> io::Result<()> {
+        loop {
+            let (connection, _) = socket.listener.accept().await?;
+
+            let devices = self.clone();
+            let dir = socket.dir.clone();
+            let serve = registration::serve(connection, move |request| {
+                devices.register(request.resource_name, dir.join(request.endpoint))
+            });
+            tokio::spawn(tokio::time::timeout(REGISTRATION_TIMEOUT, serve));
+        }
     }
 
     fn register(&self, resource: String, socket: PathBuf) {
+        tracing::debug!(resource, "a device plugin has registered");
         self.update_ledger(|ledger| ledger.resources.insert(resource.clone()));
         let mut generation = 0;
         self.offers.send_modify(|offers| {
@@ -148,6 +156,7 @@ impl DeviceManager {
                 }
                 let preferred = plugin.preferred(&candidates, count).await?;
                 let ids = candidates.choose(count, &preferred);
+                tracing::debug!(resource, ?ids, available, "allocating devices");
                 let (allocation, pre_start) = (plugin.allocate(ids.clone()).await?, plugin.options.pre_start_required);
                 self.save_assignment(DeviceAssignment {
                     holder: holder.clone(),

@@ -26,6 +26,6 @@ mod prepared;
 mod registration;
 
 pub use claims::ClaimManager;
-pub use devices::{AdvertisedDevices, DeviceManager};
+pub use devices::{AdvertisedDevices, DeviceManager, RegistrationSocket};
 pub use error::DeviceError;
 pub use ledger::DeviceOwner;

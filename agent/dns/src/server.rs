@@ -12,7 +12,6 @@ use anyhow::{Context, Result};
 use hickory_proto::op::{Message, ResponseCode};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::answer::{self, Reply};
@@ -23,6 +22,7 @@ use crate::response_cache::ResponseCache;
 use crate::upstream;
 use crate::zone::Zone;
 use skiff_daemon::limiter::Limiter;
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
 
 /// Maximum concurrent upstream queries. Further queries fail immediately instead of waiting.
 const FORWARDS_MAX: usize = 512;
@@ -38,7 +38,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Server {
     resolver: watch::Sender<Arc<Resolver>>,
     draining: watch::Sender<bool>,
-    _tasks: JoinSet<()>,
+    _tasks: Tasks,
     addresses: Vec<SocketAddr>,
 }
 
@@ -89,12 +89,16 @@ impl Server {
             forward_limiter: Limiter::new("forwarded DNS queries", usize::MAX, FORWARDS_PER_CLIENT_MAX),
             connection_limiter: Limiter::new("DNS connections", usize::MAX, CONNECTIONS_PER_CLIENT_MAX),
         });
-        let mut tasks = JoinSet::new();
+        let tasks = Tasks::new(());
         let mut addresses = Vec::new();
         for (udp, tcp) in sockets {
             addresses.extend(udp.local_addr());
-            tasks.spawn(serve_udp(Arc::new(udp), shared.clone()));
-            tasks.spawn(serve_tcp(tcp, shared.clone()));
+
+            let udp = Arc::new(udp);
+            let tcp = Arc::new(tcp);
+            let tasks = tasks.with(shared.clone());
+            tasks.spawn("dns-udp", move |shared| serve_udp(udp.clone(), shared));
+            tasks.spawn("dns-tcp", move |shared| serve_tcp(tcp.clone(), shared));
         }
         Server { resolver, draining, _tasks: tasks, addresses }
     }
@@ -143,13 +147,13 @@ async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener)> {
     }
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
+async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
     let (mut inbox, mut response_cache, mut answers) = (RecvBatch::default(), ResponseCache::default(), Vec::new());
     let mut drain = pin!(shared.drain_started());
     loop {
         let received = tokio::select! {
             biased;
-            () = &mut drain => return,
+            () = &mut drain => return Ok(()),
             received = inbox.receive(&socket) => received,
         };
         let questions = match received {
@@ -189,16 +193,16 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
     }
 }
 
-async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
+async fn serve_tcp(listener: Arc<TcpListener>, shared: Arc<Shared>) -> TaskResult {
     loop {
-        let Ok(permit) = shared.connections.clone().acquire_owned().await else { return };
+        let permit = shared.connections.clone().acquire_owned().await?;
         let accepted = tokio::select! {
             biased;
-            () = shared.drain_started() => return,
+            () = shared.drain_started() => return Ok(()),
             accepted = listener.accept() => accepted,
         };
-        match accepted {
-            Ok((stream, from)) => {
+        match tasks::report(accepted.context("accepting a DNS connection")) {
+            Some((stream, from)) => {
                 // Close the connection immediately if the client is at its limit.
                 let Some(share) = shared.connection_limiter.try_acquire(from.ip()) else { continue };
                 let shared = shared.clone();
@@ -207,10 +211,7 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
                     drop((permit, share));
                 });
             }
-            Err(error) => {
-                tracing::warn!(%error, "accepting a DNS connection failed");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            None => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
 }

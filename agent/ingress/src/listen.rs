@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_routing::{Report, Transport};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::clients::IngressStates;
@@ -57,7 +57,7 @@ pub struct ListenerStatus {
 
 /// The ingress proxy. It stops when dropped.
 pub struct Server {
-    _tasks: JoinSet<()>,
+    _tasks: Tasks,
     listening: watch::Receiver<ListenerStatus>,
     proxy: Arc<Proxy>,
     limiter: ConnectionLimiter,
@@ -112,9 +112,12 @@ impl Server {
         let shared_state =
             Arc::new(Shared { proxy: proxy.clone(), limiter: limiter.clone(), flows, relays, limits, sockets });
         let (status_tx, listening) = watch::channel(ListenerStatus::default());
-        let mut tasks = JoinSet::new();
-        tasks.spawn(run_listeners(shared_state, ports, status_tx));
-        tasks.spawn(prune_pool(proxy.clone()));
+
+        let tasks = Tasks::new(());
+        tasks
+            .with(shared_state)
+            .spawn("ingress-listeners", move |shared| run_listeners(shared, ports, status_tx.clone()));
+        tasks.with(proxy.clone()).spawn("ingress-pool", prune_pool);
         Server { _tasks: tasks, listening, proxy, limiter }
     }
 
@@ -137,23 +140,34 @@ impl Server {
     }
 }
 
-async fn prune_pool(proxy: Arc<Proxy>) {
+async fn prune_pool(proxy: Arc<Proxy>) -> TaskResult {
     let mut table = proxy.table.clone();
     loop {
         let now = table.borrow_and_update().clone();
         proxy.pool.prune(now.endpoints(), now.certificates.trust.connectors());
         proxy.states.prune(now.routes.annotated().map(|(rule, _)| rule.action.source.as_str()));
         tokio::select! {
-            changed = table.changed() => if changed.is_err() { return },
+            changed = table.changed() => if changed.is_err() { return Ok(()) },
             () = tokio::time::sleep(POOL_PRUNE_INTERVAL) => {}
         }
     }
 }
 
-/// Maps each requested entry to its bound port (which differs for port 0) and its accept task.
-type OpenPorts = BTreeMap<ListenPort, (u16, JoinSet<()>)>;
+type OpenPorts = BTreeMap<ListenPort, OpenPort>;
 
-async fn run_listeners(shared_state: Arc<Shared>, ports: Ports, status_tx: watch::Sender<ListenerStatus>) {
+struct OpenPort {
+    /// Differs from the requested port if that is 0.
+    bound: u16,
+    task: Tasks,
+    /// For UDP: closes when the last response has been relayed.
+    drained: Option<oneshot::Receiver<()>>,
+}
+
+async fn run_listeners(
+    shared_state: Arc<Shared>,
+    ports: Ports,
+    status_tx: watch::Sender<ListenerStatus>,
+) -> TaskResult {
     let (mut table, mut draining) = (shared_state.proxy.table.clone(), shared_state.proxy.draining.subscribe());
     let own = [(ports.http, Transport::Plain), (ports.https, Transport::Tls)].into_iter();
     let own: Vec<_> =
@@ -165,16 +179,17 @@ async fn run_listeners(shared_state: Arc<Shared>, ports: Ports, status_tx: watch
         let again = !now.errors.is_empty() || !now.gateway_errors.is_empty();
         status_tx.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
         tokio::select! {
-            changed = table.changed() => if changed.is_err() { return },
+            changed = table.changed() => if changed.is_err() { return Ok(()) },
             _ = draining.changed() => {}
             () = tokio::time::sleep(BIND_RETRY_INTERVAL), if again => {}
         }
     }
     // UDP ports stop reading on their own, and relay outstanding responses first.
     open.retain(|entry, _| entry.transport == Transport::Datagram);
-    for (_, task) in open.values_mut() {
-        task.join_next().await;
+    for drained in open.values_mut().filter_map(|port| port.drained.take()) {
+        drained.await.unwrap_or_default();
     }
+    Ok(())
 }
 
 /// Opens and closes ports to match the table. `own` lists the Ingress ports.
@@ -197,9 +212,9 @@ async fn reconcile_ports(
     }
     let gone: Vec<_> =
         open.extract_if(.., |entry, _| !of_ingresses.contains(entry) && !of_gateways.contains(entry)).collect();
-    for (_, (_, mut task)) in gone {
+    for (_, port) in gone {
         // Wait for the close, because the port may be rebound immediately for another protocol.
-        task.shutdown().await;
+        port.task.shutdown().await;
     }
     let wanted = of_ingresses.iter().map(|entry| (*entry, false)).chain(of_gateways.iter().map(|entry| (*entry, true)));
     for (entry, is_of_gateway) in wanted.collect::<Vec<_>>() {
@@ -222,17 +237,21 @@ async fn reconcile_ports(
 }
 
 async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut OpenPorts) -> io::Result<u16> {
-    if let Some((at, _)) = open.get(&entry) {
-        return Ok(*at);
+    if let Some(port) = open.get(&entry) {
+        return Ok(port.bound);
     }
-    let mut task = JoinSet::new();
+
+    let task = Tasks::new(()).about(entry.transport.socket(entry.port).to_string());
     if entry.transport == Transport::Datagram {
         let ((port, at), shared_state) = (UdpPort::open(&shared_state.sockets, entry.port)?, shared_state.clone());
         let draining = shared_state.proxy.draining.subscribe();
-        task.spawn(
-            async move { shared_state.flows.serve(port, entry, shared_state.proxy.table.clone(), draining).await },
-        );
-        open.insert(entry, (at, task));
+        let (serving, drained) = oneshot::channel();
+        task.spawn_once("ingress-port", async move {
+            shared_state.flows.serve(port, entry, shared_state.proxy.table.clone(), draining).await;
+            drop(serving);
+            Ok(())
+        });
+        open.insert(entry, OpenPort { bound: at, task, drained: Some(drained) });
         return Ok(at);
     }
     let (listener, registration) = shared_state.sockets.listen(entry.port)?;
@@ -244,23 +263,30 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut O
     setsockopt(&listener, sockopt::TcpKeepInterval, &15)?;
     setsockopt(&listener, sockopt::TcpUserTimeout, &(stall_timeout.as_millis() as u32))?;
     let tls = tls::ServerConfigs::new(proxy.table.clone(), entry).map_err(io::Error::other)?;
-    let accepting =
-        accept_loop(shared_state.clone(), listener, Arc::new(ConnectionHandler { proxy, entry, tls, head_timeout }));
-    task.spawn(async move {
-        let _registration = registration;
-        accepting.await;
+
+    let handler = Arc::new(ConnectionHandler { proxy, entry, tls, head_timeout });
+    let listener = Arc::new(listener);
+    task.with(shared_state.clone()).spawn("ingress-port", move |shared| {
+        // The socket stays registered for as long as the task exists.
+        let _registration = &registration;
+        accept_loop(shared, listener.clone(), handler.clone())
     });
-    open.insert(entry, (at, task));
+    open.insert(entry, OpenPort { bound: at, task, drained: None });
     Ok(at)
 }
 
-async fn accept_loop(shared_state: Arc<Shared>, listener: TcpListener, handler: Arc<ConnectionHandler>) {
+async fn accept_loop(
+    shared_state: Arc<Shared>,
+    listener: Arc<TcpListener>,
+    handler: Arc<ConnectionHandler>,
+) -> TaskResult {
     let port = handler.entry.port;
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
+                tasks::report_success();
                 // Acquired after `accept`, so that idle listeners hold no slots.
-                let Some(permit) = shared_state.limiter.acquire().await else { return };
+                let Some(permit) = shared_state.limiter.acquire().await else { return Ok(()) };
                 let (shared, handler, from) = (shared_state.clone(), handler.clone(), from.ip().to_canonical());
                 let stream = stream.into_std();
                 shared_state.proxy.workers.spawn(async move {
@@ -270,7 +296,7 @@ async fn accept_loop(shared_state: Arc<Shared>, listener: TcpListener, handler: 
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, port, "failed to accept client connection");
+                tasks::report_error(&format!("accepting a client connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }

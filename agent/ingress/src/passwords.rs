@@ -1,5 +1,8 @@
 //! Password files for basic authentication, in the formats that `htpasswd` and `openssl passwd` write.
 //!
+//! MD5-crypt is computed here, on RustCrypto's MD5, because RustCrypto has no crate for it. `pwhash` lacks `$apr1$`,
+//! `htpasswd-verify` lacks `$1$`, and `crypt3_rs` 0.1 would add a second, older MD5 implementation to replace 20 lines.
+//!
 //! Source: NGINX documentation, `auth_basic_user_file`; Apache documentation, "Password Formats".
 
 use std::collections::BTreeMap;
@@ -11,6 +14,7 @@ use k8s_openapi::api::core::v1::Secret;
 use md5::{Digest as _, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use sha_crypt::{PasswordVerifier as _, ShaCrypt};
+use subtle::ConstantTimeEq as _;
 
 /// Tenants choose the hashes, and any client can make the node compute one. These take about a second.
 const BCRYPT_COST_MAX: u32 = 14;
@@ -79,10 +83,10 @@ fn is_supported(hash: &str) -> bool {
 
 /// Checks a password against a hash of [`Passwords`]. This is slow by design.
 pub fn verify(hash: &str, password: &[u8]) -> bool {
-    // Comparing digests does not reveal how many bytes were right.
-    let same = |a: &[u8], b: &[u8]| digest(&SHA256, a).as_ref() == digest(&SHA256, b).as_ref();
+    let same = |a: &[u8], b: &[u8]| bool::from(a.ct_eq(b));
     if let Some(plain) = hash.strip_prefix("{PLAIN}") {
-        return same(plain.as_bytes(), password);
+        // Digests have one length, so the comparison does not reveal the password's.
+        return same(digest(&SHA256, plain.as_bytes()).as_ref(), digest(&SHA256, password).as_ref());
     }
     if let Some(encoded) = hash.strip_prefix("{SHA}").or_else(|| hash.strip_prefix("{SSHA}")) {
         let stored = BASE64_STANDARD.decode(encoded).unwrap_or_default();

@@ -18,6 +18,7 @@ use crate::network::{Inner, Network, if_alive};
 use crate::peers::PeerPath;
 use crate::probe::{self, PathProbe};
 use crate::routing::Detour;
+use crate::worker::{self, Worker};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between checks of a working path.
@@ -55,18 +56,20 @@ fn decide(now: Option<Detour>, mut responds: impl FnMut(Target) -> bool) -> (Opt
 
 impl Network {
     /// Starts checking the direct routes of `--overlay auto`, until the network is dropped or torn down.
-    pub fn start_fallback(&self) -> Result<()> {
-        self.spawn("net-fallback", |inner| {
+    pub fn start_fallback(&self) -> Result<Worker> {
+        self.spawn("net-fallback", |inner, rounds| {
             let mut due = BTreeMap::new();
-            while round(&inner, &mut due).is_some() {
+            while let Some(result) = round(&inner, &mut due) {
+                worker::publish(rounds, result);
                 std::thread::sleep(TICK);
             }
+            Ok(())
         })
     }
 }
 
 /// Checks the paths that are longest overdue. None when the network is gone.
-fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Option<()> {
+fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Option<Result<(), String>> {
     let mut paths = if_alive(inner, |inner| {
         let all = inner.routing.probes(&inner.config, |_| true).into_iter();
         let all = all.map(|trial| (inner.routing.detours.get(&trial.to).copied(), trial));
@@ -83,14 +86,16 @@ fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Optio
         let threads: Vec<_> = paths.iter().map(|path| scope.spawn(move || check(path))).collect();
         threads.into_iter().map(|thread| thread.join().ok()).collect()
     });
+
+    let mut result = Ok(());
     for ((before, trial), outcome) in paths.iter().zip(outcomes) {
         let Some((after, works)) = outcome else { continue };
         due.insert(trial.to, Instant::now() + if works { RECHECK_INTERVAL } else { TICK });
         if after != *before {
-            if_alive(inner, |inner| switch(inner, trial, *before, after))?;
+            result = result.and(if_alive(inner, |inner| switch(inner, trial, *before, after))?);
         }
     }
-    Some(())
+    Some(result)
 }
 
 fn responds(trial: &PathProbe, target: Target) -> bool {
@@ -102,11 +107,16 @@ fn responds(trial: &PathProbe, target: Target) -> bool {
     }
 }
 
-fn switch(inner: &mut Inner, PathProbe { node, to, .. }: &PathProbe, before: Option<Detour>, after: Option<Detour>) {
+fn switch(
+    inner: &mut Inner,
+    PathProbe { node, to, .. }: &PathProbe,
+    before: Option<Detour>,
+    after: Option<Detour>,
+) -> Result<(), String> {
     inner.routing.detours.remove(to);
     inner.routing.detours.extend(after.map(|detour| (*to, detour)));
     match inner.routing.refresh(&mut inner.rt, &inner.config) {
-        Err(error) => tracing::warn!("cannot change the route to node {node} ({to}): {error:#}"),
+        Err(error) => return Err(format!("cannot change the route to node {node} ({to}): {error:#}")),
         Ok(()) if after == Some(Detour::Tunnelled) => {
             tracing::info!("using VXLAN to node {node} ({to}): the network drops packets with pod addresses");
         }
@@ -115,6 +125,7 @@ fn switch(inner: &mut Inner, PathProbe { node, to, .. }: &PathProbe, before: Opt
         }
         Ok(()) => {}
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -56,6 +56,7 @@ mod saved;
 mod stack;
 mod stale_flows;
 mod sysctl;
+mod worker;
 
 pub use announce::ANNOUNCE_INTERVAL;
 pub use cleanup::{remove_node, remove_pod_ranges};
@@ -64,3 +65,4 @@ pub use network::{AttachedPod, Network};
 pub use ranges::{check_ranges, has_other_network};
 pub use rules::{ProtectedAddresses, ServiceState};
 pub use skiff_netlink::Cidr;
+pub use worker::Worker;

@@ -24,6 +24,7 @@ use crate::probe::{self, ProbeResult};
 use crate::routing::Routing;
 use crate::rules::ServiceState;
 use crate::stack::{AttachArgs, DesiredNetwork, FamilyStack, PodAttachment};
+use crate::worker::{Rounds, Worker};
 use crate::{host_ports, ranges, relay, saved, sysctl};
 
 /// In-cluster handshakes complete within this time or not at all. It is shorter than the first SYN retransmission (1 s,
@@ -237,10 +238,20 @@ impl Network {
     }
 
     /// Starts a thread in the node's network namespace.
-    pub(crate) fn spawn(&self, name: &str, work: impl FnOnce(Weak<Mutex<Inner>>) + Send + 'static) -> Result<()> {
+    pub(crate) fn spawn(
+        &self,
+        name: &str,
+        work: impl FnOnce(Weak<Mutex<Inner>>, &Rounds) -> Result<()> + Send + 'static,
+    ) -> Result<Worker> {
         let namespace = self.inner.lock().unwrap_or_else(PoisonError::into_inner).namespace.try_clone()?;
-        let (thread, inner) = (std::thread::Builder::new().name(name.into()), Arc::downgrade(&self.inner));
-        netns::inside_file(&namespace, || thread.spawn(move || work(inner)))?.map(drop).context("start a thread")
+        let thread = std::thread::Builder::new().name(name.into());
+        let inner = Arc::downgrade(&self.inner);
+        let (publisher, rounds) = tokio::sync::watch::channel(Ok(()));
+        let (exited, exit) = tokio::sync::oneshot::channel();
+
+        let run = move || exited.send(work(inner, &publisher));
+        netns::inside_file(&namespace, || thread.spawn(run))?.context("start a thread")?;
+        Ok(Worker { rounds, exit })
     }
 
     pub(crate) async fn with<T: Send + 'static>(

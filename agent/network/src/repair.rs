@@ -24,6 +24,7 @@ use crate::observed::{Observed, Repairs, summary};
 use crate::pods::{self, VethSpec};
 use crate::saved::Copies;
 use crate::stack::PodAttachment;
+use crate::worker::{self, Rounds, Worker};
 use crate::{encrypted, layout, loopback, policies, sysctl};
 
 const PERIOD: Duration = Duration::from_secs(10);
@@ -40,16 +41,16 @@ const LOGGED_PER_MINUTE: u32 = 30;
 impl Network {
     /// Starts the repair loop, which runs until the network is dropped or torn down. Each repair is logged once and
     /// passed to `on_repair`.
-    pub fn start_repairs(&self, on_repair: impl Fn(String) + Send + 'static) -> Result<()> {
+    pub fn start_repairs(&self, on_repair: impl Fn(String) + Send + 'static) -> Result<Worker> {
         let monitor = self.inner.lock().unwrap_or_else(PoisonError::into_inner).monitor.take();
         let monitor = monitor.context("the repair loop is already running")?;
-        self.spawn("net-repair", move |inner| run(&inner, monitor, &on_repair))
+        self.spawn("net-repair", move |inner, rounds| run(&inner, monitor, rounds, &on_repair))
     }
 }
 
-fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, on_repair: &dyn Fn(String)) {
+fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, rounds: &Rounds, on_repair: &dyn Fn(String)) -> Result<()> {
     let (mut damaged, mut due, mut save_due) = (BTreeSet::new(), Instant::now(), Instant::now());
-    let mut log = Log { since: Instant::now(), count: 0, failure: String::new() };
+    let mut log = Log { since: Instant::now(), count: 0 };
     loop {
         let changes = monitor.wait(due.saturating_duration_since(Instant::now()));
         let started = Instant::now();
@@ -62,13 +63,15 @@ fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, on_repair: &dyn Fn(Stri
             }
             (repairs, compares)
         };
-        let Some((repairs, compared)) = if_alive(inner, pass) else { return };
+        let Some((repairs, compared)) = if_alive(inner, pass) else { return Ok(()) };
         if !repairs.failed.is_empty() {
             due = Instant::now() + RETRY;
+            worker::publish(rounds, Err(format!("cannot repair the node's network: {}", summary(&repairs.failed))));
         } else if compared {
             due = Instant::now() + PERIOD;
+            worker::publish(rounds, Ok(()));
         }
-        log.write(&repairs, compared, on_repair);
+        log.write(&repairs, on_repair);
         std::thread::sleep((4 * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
         if damaged.is_empty() && Instant::now() >= save_due {
             save_due = save(inner).unwrap_or(save_due);
@@ -98,20 +101,10 @@ fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
 struct Log {
     since: Instant,
     count: u32,
-    /// The last failure that was logged.
-    failure: String,
 }
 
 impl Log {
-    /// `is_complete`: the pass compared everything, so that no failure means recovery.
-    fn write(&mut self, repairs: &Repairs, is_complete: bool, on_repair: &dyn Fn(String)) {
-        let failure = summary(&repairs.failed);
-        if !failure.is_empty() && failure != self.failure {
-            tracing::warn!("cannot repair the node's network yet, retrying: {failure}");
-        }
-        if is_complete || !failure.is_empty() {
-            self.failure = failure;
-        }
+    fn write(&mut self, repairs: &Repairs, on_repair: &dyn Fn(String)) {
         if repairs.restored.is_empty() {
             return;
         }

@@ -1,20 +1,15 @@
 //! CNI plugin setup for pod interfaces, with warnings about unenforced NetworkPolicies.
 
-use super::Options;
-use super::link::Link;
+use super::context::Agent;
 use super::tables::Tables;
+use skiff_daemon::tasks::TaskResult;
+use skiff_network::Cidr;
 use skiff_network::cni::{CniDirs, CniPlugins};
-use skiff_network::{Cidr, Network};
-use skiff_proto::fleet::Welcome;
 use std::sync::Arc;
 
 /// Returns `None` if the node uses its built-in pod networking.
-pub fn start(
-    options: &Options,
-    link: &Link,
-    network: &Network,
-    welcome: &Welcome,
-) -> anyhow::Result<Option<Arc<CniPlugins>>> {
+pub fn open(agent: &Agent) -> anyhow::Result<Option<Arc<CniPlugins>>> {
+    let Agent { options, link, network, welcome, .. } = agent;
     let records = link.dir().join("network/cni");
     let Some(programs) = options.network.cni_dir.clone() else {
         anyhow::ensure!(
@@ -31,25 +26,25 @@ pub fn start(
     tracing::warn!(
         "using CNI plugins for pod interfaces: unless a plugin enforces them, NetworkPolicies do not apply and pods can spoof source addresses"
     );
-    tokio::spawn(warn_of_policies(link.clone()));
+
     let configurations = options.network.cni_conf_dir.clone().unwrap_or_else(|| "/etc/cni/net.d".into());
     let dirs = CniDirs { programs, configurations, records };
     Ok(Some(Arc::new(CniPlugins::new(network.clone(), dirs, Cidr::list(&welcome.pod_cidr)?)?)))
 }
 
 /// Emits an event for each new policy that isolates a pod on this node.
-async fn warn_of_policies(link: Link) {
-    let (mut tables, mut known) = (link.tables(), Tables::default().policies);
+pub async fn warn_of_policies(agent: &Agent) -> TaskResult {
+    let mut tables = agent.link.tables();
+    let mut known = Tables::default().policies;
+
     loop {
         let now = tables.borrow_and_update().policies.clone();
         for ((namespace, name), ..) in known.differences(&now).filter(|(_, before, _)| before.is_none()) {
             let message =
                 format!("NetworkPolicy {namespace}/{name} applies on this node only if a CNI plugin enforces it");
-            link.warn("NetworkPolicyNotEnforced", message);
+            agent.link.warn("NetworkPolicyNotEnforced", message);
         }
         known = now;
-        if tables.changed().await.is_err() {
-            return;
-        }
+        tables.changed().await?;
     }
 }

@@ -4,12 +4,12 @@
 //! The node switches to the next key when the servers report it, which is when its peers learn it too. While no server
 //! is reachable, the current key stays in use.
 
-use super::Options;
+use super::context::Agent;
 use super::link::Link;
 use super::requests::request;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
-use skiff_daemon::supervise;
+use skiff_daemon::tasks::TaskResult;
 use skiff_network::encrypted::keys::{NodeKeyPair, verified};
 use skiff_network::{Network, Overlay};
 use skiff_types::keys::WIREGUARD_KEY;
@@ -47,8 +47,9 @@ pub fn key_of(node: &Node) -> Option<[u8; 32]> {
     verified(claim_of(node)?, node.metadata.name.as_ref()?)
 }
 
-/// Starts key management. Does nothing unless the overlay is WireGuard.
-pub async fn start(options: &Options, link: &Link, network: &Network) -> anyhow::Result<()> {
+/// Puts the stored key to use. Does nothing unless the overlay is WireGuard.
+pub async fn load_key(agent: &Agent) -> anyhow::Result<()> {
+    let Agent { options, link, network, .. } = agent;
     if options.network.overlay() != Overlay::Wireguard {
         return Ok(());
     }
@@ -62,21 +63,23 @@ pub async fn start(options: &Options, link: &Link, network: &Network) -> anyhow:
     if let Some(current) = NodeKeyPair::load(&link.dir().join(CURRENT)) {
         network.set_key(&current).await?;
     }
-    let (link, network, node) = (link.clone(), network.clone(), options.node.clone());
-    tokio::spawn(supervise::forever("encryption", move || rotate_keys(link.clone(), network.clone(), node.clone())));
     Ok(())
 }
 
-async fn rotate_keys(link: Link, network: Network, node: String) {
-    let (mut tables, own) = (link.tables(), (String::new(), node.clone()));
-    while tables.wait_for(|now| now.nodes.get(&own).is_some()).await.is_ok() {
+pub async fn rotate_keys(agent: &Agent) -> TaskResult {
+    let mut tables = agent.link.tables();
+    let own = (String::new(), agent.options.node.clone());
+
+    loop {
+        tables.wait_for(|now| now.nodes.get(&own).is_some()).await?;
         let published = tables.borrow().nodes.get(&own).and_then(|node| claim_of(node).cloned());
-        let pause = run_step(&link, &network, &node, published.as_deref()).await.unwrap_or_else(|error| {
-            tracing::warn!("could not rotate this node's WireGuard key, retrying: {error:#}");
-            RETRY
-        });
+        let step = run_step(&agent.link, &agent.network, &agent.options.node, published.as_deref()).await;
+        let pause = agent.link.report_round(step.context("could not rotate this node's WireGuard key"));
+
         let another = tables.wait_for(|now| now.nodes.get(&own).and_then(|node| claim_of(node)) != published.as_ref());
-        let _ = tokio::time::timeout(pause, another).await;
+        if let Ok(changed) = tokio::time::timeout(pause.unwrap_or(RETRY), another).await {
+            changed?;
+        }
     }
 }
 

@@ -1,8 +1,9 @@
 //! Warns when the Node lacks what `--node-taint` and `--node-label` specify and the node may not set it itself.
 
-use super::link::Link;
-use super::{Options, requests};
+use super::context::Agent;
+use super::requests;
 use k8s_openapi::api::core::v1::Taint;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
 use skiff_types::keys::JOIN_TAINTS;
 use skiff_types::node_labels::is_restricted;
@@ -12,18 +13,25 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Compares the flags with the Node once, as soon as a server responds.
-pub async fn run(options: Options, link: Link) {
+pub async fn run(agent: &Agent) -> TaskResult {
+    let Agent { options, link, .. } = agent;
     let path = format!("/api/v1/nodes/{}", options.node);
+    let own = (String::new(), options.node.clone());
+    link.tables().wait_for(|tables| tables.nodes.get(&own).is_some()).await?;
+
     let node = loop {
-        match requests::request(&link, "GET", &path, &Value::Null).await {
-            Ok(node) => break node,
-            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+        let response = requests::request(link, "GET", &path, &Value::Null).await;
+        if let Some(node) = link.report_round(response.map_err(|error| format!("reading the Node: {error}"))) {
+            break node;
         }
+        tokio::time::sleep(RETRY_DELAY).await;
     };
+
     for message in differences(&node, &options.taints, &options.labels) {
         tracing::warn!("{message}");
         link.warn("NodeFlagNotApplied", message);
     }
+    Ok(())
 }
 
 /// A taint that was applied at the join and removed since is no difference: controllers remove startup taints.

@@ -1,12 +1,14 @@
 //! Image sources of a node, in order: the local store, the cluster's servers, then a registry. Also reports images in
 //! the Node status.
 
+use super::context::Agent;
 use super::link::Link;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use skiff_client::grpc;
 use skiff_client::transfer;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
 use skiff_pods::{EnsuredImage, ImageError, ImageLocks, ImageSource, PullPolicy, RegistryImages};
 use skiff_proto::fleet as pb;
@@ -29,14 +31,17 @@ const LISTED_MAX: usize = 50;
 const LISTED_EVERY: Duration = Duration::from_secs(10);
 
 /// Periodically reports the largest images in the Node status.
-pub async fn report(store: ImageStore, link: Link) {
+pub async fn report(agent: &'static Agent) -> TaskResult {
+    let listed = |image: ImageRecord| {
+        let names = [image.repo_digests, image.names].concat();
+        json!({"names": names, "sizeBytes": image.size_bytes})
+    };
+
     loop {
-        let store = store.clone();
-        if let Ok(mut images) = tokio::task::spawn_blocking(move || store.list()).await {
-            images.sort_by_key(|image| Reverse(image.size_bytes));
-            let listed = |image: ImageRecord| json!({"names": ([image.repo_digests, image.names].concat()), "sizeBytes": image.size_bytes});
-            link.change_state(|state| state.images = Some(images.into_iter().take(LISTED_MAX).map(listed).collect()));
-        }
+        let mut images = tokio::task::spawn_blocking(|| agent.runtime.images().list()).await?;
+        images.sort_by_key(|image| Reverse(image.size_bytes));
+        agent.link.change_state(|state| state.images = Some(images.into_iter().take(LISTED_MAX).map(listed).collect()));
+
         tokio::time::sleep(LISTED_EVERY).await;
     }
 }

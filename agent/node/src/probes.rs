@@ -5,20 +5,18 @@
 //! the servers confirm that two of them are Ready and reach others. A node that was never Ready then stays NotReady.
 //! Any other node only stops accepting pods, because NotReady would evict its pods.
 
-use super::Options;
+use super::context::Agent;
 use super::link::Link;
 use super::machine::Condition;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use skiff_client::grpc;
-use skiff_daemon::supervise;
-use skiff_network::{Network, Overlay, Peer};
+use skiff_daemon::tasks::TaskResult;
+use skiff_network::{Network, Overlay};
 use skiff_proto::fleet::NodeNames;
 use skiff_types::keys::{NETWORK_CONDITION, PEER_SAMPLE, PEERS_REACHABLE};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -28,9 +26,6 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 const WITNESSES_MIN: usize = 2;
 /// Marker file, created when the node first becomes Ready.
 const WAS_READY: &str = "was-ready";
-
-/// The peers that have kernel routes; `None` until the servers have listed them.
-pub type RoutedPeers = watch::Sender<Option<Arc<Vec<Peer>>>>;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Reachability {
@@ -70,40 +65,16 @@ impl Reachability {
     }
 }
 
-/// Starts the threads that repair the node's network when other software changes the host.
-fn maintain(options: &Options, link: &Link, network: &Network) -> anyhow::Result<()> {
-    let events = link.clone();
-    network.start_repairs(move |message| events.warn("NetworkRepaired", message))?;
-    if !options.network.no_peer_probes && options.network.overlay() == Overlay::Auto {
-        network.start_fallback()?;
-    }
-    if options.network.no_firewall_rules {
-        return skiff_network::firewall::withdraw();
-    }
-    let (link, ports) = (link.clone(), [options.registries.layer_port(), options.settings.kubelet_port]);
-    network.start_firewall(ports, move || link.servers().iter().flat_map(|server| server.parse()).collect())
-}
-
-/// Starts probing and marks the node Ready: immediately if it was Ready before, otherwise when the probes allow it.
-pub fn start(options: &Options, link: &Link, network: &Network) -> RoutedPeers {
-    if let Err(error) = maintain(options, link, network) {
-        tracing::error!(
-            "cannot watch the host's network, so changes by other software will not be repaired: {error:#}"
-        );
-    }
-    let routed = RoutedPeers::default();
+/// Probes peers and marks the node Ready: immediately if it was Ready before, otherwise when the probes allow it.
+pub async fn run(agent: &Agent) -> TaskResult {
+    let Agent { options, link, network, .. } = agent;
     let is_off = options.network.no_peer_probes || options.network.overlay() == Overlay::None;
     let is_ready = is_off || link.dir().join(WAS_READY).exists() || !network.pods().is_empty();
     if is_ready {
         mark_ready(link);
     }
-    if !is_off {
-        let (link, network, peers) = (link.clone(), network.clone(), routed.subscribe());
-        tokio::spawn(supervise::forever("probes", move || {
-            probe_loop(link.clone(), network.clone(), peers.clone(), is_ready)
-        }));
-    }
-    routed
+
+    if is_off { Ok(()) } else { probe_loop(agent, is_ready).await }
 }
 
 fn mark_ready(link: &Link) {
@@ -113,21 +84,23 @@ fn mark_ready(link: &Link) {
     }
 }
 
-async fn probe_loop(
-    link: Link,
-    network: Network,
-    mut routed: watch::Receiver<Option<Arc<Vec<Peer>>>>,
-    mut is_ready: bool,
-) {
-    let (order, mut turn, mut reachability, mut pause) = (RandomState::new(), 0, Reachability::Alone, PAUSE_MIN);
-    while let Ok(Some(peers)) = routed.wait_for(Option::is_some).await.map(|peers| peers.clone()) {
+async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
+    let Agent { link, network, .. } = agent;
+    let mut routed = agent.routed_peers.subscribe();
+    let order = RandomState::new();
+    let mut turn = 0;
+    let mut reachability = Reachability::Alone;
+    let mut pause = PAUSE_MIN;
+
+    loop {
+        let peers = routed.wait_for(Option::is_some).await?.clone().unwrap_or_default();
         let names = sample(peers.iter().map(|peer| peer.name.as_str()).collect(), &order, turn);
         let survey = |name: &String| tokio::spawn(fault(network.clone(), name.clone()));
         let mut surveys: FuturesUnordered<_> = names.iter().map(survey).collect();
         // Skip the wait if no probe result could block readiness.
-        if !is_ready && witnesses(&link, &names).await.is_some_and(|count| count < WITNESSES_MIN) {
+        if !is_ready && witnesses(link, &names).await.is_some_and(|count| count < WITNESSES_MIN) {
             is_ready = true;
-            mark_ready(&link);
+            mark_ready(link);
         }
         let mut faults = Vec::new();
         while let Some(Ok(Some(fault))) = surveys.next().await {
@@ -136,7 +109,7 @@ async fn probe_loop(
         let now = match faults.len() {
             _ if names.is_empty() => Reachability::Alone,
             failed if failed < names.len() => Reachability::Reachable,
-            _ => match witnesses(&link, &names).await {
+            _ => match witnesses(link, &names).await {
                 Some(count) => reachability.after_failed_round(count),
                 None => {
                     tokio::time::sleep(PAUSE_MIN).await;
@@ -146,11 +119,12 @@ async fn probe_loop(
         };
         if !is_ready && !matches!(now, Reachability::Suspect | Reachability::CutOff) {
             is_ready = true;
-            mark_ready(&link);
+            mark_ready(link);
         }
         pause = if now == reachability { PAUSE_MAX.min(2 * pause) } else { PAUSE_MIN };
         if now != reachability {
-            report_condition(&link, now.condition(faults.first().map_or("", String::as_str)));
+            tracing::debug!(?now, ?faults, "the reachability of other nodes has changed");
+            report_condition(link, now.condition(faults.first().map_or("", String::as_str)));
         }
         (reachability, turn) = (now, turn + 1);
         surveys.count().await;

@@ -2,23 +2,25 @@
 //! terminated.
 //!
 //! A stopped agent leaves its pods running, so it needs this explicit request. The request and response are one line
-//! each, over a root-only socket in the agent's directory.
+//! each, over a root-only socket in the agent's directory. The socket also takes debug requests, which need no server.
 
-use super::link::Link;
+use super::context::Agent;
 use anyhow::{Context as _, ensure};
+use skiff_daemon::debug::{DebugRequest, ProcessReport};
+use skiff_daemon::tasks::TaskResult;
 use skiff_pods::PodManager;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
 /// Maximum wait for the servers to record the pods' termination; they may be down themselves.
 const STATUS_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
-/// Delay after a failed `accept`.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
+const DEBUG_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Gracefully terminate this node's pods before host shutdown; the node accepts no pods until its agent restarts
 #[derive(clap::Args, Debug)]
@@ -48,6 +50,20 @@ pub fn is_agent_running(data_dir: &Path) -> bool {
     connect(data_dir).is_ok()
 }
 
+/// Sends a debug request to the agent of this data directory, and blocks. An older agent returns no reports.
+pub fn process_reports(data_dir: &Path, request: &DebugRequest) -> anyhow::Result<Vec<ProcessReport>> {
+    let mut agent = connect(data_dir).with_context(|| format!("connecting to the agent of {}", data_dir.display()))?;
+    agent.set_read_timeout(Some(DEBUG_TIMEOUT))?;
+    writeln!(agent, "debug {}", skiff_json::to_string(request)?)?;
+
+    let mut response = String::new();
+    agent.read_to_string(&mut response).context("waiting for the agent")?;
+    if response.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(skiff_json::from_str(&response)?)
+}
+
 pub fn request(args: &ShutdownArgs) -> anyhow::Result<()> {
     let mut agent = connect(&args.data_dir).with_context(|| {
         format!(
@@ -64,20 +80,15 @@ pub fn request(args: &ShutdownArgs) -> anyhow::Result<()> {
 }
 
 /// Serves shutdown requests until the agent exits. A failure to listen, as on a full disk, is retried and is not fatal.
-pub(super) async fn serve(pods: &PodManager, link: &Link) {
-    let listener = loop {
-        match listen(link.dir()) {
-            Ok(listener) => break listener,
-            Err(error) => {
-                tracing::warn!("cannot listen for `skiff node-shutdown` in {}, retrying: {error}", link.dir().display())
-            }
-        }
-        tokio::time::sleep(10 * ACCEPT_RETRY_DELAY).await;
-    };
+pub(super) async fn serve(pods: Arc<PodManager>, agent: &Agent) -> TaskResult {
+    let dir = agent.link.dir();
+    let listener =
+        listen(dir).with_context(|| format!("cannot listen for `skiff node-shutdown` in {}", dir.display()))?;
+
     loop {
-        match listener.accept().await {
-            Ok((client, _)) => drop(handle_request(client, pods, link).await),
-            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
+        let (client, _) = listener.accept().await.context("accepting a connection")?;
+        if let Err(error) = handle_request(client, &pods, agent).await {
+            tracing::debug!("a local request failed: {error:#}");
         }
     }
 }
@@ -88,9 +99,20 @@ fn listen(dir: &Path) -> std::io::Result<UnixListener> {
     UnixListener::bind(socket(&dir))
 }
 
-async fn handle_request(mut client: UnixStream, pods: &PodManager, link: &Link) -> anyhow::Result<()> {
+async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent) -> anyhow::Result<()> {
     let mut line = String::new();
     BufReader::new(&mut client).read_line(&mut line).await?;
+    if line.is_empty() {
+        return Ok(());
+    }
+
+    if let Some(request) = line.strip_prefix("debug ") {
+        let reports = super::admin::process_reports(&agent.dataplane, &skiff_json::from_str(request)?).await;
+        let response = skiff_json::to_vec(&reports)?;
+        return Ok(tokio::time::timeout(DEBUG_TIMEOUT, client.write_all(&response)).await??);
+    }
+
+    let link = &agent.link;
     let (ordinary, critical) = line.trim().split_once(' ').context("expected two grace periods")?;
     let periods = [ordinary.parse()?, critical.parse()?].map(Duration::from_secs);
     link.change_state(|state| state.is_shutting_down = true);

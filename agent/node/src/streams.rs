@@ -1,10 +1,11 @@
 //! Serves logs, exec, attach and port-forward for local pods, over gRPC streams that the agent opens at a server's
 //! request.
 
+use super::context::Agent;
 use super::kubelet::{Kubelet, connect};
-use super::link::Link;
 use bytes::Bytes;
 use skiff_client::grpc;
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
 use skiff_pods::{ExecRequest, ExecStream, LogRange, LogRequest, Output, PodDirectory, StreamError};
 use skiff_proto::fleet as pb;
@@ -19,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 use tonic::transport::Channel;
+use tracing::Instrument as _;
 
 const STDIN: u32 = 0;
 const STDOUT: u32 = 1;
@@ -35,15 +37,15 @@ const CHUNK_BYTES: usize = 32 << 10;
 type ActiveStreams = HashMap<String, CancellationToken>;
 
 /// Serves each call in a separate task until it completes or the server cancels it.
-pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<VolumeManager>, admin: axum::Router) {
-    let Some(mut calls) = link.take_calls() else { return };
+pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> TaskResult {
+    let mut calls = agent.link.calls().await;
     let mut served = ActiveStreams::new();
     let mut tasks = JoinSet::new();
     loop {
         let (channel, call) = tokio::select! {
             call = calls.recv() => match call {
                 Some(call) => call,
-                None => return,
+                None => return Ok(()),
             },
             Some(ended) = tasks.join_next() => {
                 if let Ok(Some(id)) = ended {
@@ -61,14 +63,34 @@ pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<VolumeManager>, adm
         }
         let (kubelet, token, id) = (kubelet.clone(), CancellationToken::new(), call.id.clone());
         served.insert(id.clone(), token.clone());
-        let (mounts, admin) = (mounts.clone(), admin.clone());
-        tasks.spawn(async move {
-            if let Some(Err(e)) = token.run_until_cancelled(serve_call(channel, call, kubelet, mounts, admin)).await {
-                tracing::debug!("stream failed: {e:#}");
+
+        let span = call_span(&call);
+        let serving = serve_call(channel, call, kubelet, agent.mounts.clone(), admin.clone());
+        let task = async move {
+            tracing::debug!("stream opened");
+            if let Some(Err(error)) = token.run_until_cancelled(serving).await {
+                tracing::debug!("stream failed: {error:#}");
             }
             Some(id)
-        });
+        };
+        tasks.spawn(task.instrument(span));
     }
+}
+
+/// Names a call and its pod. A command may hold secrets, and is left out.
+fn call_span(call: &pb::Call) -> tracing::Span {
+    use pb::call::Kind;
+    let (kind, namespace, name) = match &call.kind {
+        Some(Kind::Logs(request)) => ("logs", &request.namespace, &request.pod),
+        Some(Kind::Exec(request)) => ("exec", &request.namespace, &request.pod),
+        Some(Kind::Attach(request)) => ("attach", &request.namespace, &request.pod),
+        Some(Kind::PortForward(request)) => ("port-forward", &request.namespace, &request.pod),
+        Some(Kind::Driver(driver)) => return tracing::debug_span!("call", kind = "csi", driver),
+        Some(Kind::Http(_)) => return tracing::debug_span!("call", kind = "kubelet"),
+        Some(Kind::Admin(_)) => return tracing::debug_span!("call", kind = "admin"),
+        None => return tracing::debug_span!("call"),
+    };
+    tracing::debug_span!("call", kind, pod = %format_args!("{namespace}/{name}"))
 }
 
 async fn serve_call(

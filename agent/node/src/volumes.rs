@@ -1,4 +1,4 @@
-//! Starts the node's volume manager and provides its API client, which uses the node certificate and reuses a working
+//! Opens the node's volume manager and provides its API client, which uses the node certificate and reuses a working
 //! connection.
 
 use super::link::Link;
@@ -6,7 +6,6 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_daemon::supervise;
 use skiff_json::Value;
 use skiff_volumes::{Cluster, KUBELET_DIR, KubeletDir, VolumeManager};
 use std::path::Path;
@@ -25,19 +24,15 @@ struct NodeApi {
     cached: Mutex<Option<Channel>>,
 }
 
-/// Starts the volume manager. The default data directory uses the standard kubelet directory; with a custom one,
+/// Opens the volume manager. The default data directory uses the standard kubelet directory; with a custom one,
 /// several agents may share the host.
-pub fn start(node: &str, data_dir: &Path, link: &Link) -> anyhow::Result<Arc<VolumeManager>> {
+pub fn open(node: &str, data_dir: &Path, link: &Link) -> anyhow::Result<Arc<VolumeManager>> {
     let dir = match data_dir == Path::new("/var/lib/skiff") {
         true => KUBELET_DIR.into(),
         false => std::path::absolute(data_dir.join("agent/kubelet"))?,
     };
     let api = Arc::new(NodeApi { node: node.into(), link: link.clone(), cached: Mutex::default() });
-    let mounts =
-        VolumeManager::open(KubeletDir(dir), data_dir.join("agent/mounts"), api).map_err(anyhow::Error::msg)?;
-    let running = mounts.clone();
-    tokio::spawn(supervise::forever("volumes", move || running.clone().run()));
-    Ok(mounts)
+    VolumeManager::open(KubeletDir(dir), data_dir.join("agent/mounts"), api).map_err(anyhow::Error::msg)
 }
 
 impl Cluster for NodeApi {
@@ -72,8 +67,11 @@ impl Cluster for NodeApi {
         self.link.tables().borrow().desired.volumes.get(&(namespace.into(), claim.into())).cloned()
     }
 
+    fn is_connected(&self) -> bool {
+        self.link.has_session()
+    }
+
     fn warn(&self, reason: &str, message: String) {
-        tracing::warn!("{message}");
         self.link.warn(reason, message);
     }
 }

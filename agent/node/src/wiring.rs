@@ -1,303 +1,191 @@
-//! Connects the agent's components: applies cached API objects to pods, network, DNS and Ingress, and implements the
-//! pod manager's network and token traits.
+//! Starts and stops the agent, and lists its tasks.
+//!
+//! Tasks start in three stages: the connection to the servers, what adopted pods rely on, and the rest. The pod manager,
+//! the volume manager and the data plane process list their own.
 
-use super::Options;
-use super::dataplane::DataPlane;
-use super::derived::DerivedNetworkState;
-use super::link::Link;
-use super::policy_revision;
-use super::probes::RoutedPeers;
-use super::statics::StaticPods;
+use crate::context::{Agent, open_runtime};
+use crate::kubelet::{self, Kubelet};
+use crate::link::Link;
+use crate::machine::{self, Machine};
+use crate::options::Options;
+use crate::{
+    admin, cni, devices, diagnostics, dns, encryption, enrol, flags_check, identity, images, node_state, peers,
+    pod_manager, probes, shutdown, streams,
+};
 use anyhow::Context as _;
-use futures_util::future::BoxFuture;
-use skiff_network::cni::CniPlugins;
-use skiff_network::policies::state::Policies;
-use skiff_network::{Cidr, Config, Network, Overlay, Peer, PodNetworkOptions, Ranges, ServiceState};
-use skiff_pods::{HostPort, PodEvent, PodIdentity, PodNetwork, Report, TokenRequest, TokenSource};
-use skiff_proto::fleet as pb;
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use futures_util::FutureExt as _;
+use skiff_daemon::process;
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
+use skiff_json::Value;
+use skiff_network::Overlay;
+use skiff_pods::{PodManager, Report};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, mpsc};
 
-/// Retry delay for a failed network step.
-const RETRY: Duration = Duration::from_millis(500);
+/// Pod reports that may wait for the link.
+const REPORTS_MAX: usize = 1024;
 
-/// Starts the node's network with the cluster's CIDRs.
-pub async fn network(
-    options: &Options,
-    dir: &Path,
-    node_ips: &[IpAddr],
-    welcome: &pb::Welcome,
-) -> anyhow::Result<Network> {
-    let all = |text: &str| Cidr::list(text).context("parsing the cluster's CIDRs from the server");
-    let like = |pods: Cidr, text: &str| {
-        let family = all(text)?.into_iter().filter(|range| range.is_of_family(pods.base()));
-        let found = family.max_by_key(|range| range.contains(pods.base()));
-        found.with_context(|| {
-            format!("this node's pod CIDR is {pods}, but the cluster has only {text}: configure the same CIDRs on every server")
-        })
-    };
-    let ranges = |pods| {
-        Ok(Ranges { pods, cluster: like(pods, &welcome.cluster_cidr)?, services: like(pods, &welcome.service_cidr)? })
-    };
-    let config = Config {
-        node: options.node.clone(),
-        ranges: all(&welcome.pod_cidr)?.into_iter().map(ranges).collect::<anyhow::Result<_>>()?,
-        node_ips: node_ips.to_vec(),
-        mtu: options.network.mtu,
-        dns_ip: Some(welcome.cluster_dns.parse().context("the cluster DNS address from the server")?),
-        state_dir: dir.join("network"),
-        overlay: options.network.overlay(),
-        extra_cidrs: all(&welcome.cluster_cidr)?,
-        plugins: options.network.cni_dir.is_some(),
-    };
-    anyhow::ensure!(
-        !config.plugins || config.overlay != Overlay::Wireguard,
-        "--overlay wireguard cannot distinguish CNI interfaces from the physical network: omit --cni-dir, or use a plugin that encrypts"
-    );
-    tokio::task::spawn_blocking(move || Network::start(config)).await?.context("starting the node's network")
-}
+type AgentTasks = Tasks<&'static Agent>;
 
-/// Returns the cluster's pod and Service CIDRs.
-fn ranges(welcome: &pb::Welcome) -> Vec<Cidr> {
-    [&welcome.cluster_cidr, &welcome.service_cidr].into_iter().flat_map(|all| Cidr::list(all)).flatten().collect()
-}
-
-/// Applies changed cluster CIDRs and returns true if it did. CIDRs that do not cover this node's pod CIDR are ignored.
-async fn update_ranges(link: &Link, network: &Network, welcome: &mut pb::Welcome) -> anyhow::Result<bool> {
-    let Some(cluster_cidr) = link.changed_ranges(welcome) else { return Ok(false) };
-    let all = Cidr::list(&cluster_cidr)?;
-    if !Cidr::list(&welcome.pod_cidr)?
-        .iter()
-        .all(|own| all.iter().any(|range| range.contains(own.base()) && range.contains(own.last())))
-    {
-        return Ok(false);
+/// Runs an agent until it is stopped. Its pods keep running.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        anyhow::bail!("an agent creates namespaces, mounts and cgroups: it has to run as root");
     }
-    network.set_ranges(all).await?;
-    tracing::info!("the cluster's pod CIDRs are now {cluster_cidr}");
-    welcome.cluster_cidr = cluster_cidr;
-    link.save_welcome(welcome).unwrap_or_else(|error| tracing::warn!("could not store the cluster's CIDRs: {error}"));
-    Ok(true)
-}
 
-/// Sets up pod interfaces, directly or through CNI plugins.
-pub struct PodLinks(pub Network, pub Option<Arc<CniPlugins>>);
+    let dir = options.data_dir.join("agent");
+    skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
+    let _only_one = machine::lock(&dir)?;
+    identity::check_unique(&options.data_dir)?;
 
-impl PodNetwork for PodLinks {
-    fn attach(
-        &self,
-        pod: PodIdentity,
-        netns: PathBuf,
-        ports: Vec<HostPort>,
-        [ingress_bandwidth, egress_bandwidth]: [Option<u64>; 2],
-    ) -> BoxFuture<'static, Result<Vec<IpAddr>, skiff_pods::NodeError>> {
-        let (network, plugins) = (self.0.clone(), self.1.clone());
-        Box::pin(async move {
-            let host_ports = ports
-                .into_iter()
-                .filter_map(|p| {
-                    Some(skiff_network::HostPort {
-                        host_ip: p.host_ip.parse().ok(),
-                        host_port: p.host_port,
-                        container_port: p.container_port,
-                        protocol: skiff_network::Protocol::from_name(Some(&p.protocol))?,
-                    })
-                })
-                .collect();
-            let wishes = PodNetworkOptions { host_ports, ingress_bandwidth, egress_bandwidth };
-            let attached = match plugins {
-                Some(plugins) => plugins.attach([&pod.namespace, &pod.name, &pod.uid], &netns, wishes).await,
-                None => network.attach(&pod.uid, &netns, wishes).await,
-            };
-            attached.map_err(|e| format!("{e:#}").into())
-        })
-    }
-    fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), skiff_pods::NodeError>> {
-        let (network, plugins) = (self.0.clone(), self.1.clone());
-        Box::pin(async move {
-            let detached = match plugins {
-                Some(plugins) => plugins.detach(&uid).await,
-                None => network.detach(&uid).await,
-            };
-            detached.map_err(|e| format!("{e:#}").into())
-        })
+    let tasks = Tasks::new(());
+    tasks.spawn_once("reaper", process::reap_inherited_children()?.map(Ok));
+
+    let enrolled = enrol::enrol(&dir, &options).await?;
+    let servers = [&enrolled.servers[..], std::slice::from_ref(&enrolled.given)].concat();
+    let node_ips = machine::addresses(&options.network.node_ip, &servers)?;
+    let runtime = open_runtime(&options, &dir)?;
+    let machine = Machine::read(&options, &node_ips, &dir, runtime.huge_pages());
+    let token = options.token.as_deref().map(str::parse).transpose()?;
+    let link = Link::new(dir, enrolled, machine.clone(), token)?;
+    spawn_link_tasks(&tasks.with(link.clone()));
+
+    let agent = Agent::open(options, node_ips, runtime, link).await?;
+    let tasks = tasks.with(agent);
+    peers::enable_fetching(agent)?;
+    agent.link.enable_probes(agent.ports());
+    spawn_node_tasks(&tasks);
+
+    let config = pod_manager::config(agent, machine.allocatable());
+    let settings = kubelet::settings(&config);
+    let (reporter, reports) = mpsc::channel(REPORTS_MAX);
+    let pods = PodManager::start(config, pod_manager::dependencies(agent)?, agent.statics.level(), reporter).await?;
+    let pods = Arc::new(pods);
+    agent.dataplane.started().await;
+    spawn_pod_tasks(&tasks, &pods, reports, settings)?;
+
+    encryption::load_key(agent).await?;
+    spawn_network_tasks(&tasks);
+
+    // Last, because `skiff status` takes this socket as the sign of a running agent.
+    tasks.spawn("node-shutdown", move |agent| shutdown::serve(pods.clone(), agent));
+
+    let node_ips = agent.node_ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    tracing::info!(node = %agent.options.node, %node_ips, pod_cidr = %agent.welcome.pod_cidr, "node is running");
+    tokio::select! {
+        () = wait_for_stop(agent) => Ok(()),
+        halted = agent.link.halted(&agent.options.data_dir) => halted,
     }
 }
 
-/// Requests service account tokens from the servers.
-pub struct ServerTokenSource(pub Link);
+fn spawn_link_tasks(tasks: &Tasks<Link>) {
+    tasks.spawn("session", Link::session_loop);
+    tasks.spawn("servers", Link::connect_to_all_servers);
+    tasks.spawn("split", Link::watch_for_split);
+    tasks.spawn("certificate", Link::renew);
+}
 
-impl TokenSource for ServerTokenSource {
-    fn service_account_token(
-        &self,
-        request: TokenRequest,
-    ) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
-        let link = self.0.clone();
-        Box::pin(async move {
-            link.token(pb::TokenRequest {
-                id: 0,
-                namespace: request.namespace,
-                service_account: request.service_account,
-                audience: request.audience,
-                expiration_seconds: request.expiration_seconds,
-                pod: request.pod_name,
-                pod_uid: request.pod_uid,
-            })
-            .await
-            .map_err(Into::into)
-        })
+fn spawn_node_tasks(tasks: &AgentTasks) {
+    let agent = *tasks.context();
+
+    tasks.spawn("dataplane", |agent| agent.dataplane.supervise());
+    tasks.spawn("flags-check", flags_check::run);
+    tasks.spawn("layer-server", peers::serve);
+    tasks.spawn("image-report", images::report);
+    tasks.spawn("static-pods", |agent| agent.statics.watch_manifests());
+    tasks.spawn("mirrors", |agent| agent.statics.sync_mirrors());
+    tasks.spawn("device-report", devices::report);
+    if let Some(socket) = devices::listen(agent) {
+        tasks.spawn("device-plugins", move |agent| devices::serve(agent, socket.clone()));
+    }
+    agent.mounts.spawn_tasks(&tasks.with(()));
+}
+
+fn spawn_pod_tasks(
+    tasks: &AgentTasks,
+    pods: &PodManager,
+    reports: mpsc::Receiver<Report>,
+    settings: Value,
+) -> anyhow::Result<()> {
+    let agent = *tasks.context();
+    let Agent { options, link, .. } = agent;
+    let reports = Arc::new(Mutex::new(reports));
+    let admin = admin::routes(&options.data_dir, pods.streams().clone(), agent.dataplane.clone(), link.clone());
+    let api = tasks.with(kubelet_api(agent, pods, settings));
+
+    tasks.spawn("pod-reports", move |agent| agent.statics.forward_reports(reports.clone()));
+    api.spawn("usage", move |kubelet| kubelet::report_usage(kubelet, link));
+    api.spawn("streams", move |kubelet| streams::serve(agent, kubelet, admin.clone()));
+
+    if options.settings.kubelet_port != 0 {
+        let listener = tasks.with(api.context().listener(agent)?);
+        listener.spawn("kubelet", kubelet::Listener::run);
+        listener.spawn("kubelet-certificate", kubelet::Listener::renew);
+    }
+    Ok(())
+}
+
+fn spawn_network_tasks(tasks: &AgentTasks) {
+    let agent = *tasks.context();
+    let options = &agent.options.network;
+
+    tasks.spawn("node-state", node_state::reconcile);
+    tasks.spawn("revision-ack", node_state::acknowledge);
+    tasks.spawn("load-balancer-addresses", node_state::announce);
+    tasks.spawn("probes", probes::run);
+    tasks.spawn("firewall", maintain_firewall);
+    tasks.spawn_once("network-repair", repair_network(agent));
+
+    if options.overlay() == Overlay::Auto && !options.no_peer_probes {
+        tasks.spawn("vxlan-fallback", fall_back_to_vxlan);
+    }
+    if options.overlay() == Overlay::Wireguard {
+        tasks.spawn("wireguard-keys", encryption::rotate_keys);
+    }
+    if options.cni_dir.is_some() {
+        tasks.spawn("cni-policy-warnings", cni::warn_of_policies);
     }
 }
 
-/// Applies each new version of the tables to pods, routes, rules, DNS and Ingresses, then marks its revision as
-/// applied.
-pub async fn reconcile(
-    link: Link,
-    (network, dataplane, pods): (Network, DataPlane, Arc<StaticPods>),
-    node: String,
-    mut welcome: pb::Welcome,
-    routed: RoutedPeers,
-) {
-    network.degraded_warning().inspect(|logged| tracing::warn!("{logged}"));
-    let mut tables = link.tables();
-    let mut derived = DerivedNetworkState::new(node.clone(), ranges(&welcome));
-    let mut programmed = AppliedState { routed, ..AppliedState::default() };
-    let (announced, applied) = (watch::Sender::default(), watch::Sender::default());
-    tokio::spawn(acknowledge(link.clone(), network.clone(), dataplane.clone(), applied.subscribe()));
-    tokio::spawn(announce(network.clone(), announced.subscribe()));
-    loop {
-        let now = tables.borrow_and_update().clone();
-        if now.desired.synced {
-            match update_ranges(&link, &network, &mut welcome).await {
-                Ok(true) => {
-                    (derived, programmed.rules) = (DerivedNetworkState::new(node.clone(), ranges(&welcome)), None)
-                }
-                Ok(false) => {}
-                Err(e) => tracing::warn!("could not apply the cluster's new CIDRs: {e:#}"),
-            }
-            derived.update(&now, &addresses(&link.advertised()));
-            // Apply isolation before starting a pod. A pod without an evaluated policy gets no traffic until it has
-            // one.
-            let isolated = programmed.isolate(&network, &derived).await;
-            if isolated == Ok(true)
-                && let Err(e) = policy_revision::save(link.dir(), now.desired.revision)
-            {
-                tracing::warn!("{e:#}");
-            }
-            pods.update(&now.desired);
-            dataplane.publish(now.clone());
-            programmed.warn(&link, &derived);
-            let (begun, rules) =
-                (std::time::Instant::now(), programmed.apply_routes_and_rules(&network, &derived).await);
-            crate::metrics::RULE_SYNCS.observe(&[], begun.elapsed());
-            if rules.is_err() || isolated.is_err() {
-                tokio::select! {
-                    () = tokio::time::sleep(RETRY) => continue,
-                    changed = tables.changed() => if changed.is_err() { return } else { continue },
-                }
-            }
-            let ips: BTreeSet<_> = derived.announced.values().flatten().copied().collect();
-            announced.send_if_modified(|before| std::mem::replace(before, ips) != *before);
-            applied.send_replace(now.desired.revision);
-        }
-        tokio::select! {
-            () = tokio::time::sleep(RETRY), if programmed.lacks_routes => {}
-            changed = tables.changed() => if changed.is_err() { return },
-        }
+async fn maintain_firewall(agent: &'static Agent) -> TaskResult {
+    if agent.options.network.no_firewall_rules {
+        return skiff_network::firewall::withdraw();
     }
+
+    let servers = move || agent.link.servers().iter().flat_map(|server| server.parse()).collect();
+    agent.network.start_firewall(agent.ports(), servers)?.follow(tasks::report).await
 }
 
-/// Acknowledges each applied revision to the servers, once no traffic is in flight to the endpoints that it removed.
-async fn acknowledge(link: Link, network: Network, dataplane: DataPlane, mut applied: watch::Receiver<u64>) {
-    while applied.changed().await.is_ok() {
-        let revision = *applied.borrow_and_update();
-        if let Err(error) = network.settle().await {
-            tracing::warn!("conntrack entries for removed endpoints remain until they time out: {error:#}");
-        }
-        dataplane.caught_up().await;
-        link.set_applied(revision);
-    }
+async fn repair_network(agent: &'static Agent) -> TaskResult {
+    let on_repair = move |message| agent.link.warn("NetworkRepaired", message);
+    agent.network.start_repairs(on_repair)?.follow(tasks::report).await
 }
 
-/// Announces load balancer addresses until the sender is dropped.
-async fn announce(network: Network, mut wanted: watch::Receiver<BTreeSet<IpAddr>>) {
-    let mut logged = None;
-    loop {
-        let ips = wanted.borrow_and_update().clone();
-        let some = !ips.is_empty();
-        let failure = network.announce(ips).await.err().map(|error| format!("{error:#}"));
-        if failure != logged {
-            logged =
-                failure.inspect(|reason| tracing::warn!("cannot announce a load balancer address, retrying: {reason}"));
-        }
-        tokio::select! {
-            changed = wanted.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(skiff_network::ANNOUNCE_INTERVAL), if some => {}
-        }
-    }
+async fn fall_back_to_vxlan(agent: &Agent) -> TaskResult {
+    agent.network.start_fallback()?.follow(tasks::report).await
 }
 
-/// The state that was last programmed into the kernel.
-#[derive(Default)]
-struct AppliedState {
-    peers: Option<Arc<Vec<Peer>>>,
-    routed: RoutedPeers,
-    lacks_routes: bool,
-    rules: Option<ServiceState>,
-    policies: Option<Policies>,
-    policy_warnings: BTreeMap<String, PodEvent>,
+fn kubelet_api(agent: &'static Agent, pods: &PodManager, settings: Value) -> Kubelet {
+    let dns = dns::NodeDns { server: agent.dataplane.clone() };
+    Kubelet::new(
+        &agent.options.node,
+        &agent.options.data_dir,
+        (pods.streams().clone(), settings, Some(agent.mounts.clone())),
+        Arc::new(move |duration| agent.link.disconnect_for(duration)),
+        Arc::new(move || agent.dataplane.metrics().boxed()),
+        diagnostics::route(&agent.network, &dns, agent.link.dir()),
+    )
 }
 
-impl AppliedState {
-    /// Reports new policy warnings.
-    fn warn(&mut self, link: &Link, derived: &DerivedNetworkState) {
-        let new = derived.policy_warnings.iter().filter(|(uid, event)| self.policy_warnings.get(*uid) != Some(event));
-        new.for_each(|(_, event)| link.report(Report::Event(event.clone())));
-        self.policy_warnings.clone_from(&derived.policy_warnings);
+/// Waits for a signal or an address change, then notifies the servers of the stop.
+async fn wait_for_stop(agent: &'static Agent) {
+    let detect =
+        move || machine::addresses(&agent.options.network.node_ip, &agent.link.addresses()).ok()?.first().copied();
+    tokio::select! {
+        () = machine::wait_for_signal() => {}
+        () = skiff_daemon::address::changed(agent.node_ips[0], "--node-ip", detect) => process::request_restart(),
     }
 
-    /// Applies NetworkPolicies to this node's pods. Returns true if they changed.
-    async fn isolate(&mut self, network: &Network, derived: &DerivedNetworkState) -> Result<bool, ()> {
-        let others = self.policies.as_ref() != Some(&derived.policies);
-        if others {
-            if let Err(e) = network.set_policies(derived.policies.clone()).await {
-                tracing::warn!("could not apply NetworkPolicy rules, retrying: {e:#}");
-                return Err(());
-            }
-            self.policies = Some(derived.policies.clone());
-        }
-        Ok(others)
-    }
-
-    /// Applies changed routes and service rules.
-    async fn apply_routes_and_rules(&mut self, network: &Network, derived: &DerivedNetworkState) -> Result<(), ()> {
-        if self.peers.as_ref() != Some(&derived.peers) {
-            // One node's bad address must not block Services.
-            let routed = network.set_nodes(derived.peers.to_vec()).await;
-            if let Err(e) = &routed
-                && !self.lacks_routes
-            {
-                tracing::warn!("could not set routes to other nodes, retrying: {e:#}");
-            }
-            self.routed.send_if_modified(|before| before.replace(derived.peers.clone()) != *before);
-            self.lacks_routes = routed.is_err();
-            self.peers = routed.is_ok().then(|| derived.peers.clone());
-        }
-        if self.rules.as_ref() != Some(&derived.rules) {
-            if let Err(e) = network.set_services(derived.rules.clone()).await {
-                tracing::warn!("could not apply service rules, retrying: {e:#}");
-                return Err(());
-            }
-            self.rules = Some(derived.rules.clone());
-        }
-        Ok(())
-    }
-}
-
-/// Extracts the IP addresses from `host:port` strings, skipping host names.
-fn addresses(servers: &[String]) -> Vec<IpAddr> {
-    servers.iter().filter_map(|server| Some(server.parse::<std::net::SocketAddr>().ok()?.ip())).collect()
+    tracing::info!("the agent is stopping; its pods keep running");
+    agent.link.announce_stop().await;
 }

@@ -15,6 +15,7 @@ use crate::life::allocation::AllocationLedger;
 use crate::life::exclusion::RunningPods;
 use crate::life::fit::Occupancy;
 use crate::life::lease::{Lease, LeaseHolder};
+use crate::logging::{self, FailureLimiter};
 use crate::pressure::conditions::PressureState;
 use crate::pressure::config::PressureConfig;
 use crate::spec::bounds::ContainerDefaults;
@@ -111,6 +112,8 @@ pub struct Context {
     pub strain: watch::Sender<PressureState>,
     /// Recently reported events.
     pub events: Mutex<EventRecorder>,
+    /// Recently logged failures.
+    pub failures: Mutex<FailureLimiter>,
 }
 
 impl Context {
@@ -157,8 +160,32 @@ impl Context {
         ResolvConf::of_host()
     }
 
-    /// Reports a pod event, or a container event if `container` is set. The field path is derived from the pod spec.
+    /// Logs and reports a pod event, or a container event if `container` is set. Call it in the pod's span.
     pub async fn event(&self, pod: &Pod, container: Option<&str>, warning: bool, reason: &str, message: String) {
+        if warning {
+            self.log_failure(pod, container, reason, &message);
+        } else {
+            tracing::debug!(container, reason, "{}", logging::one_line(&message));
+        }
+        self.report_event(pod, container, warning, reason, message).await;
+    }
+
+    /// Logs a pod's failure, at the debug level if it is a repetition. Call it in the pod's span.
+    pub fn log_failure(&self, pod: &Pod, container: Option<&str>, reason: &str, message: &str) {
+        let message = logging::one_line(message);
+        let subject = format!("{}/{}/{reason}", identity(pod).uid, container.unwrap_or_default());
+        let now = std::time::Instant::now();
+
+        let is_new = self.failures.lock().unwrap_or_else(PoisonError::into_inner).admit(subject, &message, now);
+        if is_new {
+            tracing::info!(container, reason, "{message}");
+        } else {
+            tracing::debug!(container, reason, "{message}");
+        }
+    }
+
+    /// Reports an event that the caller logs in another form. The field path is derived from the pod spec.
+    pub async fn report_event(&self, pod: &Pod, container: Option<&str>, warning: bool, reason: &str, message: String) {
         let id = identity(pod);
         let init = |name: &str| {
             pod.spec

@@ -25,6 +25,7 @@ mod context;
 mod desired;
 mod events;
 mod life;
+mod logging;
 mod manager;
 pub mod metrics;
 mod objects;

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret};
 use skiff_api::reads::{self, PodReferences};
+use skiff_daemon::tasks::{TaskResult, Tasks};
 use skiff_runtime::Pod as RuntimePod;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use crate::actor::{PodActor, PodInput};
 use crate::catch_panic::catch_panic;
@@ -19,6 +21,7 @@ use crate::context::{Context, PodsConfig, PodsDeps};
 use crate::desired::{DesiredState, Report};
 use crate::life::allocation::AllocationLedger;
 use crate::life::record::PodRecord;
+use crate::logging::name;
 use crate::objects::Key;
 use crate::orphans;
 use crate::pressure::conditions::PressureState;
@@ -34,8 +37,8 @@ use crate::streams::directory::PodDirectory;
 pub struct PodManager {
     ctx: Arc<Context>,
     directory: PodDirectory,
-    /// Aborted on drop.
-    _tasks: JoinSet<()>,
+    /// Cancelled on drop.
+    _tasks: Tasks<Arc<Context>>,
 }
 
 impl PodManager {
@@ -65,6 +68,7 @@ impl PodManager {
             running: Default::default(),
             strain: watch::Sender::new(PressureState::default()),
             events: Mutex::default(),
+            failures: Mutex::default(),
         });
         let directory = PodDirectory::default();
         let mut manager = Manager {
@@ -76,13 +80,19 @@ impl PodManager {
             panics: BTreeMap::new(),
         };
         manager.recover().await?;
-        let mut tasks = JoinSet::new();
-        let unknown = mounts::pods(&manager.ctx).into_iter().filter(|uid| !manager.pods.contains_key(uid));
-        tasks.spawn(mounts::sweep(manager.ctx.clone(), unknown.collect()));
-        tasks.spawn(reclaim::run(manager.ctx.clone(), directory.clone()));
-        tasks.spawn(monitor::run(manager.ctx.clone(), directory.clone()));
-        tasks.spawn(limit_events::run(ctx.clone(), directory.clone()));
-        tasks.spawn(manager.run());
+        let mut unrecorded = mounts::pods(&ctx);
+        unrecorded.retain(|uid| !manager.pods.contains_key(uid));
+
+        // The manager outlives a restart of its task, so that the pods' own tasks continue.
+        let manager = Arc::new(tokio::sync::Mutex::new(manager));
+        let tasks = Tasks::new(ctx.clone());
+        tasks.with(manager).spawn("pods", async |manager| manager.lock().await.run().await);
+        tasks.spawn("orphaned-mounts", move |ctx| mounts::sweep(ctx, unrecorded.clone()));
+
+        let watchers = tasks.with((ctx.clone(), directory.clone()));
+        watchers.spawn("volume-reclaim", |(ctx, pods)| reclaim::run(ctx, pods));
+        watchers.spawn("eviction", |(ctx, pods)| monitor::run(ctx, pods));
+        watchers.spawn("limit-events", |(ctx, pods)| limit_events::run(ctx, pods));
         Ok(PodManager { ctx, directory, _tasks: tasks })
     }
 
@@ -185,8 +195,10 @@ impl Manager {
             self.spawn(uid, actor);
         }
         for (uid, (pod, _)) in found {
-            tracing::warn!(%uid, "removing a sandbox that has no pod record");
-            let _ = self.ctx.deps.network.detach(uid).await;
+            tracing::warn!(pod = %pod.spec().name, %uid, "removing a sandbox that has no pod record");
+            if let Err(error) = self.ctx.deps.network.detach(uid).await {
+                tracing::warn!(pod = %pod.spec().name, "cannot release the pod's address: {error}");
+            }
             pod.delete().await?;
         }
         Ok(())
@@ -198,11 +210,12 @@ impl Manager {
 
     fn spawn(&mut self, uid: String, actor: PodActor) {
         let name = self.name_of(&uid);
-        self.tasks.spawn(async move {
+        let span = actor.span();
+        let life = async move {
             let ended = catch_panic("pod", &name, actor.run()).await;
-            let ended = ended.map_or_else(TaskExit::Panicked, |()| TaskExit::Finished);
-            (uid, ended)
-        });
+            (uid, ended.map_or_else(TaskExit::Panicked, |()| TaskExit::Finished))
+        };
+        self.tasks.spawn(life.instrument(span));
     }
 
     /// Handles the exit of a pod's task.
@@ -245,7 +258,7 @@ impl Manager {
         self.spawn(uid, actor);
     }
 
-    async fn run(mut self) {
+    async fn run(&mut self) -> TaskResult {
         let mut desired = self.ctx.desired.clone();
         let mut has_swept = false;
         loop {
@@ -255,7 +268,7 @@ impl Manager {
                 self.sweep();
             }
             tokio::select! {
-                changed = desired.changed() => if changed.is_err() { return },
+                changed = desired.changed() => if changed.is_err() { return Ok(()) },
                 Some(done) = self.tasks.join_next() => match done {
                     Ok((uid, ended)) => self.handle_exit(uid, ended).await,
                     Err(error) => tracing::error!("a pod's task exited: {error}"),
@@ -328,12 +341,6 @@ impl Manager {
             });
         }
     }
-}
-
-/// `NAMESPACE/NAME`, for logs.
-fn name(pod: &Pod) -> String {
-    let id = identity(pod);
-    format!("{}/{}", id.namespace, id.name)
 }
 
 /// The current ConfigMaps, Secrets and PVC volumes that a pod references.

@@ -57,6 +57,8 @@ pub fn remove(ctx: &Context, dirs: &[PathBuf]) {
             tracing::warn!(dir = %dir.display(), "not removing orphaned pod directory while it contains mounts");
         } else if let Err(error) = remove(dir) {
             tracing::warn!(dir = %dir.display(), "failed to remove orphaned pod directory: {error}");
+        } else {
+            tracing::info!(dir = %dir.display(), "deleted a pod's directory: the pod is not assigned to this node");
         }
     }
 }

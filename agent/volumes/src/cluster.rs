@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
 use skiff_csi::convert::{StringMap, secrets};
+use skiff_daemon::tasks;
 use skiff_json::{Value, json};
 use std::sync::Arc;
 
@@ -30,6 +31,22 @@ pub trait Cluster: Send + Sync + 'static {
     fn volume(&self, namespace: &str, claim: &str) -> Option<Arc<PersistentVolume>>;
     /// Emits a warning event for the node.
     fn warn(&self, reason: &str, message: String);
+    /// Whether the node has a connection to a server.
+    fn is_connected(&self) -> bool {
+        true
+    }
+}
+
+/// Like [`tasks::report`], for work that needs a server. The node reports an outage once, elsewhere.
+pub(crate) fn report_round<T>(cluster: &dyn Cluster, result: Result<T, String>) -> Option<T> {
+    match result {
+        Err(error) if !cluster.is_connected() => {
+            tracing::debug!("waiting for a server: {error}");
+            tasks::report_success();
+            None
+        }
+        result => tasks::report(result),
+    }
 }
 
 fn document(method: &str, path: &str, (code, response): (u16, Value)) -> Result<Value, String> {

@@ -20,6 +20,7 @@ mod paths;
 mod publish;
 mod records;
 mod registry;
+mod slow;
 mod spec;
 mod stats;
 
@@ -27,5 +28,6 @@ pub use cluster::{ApiFailure, Cluster};
 pub use mounts::{VolumeError, VolumeManager};
 pub use paths::{KUBELET_DIR, KubeletDir};
 pub use skiff_csi::csi::VolumeUsage;
+pub use slow::log_if_slow;
 pub use spec::{MountSpec, Ownership, Source};
 pub use stats::VolumeStats;

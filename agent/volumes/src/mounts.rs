@@ -4,20 +4,22 @@
 //! Every step is idempotent, so a failed operation restarts from the top. Mounts and unmounts that a driver reports are
 //! verified.
 
-use crate::cluster::{Cluster, STORAGE};
+use crate::cluster::{Cluster, STORAGE, report_round};
 use crate::paths::{KubeletDir, create_dir, is_mounted, run_blocking};
 use crate::publish::{self, PublishPlan, RESERVED};
 use crate::records::{MountRecord, MountRecords, lock};
 use crate::registry::{Driver, DriverKind, DriverRegistry};
+use crate::slow::log_if_slow;
 use crate::spec::{MountSpec, Ownership, Source};
 use crate::stats::{self, VolumeStats};
 use crate::{announce, expansion, nfs};
 use k8s_openapi::api::core::v1::Pod;
-use skiff_csi::calls::{call_driver, connect, undo};
+use skiff_csi::calls::{call_driver, connect, sanitize, undo};
 use skiff_csi::convert::{CsiVolume, size_bytes, string_map};
 use skiff_csi::csi::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
+use skiff_daemon::tasks::{TaskResult, Tasks};
 use skiff_json::{Map, Value, json};
 use skiff_types::meta;
 use skiff_types::read::Decode as _;
@@ -28,6 +30,7 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
+use tracing::Instrument as _;
 
 skiff_types::message_error! {
     /// A volume could not be mounted or unmounted, or its driver is unreachable.
@@ -38,6 +41,7 @@ skiff_types::message_error! {
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
+const OTHER_OPERATION: &str = "another operation on the same volume";
 
 /// The node's volume manager.
 pub struct VolumeManager {
@@ -50,6 +54,14 @@ pub struct VolumeManager {
     /// Held while `volumesInUse` is updated.
     report_lock: Mutex<()>,
     freed: Notify,
+    /// The tasks of mounted volumes, each of which finishes when its volume is unmounted.
+    maintenance: Tasks,
+}
+
+/// Calls a driver's method, and logs a call that hangs.
+async fn logged<F: Future>(driver: &str, method: &'static str, call: impl FnOnce(&'static str) -> F) -> F::Output {
+    tracing::debug!(driver, "calling {method}");
+    log_if_slow(&format!("{method} of the CSI driver {driver}"), call(method)).await
 }
 
 impl VolumeManager {
@@ -62,27 +74,42 @@ impl VolumeManager {
         let (registry, records) =
             (Arc::new(DriverRegistry::new(dir.clone(), cluster.clone())), MountRecords::open(records)?);
         let (volume_locks, report_lock, freed) = Default::default();
-        Ok(Arc::new(VolumeManager { dir, cluster, registry, records, volume_locks, report_lock, freed }))
+        Ok(Arc::new(VolumeManager {
+            dir,
+            cluster,
+            registry,
+            records,
+            volume_locks,
+            report_lock,
+            freed,
+            maintenance: Tasks::new(()),
+        }))
     }
 
-    /// Discovers drivers and reports released volumes. Never returns.
-    pub async fn run(self: Arc<Self>) {
+    /// Starts discovering drivers and maintaining mounted volumes. Call it once.
+    pub fn spawn_tasks(self: &Arc<Self>, tasks: &Tasks) {
+        let tasks = tasks.with(self.clone());
+        tasks.spawn("volumes", |manager| manager.registry.clone().run());
+        tasks.spawn("csi-node", |manager| manager.registry.clone().withdraw(DriverKind::Volumes));
+        tasks.spawn("resource-slices", |manager| manager.registry.clone().withdraw(DriverKind::Devices));
+        tasks.spawn("volumes-in-use", Self::report_released);
+
         for record in self.records.find(|record| record.published) {
             self.spawn_maintenance(record);
         }
+    }
+
+    async fn report_released(self: Arc<Self>) -> TaskResult {
         if self.dir.0.join("plugins").exists() {
             self.freed.notify_one();
         }
-        let report_loop = async {
-            loop {
-                self.freed.notified().await;
-                while let Err(reason) = self.report_in_use().await {
-                    tracing::debug!("failed to report volumes in use, retrying: {reason}");
-                    sleep(POLL_INTERVAL).await;
-                }
+
+        loop {
+            self.freed.notified().await;
+            while report_round(&*self.cluster, self.report_in_use().await).is_none() {
+                sleep(POLL_INTERVAL).await;
             }
-        };
-        tokio::select! { () = self.registry.clone().run() => {}, () = report_loop => {} }
+        }
     }
 
     /// The UIDs of pods that may have mounts.
@@ -122,9 +149,9 @@ impl VolumeManager {
                 record.handle.clone_from(&record.target);
                 self.records.save(&record).await?;
                 let target = self.dir.to_host_path(&record.target);
-                return Ok(run_blocking(move || nfs::mount(&source, &options, &target))
-                    .await
-                    .map(|()| Ownership::Unchanged)?);
+                let what = format!("the NFS server {:?} to mount {:?}", source.server, source.path);
+                log_if_slow(&what, run_blocking(move || nfs::mount(&source, &options, &target))).await?;
+                return Ok(Ownership::Unchanged);
             }
             Source::Inline(source) => source.driver,
             Source::Persistent(_) => wanted.csi().map(|one| one.source.driver.clone()).unwrap_or_default(),
@@ -141,11 +168,12 @@ impl VolumeManager {
         record.republish = name.filter(|_| object["spec"]["requiresRepublish"] == true);
         let attached = wanted.csi().filter(|_| object["spec"]["attachRequired"] != false);
         if let Some(volume) = attached {
+            tracing::debug!(driver = driver.name, "waiting for the attachment, which the driver requires");
             let attachment = self.attachment(volume, ATTACH_TIMEOUT).await?;
             request.publish_context = string_map(&attachment["status"]["attachmentMetadata"]);
             record.attachment = Some((meta::uid(&attachment).into(), volume.unique_name()));
         }
-        let _guard = self.lock_volume(&record).await;
+        let _guard = log_if_slow(OTHER_OPERATION, self.lock_volume(&record)).await;
         self.acquire(&mut record, attached).await?;
         if let Some(volume) = wanted.csi().filter(|_| !record.staging.is_empty()) {
             self.stage(&driver, volume, &request).await?;
@@ -166,10 +194,11 @@ impl VolumeManager {
     /// Unmounts all of a pod's volumes, continuing after errors.
     pub async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
         let release = |record: MountRecord| async move {
-            let _guard = self.lock_volume(&record).await;
+            let span = tracing::error_span!("unmount", volume = record.handle);
+            let _guard = log_if_slow(OTHER_OPERATION, self.lock_volume(&record)).instrument(span.clone()).await;
             let teardown_error =
                 |reason| format!("UnmountVolume.TearDown failed for volume {:?} : {reason}", record.handle);
-            self.release(&record).await.map_err(teardown_error)
+            self.release(&record).instrument(span).await.map_err(teardown_error)
         };
         let all = self.records.find(|record| record.pod_uid == pod_uid).into_iter().map(release);
         Ok(futures_util::future::join_all(all).await.into_iter().collect::<Result<(), String>>()?)
@@ -253,7 +282,8 @@ impl VolumeManager {
         };
         let dir = self.dir.to_host_path(&request.staging_target_path);
         run_blocking(move || if is_mounted(&dir)? { Ok(()) } else { create_dir(&dir) }).await?;
-        call_driver("NodeStageVolume", driver.client().await?.node_stage_volume(request)).await?;
+        let mut node = driver.client().await?;
+        logged(&driver.name, "NodeStageVolume", |method| call_driver(method, node.node_stage_volume(request))).await?;
         Ok(())
     }
 
@@ -285,7 +315,9 @@ impl VolumeManager {
     ) -> Result<(), String> {
         let target = self.dir.to_host_path(&request.target_path);
         target.parent().map_or(Ok(()), create_dir)?;
-        call_driver("NodePublishVolume", driver.client().await?.node_publish_volume(request)).await?;
+        let mut node = driver.client().await?;
+        logged(&driver.name, "NodePublishVolume", |method| call_driver(method, node.node_publish_volume(request)))
+            .await?;
         // A block volume may be a device node that the driver created, and an inline volume a plain directory.
         let may_be_plain = wanted.is_block() || wanted.csi().is_none();
         let is_plain = || target.symlink_metadata().is_ok_and(|found| !found.is_symlink());
@@ -309,23 +341,26 @@ impl VolumeManager {
         };
         if record.driver.is_empty() {
             let target = self.dir.to_host_path(&record.target);
-            run_blocking(move || nfs::unmount(&target)).await?;
+            log_if_slow("the NFS unmount", run_blocking(move || nfs::unmount(&target))).await?;
             clear(&record.target)?;
         } else {
             let mut node = self.registry.get(&record.driver).await?.client().await?;
             let MountRecord { handle: volume_id, target: target_path, staging: staging_target_path, .. } =
                 record.clone();
             let request = NodeUnpublishVolumeRequest { volume_id: volume_id.clone(), target_path };
-            undo("NodeUnpublishVolume", node.node_unpublish_volume(request)).await?;
+            logged(&record.driver, "NodeUnpublishVolume", |method| undo(method, node.node_unpublish_volume(request)))
+                .await?;
             clear(&record.target)?;
             let is_last = self.records.of_volume(record).iter().all(|other| other.target == record.target);
             if is_last && !record.staging.is_empty() {
                 let request = NodeUnstageVolumeRequest { volume_id, staging_target_path };
-                undo("NodeUnstageVolume", node.node_unstage_volume(request)).await?;
+                logged(&record.driver, "NodeUnstageVolume", |method| undo(method, node.node_unstage_volume(request)))
+                    .await?;
                 clear(&record.staging)?;
             }
         }
         self.records.remove(record);
+        tracing::debug!("unmounted the volume");
         if record.attachment.is_some() {
             self.freed.notify_one();
         }
@@ -333,23 +368,26 @@ impl VolumeManager {
     }
 
     fn spawn_maintenance(self: &Arc<Self>, record: MountRecord) {
-        tokio::spawn(self.clone().expansion_loop(record.clone()));
-        tokio::spawn(self.clone().republish_loop(record));
+        let subject = format!("{} of pod {}", sanitize(&record.handle), record.pod_uid);
+        let tasks = self.maintenance.with((self.clone(), record)).about(subject);
+        tasks.spawn("volume-expansion", |(manager, record)| manager.expansion_loop(record));
+        tasks.spawn("volume-republish", |(manager, record)| manager.republish_loop(record));
     }
 
     /// Implements `requiresRepublish`. It starts quickly, in case no agent ran for a while, then backs off to once a
     /// minute. Failures leave the mount in place.
-    async fn republish_loop(self: Arc<Self>, record: MountRecord) {
-        let Some((namespace, pod)) = &record.republish else { return };
+    async fn republish_loop(self: Arc<Self>, record: MountRecord) -> TaskResult {
+        let Some((namespace, pod)) = &record.republish else { return Ok(()) };
         let (mut pause, mut has_failed) = (POLL_INTERVAL, false);
         loop {
             pause = RETRY_MAX.min(pause * 2);
             sleep(pause).await;
             let _guard = self.lock_volume(&record).await;
             if self.records.find(|other| *other == record).is_empty() {
-                return;
+                return Ok(());
             }
             let done = Box::pin(self.republish(&record, namespace, pod)).await;
+            report_round(&*self.cluster, done.clone());
             if let (false, Err(reason)) = (std::mem::replace(&mut has_failed, done.is_err()), done) {
                 self.cluster.warn(
                     "FailedRepublish",
@@ -395,22 +433,23 @@ impl VolumeManager {
     }
 
     /// Expands the volume when its object grows, for as long as the record exists.
-    async fn expansion_loop(self: Arc<Self>, record: MountRecord) {
-        let Some((namespace, claim)) = &record.claim else { return };
+    async fn expansion_loop(self: Arc<Self>, record: MountRecord) -> TaskResult {
+        let Some((namespace, claim)) = &record.claim else { return Ok(()) };
         let (mut seen_bytes, mut pause) = (0, POLL_INTERVAL);
         loop {
             let lock_volume = self.lock_volume(&record).await;
             if self.records.find(|other| *other == record).is_empty() {
-                return;
+                return Ok(());
             }
             let object = self.cluster.volume(namespace, claim);
             let volume =
                 object.as_deref().and_then(CsiVolume::of).filter(|one| one.source.volume_handle == record.handle);
             if let Some(volume) = volume.filter(|volume| size_bytes(volume.spec) != seen_bytes) {
-                match expansion::reconcile(&*self.cluster, &self.registry, &record, volume).await {
-                    Ok(true) => (seen_bytes, pause) = (size_bytes(volume.spec), POLL_INTERVAL),
-                    other => {
-                        tracing::debug!(claim, "volume is not expanded yet: {other:?}");
+                let expanded = expansion::reconcile(&*self.cluster, &self.registry, &record, volume).await;
+                match report_round(&*self.cluster, expanded) {
+                    Some(true) => (seen_bytes, pause) = (size_bytes(volume.spec), POLL_INTERVAL),
+                    _ => {
+                        tracing::debug!(claim, "the volume is not expanded yet");
                         pause = RETRY_MAX.min(pause * 2);
                     }
                 }

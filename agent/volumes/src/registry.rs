@@ -3,7 +3,7 @@
 //! Each socket has a separate task, so an unresponsive driver blocks no other.
 
 use crate::announce;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, report_round};
 use crate::paths::KubeletDir;
 use skiff_csi::calls::{call_driver, channel_over, connect, sanitize};
 use skiff_csi::csi::identity_client::IdentityClient;
@@ -11,6 +11,7 @@ use skiff_csi::csi::node_client::NodeClient;
 use skiff_csi::csi::{Capabilities, NodeGetInfoResponse, Nothing};
 use skiff_csi::registration::registration_client::RegistrationClient;
 use skiff_csi::registration::{self, RegistrationStatus};
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_types::meta::names;
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -18,7 +19,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
@@ -98,30 +98,33 @@ impl DriverRegistry {
     }
 
     /// Watches the sockets. Never returns.
-    pub async fn run(self: Arc<Self>) {
-        let (mut tasks, mut known) = (JoinSet::new(), BTreeMap::<Socket, AbortHandle>::new());
-        tasks.spawn(self.clone().withdraw(DriverKind::Volumes));
-        tasks.spawn(self.clone().withdraw(DriverKind::Devices));
+    pub async fn run(self: Arc<Self>) -> TaskResult {
+        let mut known = BTreeMap::new();
         loop {
             let found = sockets(&self.dir.0);
-            known.extract_if(.., |socket, _| !found.contains(socket)).for_each(|(_, task)| task.abort());
+            known.retain(|socket, _| found.contains(socket));
             self.drivers.send_if_modified(|all| all.extract_if(.., |socket, _| !found.contains(socket)).count() > 0);
+
             for socket in found {
-                known.entry(socket.clone()).or_insert_with(|| tasks.spawn(self.clone().follow(socket)));
+                known.entry(socket.clone()).or_insert_with(|| {
+                    let task = Tasks::new(self.clone()).about(sanitize(&socket.path.to_string_lossy()));
+                    task.spawn("driver-registration", move |registry| registry.follow(socket.clone()));
+                    task
+                });
             }
-            while tasks.try_join_next().is_some() {}
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Removes departed drivers from the CSINode, or deletes their ResourceSlices, including those that left while no
     /// agent ran.
-    async fn withdraw(self: Arc<Self>, kind: DriverKind) {
+    pub async fn withdraw(self: Arc<Self>, kind: DriverKind) -> TaskResult {
         let mut drivers = self.drivers.subscribe();
         if self.dir.0.join("plugins").exists() {
             drivers.mark_changed();
         }
-        while drivers.changed().await.is_ok() {
+        loop {
+            drivers.changed().await?;
             sleep(if kind == DriverKind::Volumes { POLL_INTERVAL } else { START_TIMEOUT }).await;
             let _guard = self.announcing.lock().await;
             let names: Vec<_> =
@@ -132,24 +135,27 @@ impl DriverRegistry {
                 }
                 DriverKind::Devices => announce::retain_slices(&*self.cluster, &names).await,
             };
-            if reported.is_err() {
+            if report_round(&*self.cluster, reported).is_none() {
                 drivers.mark_changed();
             }
         }
     }
 
-    async fn follow(self: Arc<Self>, socket: Socket) {
+    async fn follow(self: Arc<Self>, socket: Socket) -> TaskResult {
         let (mut pause, mut reported) = (POLL_INTERVAL, false);
         loop {
             // A stale socket is not an error.
             if let Ok(connection) = connect(&socket.path).await {
                 match self.register(&socket, channel_over(connection)).await {
-                    Ok(None) => return,
+                    Ok(None) => return Ok(()),
                     Ok(Some(endpoint)) => {
+                        tasks::report_success();
+                        tracing::debug!("the driver has registered");
                         sleep(POLL_INTERVAL).await;
                         while connect(&endpoint).await.is_ok() {
                             sleep(POLL_INTERVAL).await;
                         }
+                        tracing::debug!("withdrawing the driver: its socket accepts no connections");
                         (pause, reported) = (POLL_INTERVAL, false);
                         self.drivers.send_if_modified(|all| all.remove(&socket).is_some());
                         // Wait for the driver, or its registrar would get a failure and exit too.
@@ -158,15 +164,18 @@ impl DriverRegistry {
                         }
                         continue;
                     }
-                    Err(reason) if std::mem::replace(&mut reported, true) => {
-                        tracing::debug!("registering: {}", sanitize(&reason))
-                    }
+
                     Err(reason) => {
                         let message =
                             format!("registering the driver at {}: {}", socket.path.display(), sanitize(&reason));
-                        self.cluster.warn("FailedDriverRegistration", message);
+                        if !std::mem::replace(&mut reported, true) {
+                            self.cluster.warn("FailedDriverRegistration", message.clone());
+                        }
+                        report_round::<()>(&*self.cluster, Err(message));
                     }
                 }
+            } else {
+                tasks::report_success();
             }
             sleep(pause).await;
             pause = RETRY_MAX.min(pause * 2);

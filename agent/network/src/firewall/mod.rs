@@ -30,6 +30,7 @@ use skiff_netlink::nft::Nft;
 use crate::config::{Overlay, Protocol};
 use crate::network::{Network, if_alive};
 use crate::observed::{Repairs, summary};
+use crate::worker::{self, Worker};
 use crate::{encrypted, peers};
 use marks::{PodTraffic, Traffic};
 
@@ -48,9 +49,10 @@ impl Network {
         &self,
         tcp_ports: [u16; 2],
         servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
-    ) -> Result<()> {
-        self.spawn("net-firewall", move |inner| {
-            run(NODE_TABLE, || {
+    ) -> Result<Worker> {
+        self.spawn("net-firewall", move |inner, rounds| {
+            let report = |round| worker::publish(rounds, round);
+            run(NODE_TABLE, report, || {
                 let (config, peers) = if_alive(&inner, |inner| (inner.config.clone(), inner.routing.peers.clone()))?;
                 let servers = servers();
                 let nodes = peers.as_deref().unwrap_or_default().iter().flat_map(|peer| peer.node_ips.iter().copied());
@@ -72,7 +74,7 @@ impl Network {
                     ports: tcp.map(|port| (Protocol::Tcp, port)).chain(udp.map(|port| (Protocol::Udp, port))).collect(),
                     is_temporary: false,
                 })
-            });
+            })
         })
     }
 }
@@ -85,7 +87,7 @@ pub fn start_for_server(
 ) -> Result<()> {
     let ports = BTreeSet::from(ports.map(|port| (Protocol::Tcp, port)));
     let traffic = move || Some(Traffic { members: members()?, ports: ports.clone(), ..Traffic::default() });
-    std::thread::Builder::new().name("net-firewall".into()).spawn(move || run(SERVER_TABLE, traffic))?;
+    std::thread::Builder::new().name("net-firewall".into()).spawn(move || run_logged(SERVER_TABLE, traffic))?;
     Ok(())
 }
 
@@ -95,7 +97,9 @@ pub fn start_for_uplink(instance: &str, subnet: Cidr) -> Result<()> {
     let pods = vec![PodTraffic { own: subnet, cluster: vec![subnet], by_device: true }];
     let (table, traffic) =
         (format!("{NODE_TABLE}-up-{instance}"), Traffic { pods, is_temporary: true, ..Traffic::default() });
-    std::thread::Builder::new().name("net-firewall".into()).spawn(move || run(&table, || Some(traffic.clone())))?;
+    std::thread::Builder::new()
+        .name("net-firewall".into())
+        .spawn(move || run_logged(&table, || Some(traffic.clone())))?;
     Ok(())
 }
 
@@ -116,19 +120,36 @@ pub(crate) fn remove() -> Result<()> {
     firewalld::remove_recorded()
 }
 
-fn run(table: &str, wanted: impl Fn() -> Option<Traffic>) {
+/// Like [`run`], for a thread that no task follows.
+fn run_logged(table: &str, wanted: impl Fn() -> Option<Traffic>) {
+    let mut last = Ok(());
+    let report = |round: Result<(), String>| {
+        if let Err(error) = &round
+            && round != last
+        {
+            tracing::warn!("{error}");
+        }
+        last = round;
+    };
+
+    if let Err(error) = run(table, report, wanted) {
+        tracing::warn!("{error:#}");
+    }
+}
+
+fn run(table: &str, mut report: impl FnMut(Result<(), String>), wanted: impl Fn() -> Option<Traffic>) -> Result<()> {
     let (nft, mut monitor) = match Nft::open_if_supported().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
         Ok((Some(nft), monitor)) => (nft, monitor),
         // Without nftables nothing can be marked, and a server without root cannot change the firewall.
-        Ok((None, _)) => return,
-        Err(error) if error.errno() == libc::EPERM => return,
-        Err(error) => return tracing::warn!("cannot watch the host's firewall: {error}"),
+        Ok((None, _)) => return Ok(()),
+        Err(error) if error.errno() == libc::EPERM => return Ok(()),
+        Err(error) => anyhow::bail!("cannot watch the host's firewall: {error}"),
     };
-    let mut firewall = Firewall { table, nft, marked: None, trusted: Default::default(), failure: String::new() };
+    let mut firewall = Firewall { table, nft, marked: None, trusted: Default::default() };
     let (mut due, mut backoff, mut last) = (Instant::now(), TICK, None);
     loop {
         let changes = monitor.wait(TICK.min(due.saturating_duration_since(Instant::now())));
-        let Some(traffic) = wanted() else { return };
+        let Some(traffic) = wanted() else { return Ok(()) };
         let is_damaged = changes.overrun || changes.tables.iter().any(|changed| changed.name == table);
         if is_damaged {
             firewall.marked = None;
@@ -139,6 +160,13 @@ fn run(table: &str, wanted: impl Fn() -> Option<Traffic>) {
         let now = (traffic, legacy::fingerprints());
         if is_damaged || !changes.restructured.is_empty() || Instant::now() >= due || last.as_ref() != Some(&now) {
             let repairs = firewall.reconcile(&now.0);
+            report(match summary(&repairs.failed).as_str() {
+                "" => Ok(()),
+                failure => {
+                    Err(format!("the host's firewall may drop cluster traffic, because Skiff cannot update {failure}"))
+                }
+            });
+
             backoff = if repairs.failed.is_empty() { TICK } else { PERIOD.min(2 * backoff) };
             // A change is checked again soon: the agent and the server of one machine may both have made it.
             let is_settled = repairs.restored.is_empty() && repairs.failed.is_empty();
@@ -155,8 +183,6 @@ struct Firewall<'a> {
     /// The content of the marking table, if it is known. The default means that there is no table.
     marked: Option<Traffic>,
     trusted: firewalld::TrustedZone,
-    /// The last failure that was logged.
-    failure: String,
 }
 
 impl Firewall<'_> {
@@ -168,11 +194,7 @@ impl Firewall<'_> {
         if !repairs.restored.is_empty() {
             tracing::info!("allowed cluster traffic in the host's firewall: {}", summary(&repairs.restored));
         }
-        let failure = summary(&repairs.failed);
-        if !failure.is_empty() && failure != self.failure {
-            tracing::warn!("the host's firewall may drop cluster traffic, because Skiff cannot update {failure}");
-        }
-        self.failure = failure;
+
         repairs
     }
 

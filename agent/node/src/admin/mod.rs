@@ -18,17 +18,20 @@ use std::path::Path;
 
 pub(crate) fn routes(data_dir: &Path, pods: PodDirectory, dataplane: DataPlane, link: Link) -> Router {
     let survey = get(async move || Json(link.describe_servers().await));
-    let debug = post(report_processes).with_state(dataplane.clone());
+    let debug = post(handle_debug).with_state(dataplane.clone());
     upgrade::router(dataplane).merge(volumes::routes(data_dir, pods)).route(SURVEY_PATH, survey).route("/debug", debug)
 }
 
 /// Applies a debug request to the agent and to the data plane process.
-async fn report_processes(
+pub(crate) async fn process_reports(dataplane: &DataPlane, request: &DebugRequest) -> [ProcessReport; 2] {
+    tokio::join!(debug::handle("agent", request), dataplane.debug(request)).into()
+}
+
+async fn handle_debug(
     State(dataplane): State<DataPlane>,
     body: Bytes,
 ) -> Result<Json<[ProcessReport; 2]>, (StatusCode, String)> {
     let request: DebugRequest = skiff_json::from_slice(&body)
         .map_err(|error| (StatusCode::BAD_REQUEST, format!("invalid debug request: {error}")))?;
-    let reports = tokio::join!(debug::handle("agent", &request), dataplane.debug(&request));
-    Ok(Json(reports.into()))
+    Ok(Json(process_reports(&dataplane, &request).await))
 }

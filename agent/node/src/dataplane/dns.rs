@@ -53,19 +53,19 @@ impl Dns {
     }
 
     /// Repairs the redirect, and picks up changes of the host's resolv.conf.
-    pub fn maintain(&mut self) {
-        match self.redirect.as_mut().map(DnsRedirect::repair) {
-            Some(Ok(true)) => {
-                tracing::warn!("repaired the nftables table skiff-dns, which another program had deleted")
-            }
-            Some(Err(error)) => tracing::debug!("cannot check the DNS redirect: {error:#}"),
-            Some(Ok(false)) | None => {}
-        }
+    pub fn maintain(&mut self) -> anyhow::Result<()> {
         let upstreams = upstreams(&self.configured, self.ip);
         if self.server.set_upstreams(&upstreams) {
             let list: Vec<_> = upstreams.iter().map(|one| one.address().to_string()).collect();
             tracing::info!("resolv.conf changed: cluster DNS forwards to [{}]", list.join(", "));
         }
+
+        if let Some(redirect) = &mut self.redirect
+            && redirect.repair().context("cannot check the DNS redirect")?
+        {
+            tracing::warn!("repaired the nftables table skiff-dns, which another program had deleted");
+        }
+        Ok(())
     }
 
     pub async fn drain(mut self) {

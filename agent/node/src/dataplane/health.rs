@@ -6,13 +6,13 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_ingress::Sockets;
 use skiff_pods::Key;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
-use tokio_util::task::AbortOnDropHandle;
 
 /// The ports are unauthenticated, so concurrent connections per port and their duration are limited.
 const CONNECTIONS_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub struct HealthCheckServers {
 
 struct HealthCheckServer {
     ready: watch::Sender<usize>,
-    _serving: AbortOnDropHandle<()>,
+    _serving: Tasks,
 }
 
 impl HealthCheckServers {
@@ -43,29 +43,31 @@ impl HealthCheckServers {
         for (service, &(port, count)) in wanted {
             let open = || {
                 let (ready, counts) = watch::channel(count);
-                let serving = tokio::spawn(serve_with_retry(self.sockets.clone(), service.clone(), port, counts));
-                HealthCheckServer { ready, _serving: AbortOnDropHandle::new(serving) }
+                let serving = Tasks::new(()).about(format!("{}/{}", service.0, service.1));
+                let sockets = self.sockets.clone();
+                let service = service.clone();
+                serving.spawn("health-check-port", move |()| {
+                    serve_with_retry(sockets.clone(), service.clone(), port, counts.clone())
+                });
+                HealthCheckServer { ready, _serving: serving }
             };
             self.open.entry((service.clone(), port)).or_insert_with(open).ready.send_replace(count);
         }
     }
 }
 
-async fn serve_with_retry(sockets: Sockets, service: Key, port: u16, ready: watch::Receiver<usize>) {
-    let mut logged = None;
+async fn serve_with_retry(sockets: Sockets, service: Key, port: u16, ready: watch::Receiver<usize>) -> TaskResult {
     while let Err(error) = serve(&sockets, &service, port, &ready).await {
-        if logged.replace(error.kind()) != Some(error.kind()) {
-            let (namespace, name) = &service;
-            tracing::warn!(
-                "cannot serve health checks of Service {namespace}/{name} on port {port}, retrying: {error}"
-            );
-        }
+        tasks::report_error(&format!("cannot serve the Service's health checks on port {port}: {error}"));
         tokio::time::sleep(BIND_RETRY_DELAY).await;
     }
+    Ok(())
 }
 
 async fn serve(sockets: &Sockets, service: &Key, port: u16, ready: &watch::Receiver<usize>) -> std::io::Result<()> {
     let ((listener, _registration), slots) = (sockets.listen(port)?, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    tasks::report_success();
+
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let stream = TokioIo::new(listener.accept().await?.0);
         let (service, ready) = (service.clone(), *ready.borrow());

@@ -30,7 +30,7 @@ use anyhow::Context as _;
 use client::Client;
 use protocol::{Config, Status};
 use skiff_daemon::debug::{DebugRequest, ProcessReport};
-use skiff_daemon::supervise;
+use skiff_daemon::tasks::{self, TaskResult, TaskStatus};
 use skiff_proto::fleet::{Responses, Welcome};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -68,9 +68,7 @@ struct Inner {
 }
 
 impl DataPlane {
-    /// Adopts or starts the process and supervises it from now on. The network must have put the cluster DNS address on
-    /// the loopback device.
-    pub(super) fn start(
+    pub(super) fn new(
         options: &Options,
         welcome: &Welcome,
         runtime: &skiff_runtime::Runtime,
@@ -87,7 +85,7 @@ impl DataPlane {
             https_port: options.ingress.https,
             proxy_protocol_from: options.network.ingress_proxy_protocol_from.iter().map(ToString::to_string).collect(),
         };
-        let dataplane = DataPlane(Arc::new(Inner {
+        Ok(DataPlane(Arc::new(Inner {
             link: link.clone(),
             node: options.node.clone(),
             started: Instant::now(),
@@ -95,10 +93,25 @@ impl DataPlane {
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
             status: watch::Sender::default(),
-        }));
-        let inner = dataplane.0.clone();
-        tokio::spawn(supervise::forever("dataplane", move || inner.clone().supervise()));
-        Ok(dataplane)
+        })))
+    }
+
+    /// Adopts or starts the process, and restarts it when it fails, sooner than the task runner would. The network must
+    /// have put the cluster DNS address on the loopback device.
+    pub(super) async fn supervise(&self) -> TaskResult {
+        let mut delay = RESTART_MIN;
+        loop {
+            let started_at = Instant::now();
+            let Err(error) = self.0.drive().await;
+            self.0.status.send_replace(None);
+            tasks::report_error(&error.context("restarting the data plane process (DNS and Ingress)"));
+
+            if started_at.elapsed() > RESTART_MAX {
+                delay = RESTART_MIN;
+            }
+            tokio::time::sleep(delay).await;
+            delay = RESTART_MAX.min(2 * delay);
+        }
     }
 
     /// Waits, for a limited time, until the process runs.
@@ -116,8 +129,15 @@ impl DataPlane {
         drop(self.0.applied.subscribe().wait_for(|applied| *applied >= sequence).await);
     }
 
+    /// The response counts and the tasks of the current process.
+    pub(super) async fn metrics(&self) -> ([u64; 6], Vec<TaskStatus>) {
+        let request = DebugRequest::default();
+        let (responses, report) = tokio::join!(self.responses(), self.debug(&request));
+        (responses, report.tasks)
+    }
+
     /// HTTP responses of the current process, by the first digit of their status code.
-    pub(super) async fn responses(self) -> [u64; 6] {
+    async fn responses(&self) -> [u64; 6] {
         self.0.wanted.send_modify(|wanted| wanted.0 += 1);
         let _ = timeout(WAIT_MAX, self.caught_up()).await;
         self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
@@ -146,25 +166,6 @@ impl DataPlane {
 }
 
 impl Inner {
-    async fn supervise(self: Arc<Self>) {
-        let (mut delay, mut logged) = (RESTART_MIN, String::new());
-        loop {
-            let started_at = Instant::now();
-            let Err(error) = self.drive().await;
-            self.status.send_replace(None);
-            if started_at.elapsed() > RESTART_MAX {
-                (delay, logged) = (RESTART_MIN, String::new());
-            }
-            let error = format!("{error:#}");
-            if error != logged {
-                tracing::warn!("restarting the data plane process (DNS and Ingress): {error}");
-                logged = error;
-            }
-            tokio::time::sleep(delay).await;
-            delay = RESTART_MAX.min(2 * delay);
-        }
-    }
-
     /// Syncs state to a process until it fails.
     async fn drive(&self) -> anyhow::Result<std::convert::Infallible> {
         let (dir, mut wanted) = (self.link.dir(), self.wanted.subscribe());
@@ -192,6 +193,8 @@ impl Inner {
                 client = Client::spawn(dir, &self.config).await?;
                 continue;
             }
+
+            tasks::report_success();
             let _ = timeout(if has_changed { POLL_AFTER_CHANGE } else { poll }, wanted.changed()).await;
         }
     }

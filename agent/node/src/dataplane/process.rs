@@ -7,6 +7,7 @@ use super::state::DataPlaneState;
 use anyhow::Context as _;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_ingress::Sockets;
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -21,7 +22,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tokio::time::timeout;
 
 /// How long a replaced process keeps serving open connections, such as downloads and WebSockets.
 const DRAIN_AFTER_HANDOVER: Duration = Duration::from_secs(3600);
@@ -102,7 +103,7 @@ async fn run(
         Some(mut predecessor) => {
             let _ = predecessor.write_u8(protocol::DRAIN).await;
             let _ = forward.send(first);
-            tokio::spawn(feed_predecessor(predecessor, updates));
+            spawn_connection("predecessor", feed_predecessor(predecessor, updates));
         }
         None => drop((updates, first)),
     }
@@ -112,7 +113,12 @@ async fn run(
     let shared = Arc::new(Shared { config: text, services: Mutex::new(services), forward, replaced: Notify::new() });
     // If the agent has already exited, the next one adopts this process.
     let _ = protocol::write(&mut agent, &status).await;
+
+    let tasks = Tasks::new(shared.clone());
+    tasks.spawn("dns-setup", maintain);
     let grace = serve(&dir, &shared, listener, agent).await?;
+    tasks.shutdown().await;
+
     log_to_file(&dir);
     let drained = shared.services.lock().await.drain();
     let mut terminate = signal(SignalKind::terminate())?;
@@ -123,13 +129,31 @@ async fn run(
     Ok(())
 }
 
+async fn maintain(shared: Arc<Shared>) -> TaskResult {
+    loop {
+        tokio::time::sleep(MAINTAIN_EVERY).await;
+        tasks::report(shared.services.lock().await.maintain().await);
+    }
+}
+
+/// Serves a control connection in the background. Each ends with an error when its peer exits.
+fn spawn_connection<E: std::fmt::Display>(
+    peer: &'static str,
+    serving: impl Future<Output = Result<(), E>> + Send + 'static,
+) {
+    tokio::spawn(async move {
+        if let Err(error) = serving.await {
+            tracing::debug!(peer, "a control connection has closed: {error:#}");
+        }
+    });
+}
+
 /// Serves until this process must exit, and returns the drain timeout.
 async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: UnixStream) -> io::Result<Duration> {
     let mut terminate = signal(SignalKind::terminate())?;
     let lock_watch =
         watch_lock(dir).inspect_err(|error| tracing::debug!("cannot watch the agent's lock: {error}")).ok();
-    let mut ticks = tokio::time::interval_at(Instant::now() + MAINTAIN_EVERY, MAINTAIN_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let (mut greetings, mut agents) = (JoinSet::new(), JoinSet::new());
     agents.spawn(serve_agent(agent, shared.clone()));
     loop {
@@ -145,16 +169,11 @@ async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: 
                     let _ = stderr.map(nix::unistd::dup2_stderr);
                     agents.spawn(serve_agent(stream, shared.clone()));
                 }
-                (protocol::DEBUG, _) => drop(tokio::spawn(super::debug::respond(stream))),
-                (protocol::SUCCESSOR, _) => drop(tokio::spawn(serve_successor(stream, shared.clone()))),
+                (protocol::DEBUG, _) => spawn_connection("debug", super::debug::respond(stream)),
+                (protocol::SUCCESSOR, _) => spawn_connection("successor", serve_successor(stream, shared.clone())),
                 _ => {}
             },
             Some(_) = agents.join_next() => log_to_file(dir),
-            _ = ticks.tick() => {
-                let mut services = shared.services.lock().await;
-                services.sockets.close_unclaimed();
-                services.maintain().await;
-            }
             () = lock_changed(lock_watch.as_ref()) => if agents.is_empty() {
                 tracing::info!("the data plane process exits: the data directory was removed, or an older agent has started");
                 return Ok(Duration::ZERO);
@@ -206,12 +225,11 @@ async fn receive_sockets(predecessor: &mut UnixStream) -> io::Result<Vec<OwnedFd
     Ok(sockets)
 }
 
-async fn feed_predecessor(mut predecessor: UnixStream, mut updates: mpsc::UnboundedReceiver<Update>) {
+async fn feed_predecessor(mut predecessor: UnixStream, mut updates: mpsc::UnboundedReceiver<Update>) -> io::Result<()> {
     while let Some(update) = updates.recv().await {
-        if !matches!(timeout(PREDECESSOR_TIMEOUT, protocol::write(&mut predecessor, &update)).await, Ok(Ok(()))) {
-            return;
-        }
+        timeout(PREDECESSOR_TIMEOUT, protocol::write(&mut predecessor, &update)).await??;
     }
+    Ok(())
 }
 
 /// Releases the agent's stderr, which may be a pipe whose reader waits for EOF.

@@ -40,7 +40,7 @@ impl Services {
         let (proxy, checks, listening, dns) =
             (Arc::new(proxy), Some(checks), ListenerStatus::default(), Err(String::new()));
         let mut services = Services { config, sockets, served, zone, table, dns, proxy, listening, checks };
-        services.maintain().await;
+        services.start_dns().await;
         services
     }
 
@@ -56,19 +56,26 @@ impl Services {
 
     /// Periodic work: opens the DNS sockets if they are not open, reloads resolv.conf, and logs ports that cannot be
     /// opened.
-    pub async fn maintain(&mut self) {
+    pub async fn maintain(&mut self) -> anyhow::Result<()> {
+        self.sockets.close_unclaimed();
+        self.log_port_conflicts();
+        if self.dns.is_err() {
+            self.start_dns().await;
+        }
+
         match &mut self.dns {
             Ok(dns) => dns.maintain(),
-            Err(logged) => {
-                let started = Dns::start(&self.config, &self.sockets, self.zone.subscribe()).await;
-                let started =
-                    started.map_err(|e| format!("cluster DNS cannot listen on {}: {e:#}", self.config.dns_ip));
-                if let Some(error) = started.as_ref().err().filter(|error| **error != *logged) {
-                    tracing::error!("{error}; retrying");
-                }
-                self.dns = started;
-            }
+            Err(error) => anyhow::bail!("{error}"),
         }
+    }
+
+    async fn start_dns(&mut self) {
+        let started = Dns::start(&self.config, &self.sockets, self.zone.subscribe()).await;
+        self.dns = started.map_err(|error| format!("cluster DNS cannot listen on {}: {error:#}", self.config.dns_ip));
+    }
+
+    /// A taken port fails no task, because the node's `IngressReady` condition reports it.
+    fn log_port_conflicts(&mut self) {
         let now = self.proxy.listening().borrow().clone();
         for error in now.errors.iter().filter(|error| !self.listening.errors.contains(error)) {
             tracing::warn!("cannot serve Ingresses, retrying: {error}");

@@ -3,12 +3,14 @@
 use super::auth::Authorizer;
 use crate::link::Link;
 use crate::{enrol, metrics};
+use anyhow::Context as _;
 use axum::Router;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use skiff_daemon::limiter::{Limiter, source_of};
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_identity::{CertPair, ReloadableCert};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -37,39 +39,41 @@ pub struct Listener {
     pub port: u16,
     /// The node's client certificate, until a server has issued one for serving.
     pub certificate: ReloadableCert,
+    pub routes: Router,
 }
 
 impl Listener {
     /// Serves `routes` until the agent exits.
-    pub async fn run(self, routes: Router) {
-        let Ok(tls) = skiff_identity::server_with(self.link.identity().0, &self.certificate) else { return };
+    pub async fn run(self) -> TaskResult {
+        let tls = skiff_identity::server_with(self.link.identity().0, &self.certificate)?;
         // HTTP/2 would need its own idle and stream limits, and every client falls back.
         let mut tls = Arc::unwrap_or_clone(tls);
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let (tls, listener) = (TlsAcceptor::from(Arc::new(tls)), self.bind().await);
+        let tls = TlsAcceptor::from(Arc::new(tls));
+
+        let listener = self.bind().await;
+        tasks::report_success();
         self.link.change_state(|state| state.kubelet_port = self.port);
         let limiter = Limiter::new("kubelet API connections", CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE_MAX);
         let authorizer = Arc::new(Authorizer::new(self.link.clone(), self.node.clone()));
-        let accept = async {
-            loop {
-                let Ok((tcp, from)) = listener.accept().await else {
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                };
-                if self.link.is_in_drill() {
-                    continue;
-                }
-                let Some(slot) = limiter.try_acquire(source_of(from.ip())) else { continue };
-                let connection = serve(tcp, tls.clone(), authorizer.clone(), routes.clone());
-                tokio::spawn(async move {
-                    if let Err(error) = connection.await {
-                        tracing::debug!(%from, "kubelet API connection failed: {error:#}");
-                    }
-                    drop(slot);
-                });
+
+        loop {
+            let Some((tcp, from)) = tasks::report(listener.accept().await.context("accepting a connection")) else {
+                sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            };
+            if self.link.is_in_drill() {
+                continue;
             }
-        };
-        tokio::join!(accept, self.renew());
+            let Some(slot) = limiter.try_acquire(source_of(from.ip())) else { continue };
+            let connection = serve(tcp, tls.clone(), authorizer.clone(), self.routes.clone());
+            tokio::spawn(async move {
+                if let Err(error) = connection.await {
+                    tracing::debug!(%from, "kubelet API connection failed: {error:#}");
+                }
+                drop(slot);
+            });
+        }
     }
 
     /// Waits until the port is free. Pods do not need it.
@@ -84,7 +88,7 @@ impl Listener {
                     let message = format!(
                         "cannot serve the kubelet API on port {port}: {error}; free the port or set --kubelet-port"
                     );
-                    tracing::warn!("{message}");
+                    tasks::report_error(&message);
                     self.link.warn("KubeletPortUnavailable", message);
                 }
                 Err(_) => {}
@@ -94,14 +98,15 @@ impl Listener {
     }
 
     /// Requests a new certificate whenever the node's own changes, which covers expiry and CA rotation.
-    async fn renew(&self) {
+    pub async fn renew(self) -> TaskResult {
         let mut issued_with = String::new();
         loop {
             let own = self.link.identity().1.pair();
             // A server with a wrong clock may have issued this one alone.
             if own.certificate != issued_with || self.certificate.pair().renewal_due() {
-                match self.request(&own).await.map(|pair| self.certificate.replace(pair)) {
-                    Some(Ok(())) => issued_with = own.certificate,
+                let renewed = self.request(&own).await.context("could not get a certificate for the kubelet API");
+                match self.link.report_round(renewed) {
+                    Some(true) => issued_with = own.certificate,
                     _ if issued_with.is_empty() => {}
                     _ => metrics::SERVER_RENEW_ERRORS.add(&[], 1),
                 }
@@ -110,18 +115,26 @@ impl Listener {
         }
     }
 
-    async fn request(&self, own: &CertPair) -> Option<CertPair> {
+    /// Returns false if the servers are of a version that issues no such certificates.
+    async fn request(&self, own: &CertPair) -> anyhow::Result<bool> {
         // The address of `--server` is last. A server's own node needs that one: no other signs for its address.
         let servers = self.link.addresses();
         let local = servers.last().filter(|server| server.starts_with("127.0.0.1:"));
+
+        let mut result = Ok(false);
         for server in local.map_or_else(|| self.link.servers(), |local| vec![local.clone()]) {
             let Ok(channel) = self.link.channel(&server) else { continue };
             match timeout(RETRY, enrol::serving_certificate(channel, &self.node, &own.key, &self.addresses)).await {
-                Ok(Ok(Some(pair))) => return Some(pair),
-                other => tracing::debug!(server, "got no certificate for the kubelet API: {other:?}"),
+                Ok(Ok(Some(pair))) => {
+                    self.certificate.replace(pair)?;
+                    return Ok(true);
+                }
+                Ok(Ok(None)) => tracing::debug!(server, "the server issues no certificates for the kubelet API"),
+                Ok(Err(error)) => result = Err(error).context(server),
+                Err(elapsed) => result = Err(elapsed).context(server),
             }
         }
-        None
+        result
     }
 }
 

@@ -19,6 +19,7 @@ mod sample;
 mod summary;
 mod usage;
 
+use crate::context::Agent;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
@@ -30,6 +31,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use sample::UsageSample;
+use skiff_daemon::tasks::{self, TaskStatus};
 use skiff_identity::ReloadableCert;
 use skiff_json::{Value, json};
 use skiff_pods::{LogRange, LogRequest, PodDirectory, PodsConfig, StreamError};
@@ -43,7 +45,7 @@ use tokio::io::DuplexStream;
 use tokio_stream::wrappers::ReceiverStream;
 
 pub use listener::Listener;
-pub use usage::report as tell_usage;
+pub use usage::report as report_usage;
 
 /// Buffer size of the in-memory connection.
 const PIPE_BYTES: usize = 64 << 10;
@@ -55,8 +57,9 @@ type ErrorResponse = (StatusCode, String);
 /// Disconnects the node from its servers for a duration.
 pub type DisconnectFn = Arc<dyn Fn(Duration) + Send + Sync>;
 
-/// Returns the node's Ingress response counts, by the first digit of the status code.
-pub type ResponseCountsFn = Arc<dyn Fn() -> futures_util::future::BoxFuture<'static, [u64; 6]> + Send + Sync>;
+/// Returns the node's Ingress response counts, by the first digit of the status code, and the data plane's tasks.
+pub type DataPlaneMetricsFn =
+    Arc<dyn Fn() -> futures_util::future::BoxFuture<'static, ([u64; 6], Vec<TaskStatus>)> + Send + Sync>;
 
 /// The node's kubelet API handler. Clones share state.
 #[derive(Clone)]
@@ -65,7 +68,7 @@ pub struct Kubelet(Arc<Inner>);
 struct Inner {
     node: String,
     disconnect: DisconnectFn,
-    response_counts: ResponseCountsFn,
+    dataplane_metrics: DataPlaneMetricsFn,
     /// Additional routes.
     extra_routes: Router,
     data_dir: PathBuf,
@@ -120,14 +123,14 @@ impl Kubelet {
         data_dir: &std::path::Path,
         (pods, settings, mounts): (PodDirectory, Value, Option<Arc<VolumeManager>>),
         disconnect: DisconnectFn,
-        response_counts: ResponseCountsFn,
+        dataplane_metrics: DataPlaneMetricsFn,
         extra_routes: Router,
     ) -> Kubelet {
         let (node, data_dir, rates) = (node.to_owned(), data_dir.to_owned(), CpuRates::default());
         Kubelet(Arc::new(Inner {
             node,
             disconnect,
-            response_counts,
+            dataplane_metrics,
             extra_routes,
             data_dir,
             pods,
@@ -142,11 +145,20 @@ impl Kubelet {
         &self.0.pods
     }
 
-    /// Starts serving the API on a port.
-    pub fn listen(&self, listener: Listener) {
-        self.0.certificates.get_or_init(|| [listener.link.identity().1.clone(), listener.certificate.clone()]);
-        let routes = Self::kubelet_routes().with_state(self.clone());
-        tokio::spawn(skiff_daemon::supervise::forever("kubelet", move || listener.clone().run(routes.clone())));
+    /// Creates the listener that serves the API on the kubelet port.
+    pub fn listener(&self, agent: &Agent) -> anyhow::Result<Listener> {
+        let (_, own) = agent.link.identity();
+        let certificate = ReloadableCert::new(own.pair())?;
+        self.0.certificates.get_or_init(|| [own.clone(), certificate.clone()]);
+
+        Ok(Listener {
+            link: agent.link.clone(),
+            node: agent.options.node.clone(),
+            addresses: agent.node_ips.clone(),
+            port: agent.options.settings.kubelet_port,
+            certificate,
+            routes: Self::kubelet_routes().with_state(self.clone()),
+        })
     }
 
     /// The routes for servers, which include Skiff's own.
@@ -207,13 +219,14 @@ async fn pods(State(kubelet): State<Kubelet>) -> Response {
 }
 
 async fn metrics(State(kubelet): State<Kubelet>) -> Response {
-    let response_counts = (kubelet.0.response_counts)().await;
+    let (response_counts, dataplane_tasks) = (kubelet.0.dataplane_metrics)().await;
     let text = prometheus::agent_metrics(&kubelet.0.node, &kubelet.0.pods.all(), response_counts);
     let volumes = io::metrics(&kubelet.volumes().await);
     let certificates = kubelet.0.certificates.get().map(prometheus::certificates).unwrap_or_default();
     let recorded =
         [skiff_pods::metrics::render(), crate::metrics::render(), skiff_daemon::recorded::process()].concat();
-    ([(CONTENT_TYPE, TEXT)], [text, volumes, certificates, recorded].concat()).into_response()
+    ([(CONTENT_TYPE, TEXT)], [text, volumes, certificates, recorded, tasks::metrics(&dataplane_tasks)].concat())
+        .into_response()
 }
 
 async fn resource_metrics(State(kubelet): State<Kubelet>) -> Result<Response, ErrorResponse> {
@@ -313,7 +326,7 @@ mod tests {
             std::path::Path::new("/"),
             (PodDirectory::default(), json!({"kubeletconfig": {}}), None),
             Arc::new(|_| ()),
-            Arc::new(|| Box::pin(async { [0, 0, 7, 0, 0, 0] })),
+            Arc::new(|| Box::pin(async { ([0, 0, 7, 0, 0, 0], Vec::new()) })),
             Router::new(),
         );
         let check = async |path: &str, code: u16, part: &str| {

@@ -4,6 +4,7 @@ use super::Kubelet;
 use super::sample::UsageSample;
 use super::summary::{CpuCounters, CpuRates};
 use crate::link::Link;
+use skiff_daemon::tasks::TaskResult;
 use skiff_proto::fleet as pb;
 use std::time::Duration;
 
@@ -12,17 +13,20 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Samples and reports usage until the agent exits.
-pub async fn report(kubelet: Kubelet, link: Link) {
+pub async fn report(kubelet: Kubelet, link: &Link) -> TaskResult {
     let rates = CpuRates::default();
-    let (mut before_ms, mut wait) = (0, FIRST_INTERVAL);
+    let mut before_ms = 0;
+    let mut wait = FIRST_INTERVAL;
+
     loop {
-        if let Ok(sample) = kubelet.sample().await {
-            let rates = rates.of(&sample);
-            if before_ms > 0 {
-                link.report_usage(usage(&sample, &rates, sample.at_ms.saturating_sub(before_ms)));
-            }
-            before_ms = sample.at_ms;
+        let sample =
+            kubelet.sample().await.map_err(|(_, error)| anyhow::anyhow!("sampling usage: {}", error.trim()))?;
+        let rates = rates.of(&sample);
+        if before_ms > 0 {
+            link.report_usage(usage(&sample, &rates, sample.at_ms.saturating_sub(before_ms)));
         }
+        before_ms = sample.at_ms;
+
         tokio::time::sleep(std::mem::replace(&mut wait, REPORT_INTERVAL)).await;
     }
 }

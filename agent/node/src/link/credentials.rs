@@ -3,6 +3,8 @@
 use super::{Link, lock};
 use crate::enrol;
 use crate::removed::RemovalAction;
+use anyhow::Context as _;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_proto::fleet as pb;
 use std::time::{Duration, Instant};
 
@@ -19,7 +21,7 @@ impl Link {
 
     /// Renews the certificate through any server at half its lifetime, or when the issuing CA changes. An expired
     /// certificate can be renewed too, because the key is the identity.
-    pub(super) async fn renew(self) {
+    pub async fn renew(self) -> TaskResult {
         let mut issuer = self.inner.issuer.subscribe();
         let mut clock = skiff_daemon::clock::ClockSteps::subscribe();
         loop {
@@ -32,26 +34,30 @@ impl Link {
             }
             let another = self.has_outdated_issuer();
             if !another && !self.inner.own.pair().renewal_due() {
+                tasks::report_success();
                 continue;
             }
-            for addr in self.servers() {
-                let (dir, node) = (&self.inner.dir, self.inner.machine.name());
-                let renewed = enrol::renew(dir, node, &addr, &self.inner.trust).await;
-                match renewed.and_then(|pair| Ok(self.inner.own.replace(pair)?)) {
-                    Ok(()) => {
-                        tracing::info!("this node's certificate was renewed");
-                        if another {
-                            self.inner.redial.send_modify(|n| *n += 1);
-                        }
-                        break;
-                    }
-                    Err(e) => {
-                        crate::metrics::CLIENT_RENEW_ERRORS.add(&[], 1);
-                        tracing::warn!("could not renew this node's certificate, retrying: {e:#}");
-                    }
+
+            let renewed = self.renew_at_any_server().await.context("could not renew this node's certificate");
+            if tasks::report(renewed).is_some() {
+                tracing::info!("this node's certificate was renewed");
+                if another {
+                    self.inner.redial.send_modify(|n| *n += 1);
                 }
             }
         }
+    }
+
+    async fn renew_at_any_server(&self) -> anyhow::Result<()> {
+        let mut errors = Vec::new();
+        for addr in self.servers() {
+            let renewed = enrol::renew(&self.inner.dir, self.inner.machine.name(), &addr, &self.inner.trust).await;
+            let Err(error) = renewed.and_then(|pair| Ok(self.inner.own.replace(pair)?)) else { return Ok(()) };
+
+            crate::metrics::CLIENT_RENEW_ERRORS.add(&[], 1);
+            errors.push(format!("{error:#}"));
+        }
+        anyhow::bail!(errors.join("; "))
     }
 
     /// Handles a server's rejection of this node as unknown.
@@ -59,7 +65,11 @@ impl Link {
         let step = lock(&self.inner.rejections).rejected(Instant::now());
         match step {
             RemovalAction::Nothing => {}
-            RemovalAction::Report => tracing::error!("{error:#}"),
+            RemovalAction::Report => {
+                // The runner omits a line that closely follows another, and this one is not repeated.
+                tracing::error!("{error:#}");
+                tasks::report_error(&"the servers do not accept this node; see its log");
+            }
             RemovalAction::Join(token) => {
                 let machine = &self.inner.machine;
                 match enrol::rejoin(&self.inner.dir, machine.name(), machine.taints(), addr, &token).await {

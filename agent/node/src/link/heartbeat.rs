@@ -1,7 +1,9 @@
 //! Heartbeat stream to one server. Responses set the heartbeat interval, renew the fencing lease and request probes.
 
-use super::{Link, RETRY};
+use super::failures::StreamFailures;
+use super::{Link, RETRY, lock};
 use skiff_client::grpc;
+use skiff_daemon::tasks::TaskResult;
 use skiff_proto::fleet as pb;
 use skiff_runtime::boottime_ms;
 use skiff_types::fencing::LEASE_MS;
@@ -43,23 +45,31 @@ impl SendTimes {
 
 impl Link {
     /// Sends heartbeats to one server, reconnecting on failure, until the server leaves the list and the task is
-    /// aborted.
-    pub(super) async fn beat(self, addr: String) {
-        let mut redial = self.inner.redial.subscribe();
+    /// cancelled.
+    pub(super) async fn beat(self, addr: String) -> TaskResult {
+        let mut failures = StreamFailures::default();
         loop {
-            redial.borrow_and_update();
-            let certificate = self.inner.own.pair().certificate;
-            if let Ok(channel) = self.channel(&addr) {
-                let (send, beats) = mpsc::channel(4);
-                let (every_ms, sent) = (AtomicU64::new(BEAT_EVERY.as_millis() as u64), SendTimes::default());
-                let (report_reached, reached) = mpsc::channel(REACHED_MAX);
-                tokio::select! {
-                    _ = self.receive_responses(channel, beats, &every_ms, &sent, &report_reached) => {}
-                    () = self.send_beats(send, &certificate, &every_ms, &sent, reached) => {}
-                    _ = redial.changed() => {}
-                }
+            if let Err(error) = self.stream_beats(&addr, &mut failures).await {
+                let is_server_up = self.has_session() && lock(&self.inner.connected).contains_key(&addr);
+                failures.record(&error, is_server_up);
             }
             tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn stream_beats(&self, addr: &str, failures: &mut StreamFailures) -> anyhow::Result<()> {
+        let mut redial = self.inner.redial.subscribe();
+        let certificate = self.inner.own.pair().certificate;
+        let channel = self.channel(addr)?;
+
+        let (send, beats) = mpsc::channel(4);
+        let (report_reached, reached) = mpsc::channel(REACHED_MAX);
+        let every_ms = AtomicU64::new(BEAT_EVERY.as_millis() as u64);
+        let sent = SendTimes::default();
+        tokio::select! {
+            result = self.receive_responses(channel, beats, &every_ms, &sent, &report_reached, failures) => Ok(result?),
+            () = self.send_beats(send, &certificate, &every_ms, &sent, reached) => Ok(()),
+            _ = redial.changed() => Ok(()),
         }
     }
 
@@ -70,10 +80,13 @@ impl Link {
         every_ms: &AtomicU64,
         sent: &SendTimes,
         reached: &mpsc::Sender<String>,
+        failures: &mut StreamFailures,
     ) -> Result<(), tonic::Status> {
         let responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?;
         let cluster = skiff_client::cluster_id::ServerCluster::of(responses.metadata());
         let mut responses = responses.into_inner();
+        failures.clear();
+
         while let Some(response) = responses.message().await? {
             // The oldest servers respond to every heartbeat and request no interval.
             if response.every_ms > 0 {

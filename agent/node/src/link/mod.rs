@@ -5,6 +5,7 @@
 //! stored and resent to a new server.
 
 mod credentials;
+mod failures;
 mod gateway;
 mod halt;
 mod heartbeat;
@@ -22,12 +23,13 @@ use super::policy_revision;
 use super::removed::{NodeRemoved, RejectionTracker};
 use super::tables::Tables;
 use anyhow::Context as _;
+use failures::StreamFailures;
 use gateway::Gateway;
 use outage::Outage;
 use outbox::Outbox;
 use skiff_client::cluster_id::ServerCluster;
 use skiff_client::grpc;
-use skiff_daemon::supervise;
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_identity::{ReloadableCert, Token, Trust};
 use skiff_pods::{Lease, Report};
 use skiff_proto::fleet as pb;
@@ -46,6 +48,8 @@ use tonic::transport::Channel;
 const RETRY: Duration = Duration::from_millis(100);
 /// Interval at which the node's conditions are resent.
 const STATUS_EVERY: Duration = Duration::from_secs(60);
+/// Interval at which the causes of a lasting outage are updated.
+const OUTAGE_REPORT_EVERY: Duration = Duration::from_secs(60);
 /// A stream that is blocked for this long is abandoned.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -86,7 +90,8 @@ struct Inner {
     tokens: Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>,
     next_token: AtomicU64,
     calls: mpsc::Sender<(Channel, pb::Call)>,
-    calls_out: Mutex<Option<mpsc::Receiver<(Channel, pb::Call)>>>,
+    calls_out: tokio::sync::Mutex<mpsc::Receiver<(Channel, pb::Call)>>,
+    has_session: AtomicBool,
     stopping: AtomicBool,
     outage: Mutex<Outage>,
     pin: Mutex<ClusterPin>,
@@ -116,7 +121,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 impl Link {
     /// `token` is used to rejoin if the cluster does not recognize this node.
-    pub fn start(
+    pub fn new(
         dir: PathBuf,
         enrolled: Enrolled,
         machine: Machine,
@@ -153,22 +158,15 @@ impl Link {
             tokens: Mutex::default(),
             next_token: AtomicU64::new(1),
             calls,
-            calls_out: Mutex::new(Some(calls_out)),
+            calls_out: calls_out.into(),
+            has_session: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             outage: Mutex::default(),
             pin: Mutex::new(pin.unwrap_or_default()),
             survey_now: Notify::new(),
             rejections: Mutex::new(RejectionTracker::new(token)),
         };
-        let link = Link { inner: Arc::new(inner) };
-        let (session, servers) = (link.clone(), link.clone());
-        tokio::spawn(supervise::forever("session", move || session.clone().session_loop()));
-        tokio::spawn(supervise::forever("servers", move || servers.clone().connect_to_all_servers()));
-        let watching = link.clone();
-        tokio::spawn(supervise::forever("split", move || watching.clone().watch_for_split()));
-        let renewing = link.clone();
-        tokio::spawn(supervise::forever("certificate", move || renewing.clone().renew()));
-        Ok(link)
+        Ok(Link { inner: Arc::new(inner) })
     }
 
     /// Returns the cluster settings: the stored ones after a restart, or else those from the first server to respond.
@@ -289,9 +287,26 @@ impl Link {
         open.map_or_else(|| self.channel(addr), Ok)
     }
 
-    /// Takes the receiver of server calls, each with the channel for its response. Succeeds only once.
-    pub fn take_calls(&self) -> Option<mpsc::Receiver<(Channel, pb::Call)>> {
-        lock(&self.inner.calls_out).take()
+    /// Locks the receiver of server calls, each with the channel for its response.
+    pub async fn calls(&self) -> tokio::sync::MutexGuard<'_, mpsc::Receiver<(Channel, pb::Call)>> {
+        self.inner.calls_out.lock().await
+    }
+
+    /// Whether a server is sending this node its state.
+    pub fn has_session(&self) -> bool {
+        self.inner.has_session.load(Ordering::Relaxed)
+    }
+
+    /// Like [`tasks::report`], for work that needs a server. An outage fails only the task `session`.
+    pub fn report_round<T, E: std::fmt::Display>(&self, result: Result<T, E>) -> Option<T> {
+        match result {
+            Err(error) if !self.has_session() => {
+                tracing::debug!("waiting for a server: {error:#}");
+                tasks::report_success();
+                None
+            }
+            result => tasks::report(result),
+        }
     }
 
     fn enqueue(&self, message: Up) {
@@ -352,16 +367,21 @@ impl Link {
     }
 
     /// Runs sessions in a loop, rotating through the servers.
-    async fn session_loop(self) {
+    pub async fn session_loop(self) -> TaskResult {
         let mut turn = 0;
+        let mut reported_at = Instant::now();
+
         loop {
             let servers = self.addresses();
             let addr = &servers[turn % servers.len()];
             let mut stays = false;
-            match self.session(addr).await {
+            let result = self.session(addr).await;
+            self.inner.has_session.store(false, Ordering::Relaxed);
+
+            match result {
                 Ok(()) => tracing::debug!(addr, "session closed"),
                 Err(e) if e.is::<NodeRemoved>() => self.handle_rejection(addr, &e).await,
-                Err(e) => stays = self.note_failure(addr, &e),
+                Err(e) => stays = self.note_failure(addr, &e, &mut reported_at),
             }
             turn += usize::from(!stays);
             tokio::time::sleep(RETRY).await;
@@ -369,17 +389,29 @@ impl Link {
     }
 
     /// Returns whether to try the same server again.
-    fn note_failure(&self, addr: &str, error: &anyhow::Error) -> bool {
+    fn note_failure(&self, addr: &str, error: &anyhow::Error, reported_at: &mut Instant) -> bool {
         tracing::debug!(addr, "session failed: {error:#}");
-        let (all, mut outage) = (self.addresses(), lock(&self.inner.outage));
-        if let Some(causes) = outage.fail(addr, error.root_cause().to_string(), &all) {
-            tracing::warn!("no server is reachable ({causes}); pods, Services, DNS and Ingress keep their last state");
+        let all = self.addresses();
+        let mut outage = lock(&self.inner.outage);
+
+        let first = outage.fail(addr, error.root_cause().to_string(), &all);
+        let lasting = || outage.describe(&all).filter(|_| reported_at.elapsed() > OUTAGE_REPORT_EVERY);
+        if let Some(causes) = first.or_else(lasting) {
+            let message =
+                format!("no server is reachable ({causes}); pods, Services, DNS and Ingress keep their last state");
+            tasks::report_error(&message);
+            *reported_at = Instant::now();
         }
+
         error.is::<ServerBehind>() && outage.note_behind(&all)
     }
 
     fn note_connected(&self, addr: &str) {
         *lock(&self.inner.current) = addr.to_owned();
+        self.inner.has_session.store(true, Ordering::Relaxed);
+        tracing::debug!(addr, "session opened");
+        tasks::report_success();
+
         if lock(&self.inner.outage).end() {
             tracing::info!("connected to the server at {addr} again");
         }
@@ -514,49 +546,55 @@ impl Link {
     }
 
     /// Maintains a heartbeat task and a call listener for every server.
-    async fn connect_to_all_servers(self) {
+    pub async fn connect_to_all_servers(self) -> TaskResult {
         let mut servers = self.inner.servers.subscribe();
-        let mut held: BTreeMap<String, tokio::task::JoinSet<()>> = BTreeMap::new();
+        let mut held: BTreeMap<String, Tasks<(Link, String)>> = BTreeMap::new();
         loop {
             let now = servers.borrow_and_update().clone();
             held.retain(|addr, _| now.contains(addr));
             lock(&self.inner.connected).retain(|addr, _| now.contains(addr));
             for addr in now {
                 held.entry(addr.clone()).or_insert_with(|| {
-                    let mut tasks = tokio::task::JoinSet::new();
-                    let (beats, calls, to) = (self.clone(), self.clone(), addr.clone());
-                    tasks.spawn(supervise::forever("heartbeat", move || beats.clone().beat(to.clone())));
-                    tasks.spawn(supervise::forever("calls", move || calls.clone().listen_for_calls(addr.clone())));
+                    let tasks = Tasks::new((self.clone(), addr.clone())).about(addr);
+                    tasks.spawn("heartbeat", |(link, addr)| link.beat(addr));
+                    tasks.spawn("calls", |(link, addr)| link.listen_for_calls(addr));
                     tasks
                 });
             }
-            if servers.changed().await.is_err() {
-                return;
-            }
+            servers.changed().await?;
         }
     }
 
-    async fn listen_for_calls(self, addr: String) {
-        let mut redial = self.inner.redial.subscribe();
+    async fn listen_for_calls(self, addr: String) -> TaskResult {
+        let mut failures = StreamFailures::default();
         loop {
             self.wait_while_foreign(&addr).await;
-            redial.borrow_and_update();
-            if let Ok(channel) = self.channel(&addr)
-                && let Ok(calls) = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await
-            {
-                let mut calls = calls.into_inner();
-                lock(&self.inner.connected).insert(addr.clone(), channel.clone());
-                // Streams on the old connection stay open after a reconnect.
-                while let Ok(Some(call)) =
-                    tokio::select! { call = calls.message() => call, _ = redial.changed() => Ok(None) }
-                {
-                    if self.inner.calls.send((channel.clone(), call)).await.is_err() {
-                        return;
-                    }
-                }
-                lock(&self.inner.connected).remove(&addr);
+            let result = self.receive_calls(&addr, &mut failures).await;
+            lock(&self.inner.connected).remove(&addr);
+
+            if let Err(error) = result {
+                let is_server_up = self.has_session() && *lock(&self.inner.current) == addr;
+                failures.record(&error, is_server_up);
             }
             tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn receive_calls(&self, addr: &str, failures: &mut StreamFailures) -> anyhow::Result<()> {
+        let mut redial = self.inner.redial.subscribe();
+        let channel = self.channel(addr)?;
+        let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
+        lock(&self.inner.connected).insert(addr.to_owned(), channel.clone());
+        failures.clear();
+
+        loop {
+            let call = tokio::select! {
+                call = calls.message() => call?,
+                // Streams on the old connection stay open after a reconnect.
+                _ = redial.changed() => None,
+            };
+            let Some(call) = call else { return Ok(()) };
+            self.inner.calls.send((channel.clone(), call)).await?;
         }
     }
 }

@@ -26,8 +26,13 @@ impl Outage {
             return None;
         }
         self.is_logged = true;
+        self.describe(all)
+    }
+
+    /// Returns the addresses and their latest errors, during an outage that was logged.
+    pub fn describe(&self, all: &[String]) -> Option<String> {
         let causes: Vec<_> = all.iter().filter_map(|one| Some(format!("{one}: {}", self.causes.get(one)?))).collect();
-        Some(causes.join("; "))
+        self.is_logged.then(|| causes.join("; "))
     }
 
     /// Records that a server has a quorum but an older state than this node. Returns whether to try that server again

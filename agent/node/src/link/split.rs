@@ -6,6 +6,7 @@
 use super::{Link, lock};
 use crate::cluster_pin::{CHOICE_FILE, ClusterPin, Survey};
 use skiff_client::cluster_id::{self, ID_HEADER, ServerCluster};
+use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
 use skiff_runtime::durable;
 use std::collections::BTreeSet;
@@ -66,7 +67,7 @@ impl Link {
         json!({"revision": revision, "reachable": reachable, "serving": serving})
     }
 
-    pub(super) async fn watch_for_split(self) {
+    pub async fn watch_for_split(self) -> TaskResult {
         let mut surveyed_at = Instant::now();
         let mut reported_at = None;
 

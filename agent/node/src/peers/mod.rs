@@ -12,28 +12,34 @@ mod client;
 mod protocol;
 mod server;
 
-use super::link::Link;
+use super::context::Agent;
+use anyhow::Context as _;
 use protocol::{HANDSHAKE_TIMEOUT, YES, ticket};
-use skiff_runtime::ImageStore;
-use std::net::IpAddr;
+use skiff_daemon::tasks::TaskResult;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Enables fetching layers from peers and serving layers to them on this port. Port 0 disables both.
-pub async fn start(store: &ImageStore, link: &Link, node: &str, at: (IpAddr, u16)) -> anyhow::Result<()> {
-    let ((trust, own), (address, port)) = (link.identity(), at);
-    if port == 0 {
-        return Ok(());
-    }
-    store.share_with(Arc::new(client::LayerClient::new(link, node, port)?));
-    match TcpListener::bind(at).await {
-        Ok(listener) => {
-            let tls = skiff_identity::server_with(trust, own)?.into();
-            tokio::spawn(server::serve(listener, tls, store.clone(), link.clone()));
-        }
-        Err(error) => tracing::warn!(
-            "cannot serve layers to other nodes: listening at {address}:{port}: {error}; set another --layer-port on all nodes"
-        ),
+/// Lets pulls fetch layers from peers, unless the port is 0.
+pub fn enable_fetching(agent: &Agent) -> anyhow::Result<()> {
+    let port = agent.options.registries.layer_port();
+    if port != 0 {
+        let client = client::LayerClient::new(&agent.link, &agent.options.node, port)?;
+        agent.runtime.images().share_with(Arc::new(client));
     }
     Ok(())
+}
+
+/// Serves layers to peers, unless the port is 0.
+pub async fn serve(agent: &Agent) -> TaskResult {
+    let address = std::net::SocketAddr::new(agent.node_ips[0], agent.options.registries.layer_port());
+    if address.port() == 0 {
+        return Ok(());
+    }
+
+    let listener = TcpListener::bind(address).await.with_context(|| {
+        format!("cannot serve layers to other nodes at {address} (set another --layer-port on all nodes)")
+    })?;
+    let (trust, own) = agent.link.identity();
+    let tls = skiff_identity::server_with(trust, own)?.into();
+    server::serve(listener, tls, agent.runtime.images().clone(), agent.link.clone()).await
 }

@@ -5,6 +5,7 @@ use super::{HANDSHAKE_TIMEOUT, YES, ticket};
 use crate::link::Link;
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_runtime::ImageStore;
 use skiff_types::keys::NODE_KEY_HASH;
 use std::io::{self, Write};
@@ -36,11 +37,11 @@ struct LayerServer {
 }
 
 /// Serves layer requests until the agent exits.
-pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, link: Link) {
+pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, link: Link) -> TaskResult {
     let server = Arc::new(LayerServer { tls, store, link, sends: Semaphore::new(SENDS_MAX) });
     let mut open: Vec<(std::net::IpAddr, tokio::task::JoinHandle<()>)> = Vec::new();
     loop {
-        let Ok((tcp, from)) = listener.accept().await else {
+        let Some((tcp, from)) = tasks::report(listener.accept().await.context("accepting a connection")) else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };

@@ -10,6 +10,7 @@ use super::mirror::{MIRROR, api_uid, is_mirror, local_uid};
 use super::requests::request;
 use files::ManifestFiles;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
 use skiff_pods::{DesiredState, Key, ObjectMap, PodEvent, Report};
 use skiff_types::meta;
@@ -66,19 +67,27 @@ impl State {
 impl StaticPods {
     /// Scans the directory before returning, so that a static pod from an earlier agent run is never treated as
     /// unwanted.
-    pub fn start(link: &Link, node: &str, dir: Option<PathBuf>) -> Arc<StaticPods> {
-        let (level, state, out_of_sync) = (watch::Sender::default(), Mutex::default(), Notify::new());
-        let statics = Arc::new(StaticPods { link: link.clone(), node: node.into(), dir, level, state, out_of_sync });
+    pub fn open(link: &Link, node: &str, dir: Option<PathBuf>) -> StaticPods {
+        let statics = StaticPods {
+            link: link.clone(),
+            node: node.into(),
+            dir,
+            level: watch::Sender::default(),
+            state: Mutex::default(),
+            out_of_sync: Notify::new(),
+        };
         statics.scan();
-        let (looking, mirroring) = (statics.clone(), statics.clone());
-        tokio::spawn(skiff_daemon::supervise::forever("mirrors", move || mirroring.clone().sync_mirrors()));
-        tokio::spawn(async move {
-            while looking.dir.is_some() {
-                tokio::time::sleep(SCAN_INTERVAL).await;
-                looking.scan();
-            }
-        });
         statics
+    }
+
+    /// Follows the manifest directory, if there is one.
+    pub async fn watch_manifests(&self) -> TaskResult {
+        while self.dir.is_some() {
+            tasks::report(as_result(&self.state().problems));
+            tokio::time::sleep(SCAN_INTERVAL).await;
+            self.scan();
+        }
+        Ok(())
     }
 
     pub fn level(&self) -> watch::Receiver<Arc<DesiredState>> {
@@ -93,7 +102,8 @@ impl StaticPods {
     }
 
     /// Forwards pod reports to the link.
-    pub async fn report(self: Arc<Self>, mut reports: mpsc::Receiver<Report>) {
+    pub async fn forward_reports(&self, reports: Arc<tokio::sync::Mutex<mpsc::Receiver<Report>>>) -> TaskResult {
+        let mut reports = reports.lock().await;
         while let Some(report) = reports.recv().await {
             let mut state = self.state();
             match report {
@@ -104,6 +114,7 @@ impl StaticPods {
                 report => self.link.report(report),
             }
         }
+        Ok(())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -149,7 +160,7 @@ impl StaticPods {
         }
     }
 
-    async fn sync_mirrors(self: Arc<Self>) {
+    pub async fn sync_mirrors(&self) -> TaskResult {
         let mut reported = Vec::new();
         loop {
             if reported.is_empty() {
@@ -172,6 +183,7 @@ impl StaticPods {
                 problems
                     .extend(done.err().map(|reason| format!("creating the mirror pod {namespace}/{name}: {reason}")));
             }
+            self.link.report_round(as_result(&problems));
             self.report_problems(&mut reported, problems);
             tokio::time::sleep(if reported.is_empty() { SCAN_INTERVAL } else { RETRY }).await;
         }
@@ -188,13 +200,16 @@ impl StaticPods {
         request(&self.link, "POST", &format!("/api/v1/namespaces/{namespace}/pods"), &mirror).await
     }
 
-    /// Reports problems that are not in `reported`, in the log and as node events.
+    /// Reports problems that are not in `reported` as node events.
     fn report_problems(&self, reported: &mut Vec<String>, problems: Vec<String>) {
         for message in problems.iter().filter(|one| !reported.contains(one)).cloned() {
-            tracing::warn!("{message}");
             let (uid, reason) = (self.node.clone(), "FailedStaticPod".into());
             self.link.report(Report::Event(PodEvent { uid, warning: true, reason, message, ..PodEvent::default() }));
         }
         *reported = problems;
     }
+}
+
+fn as_result(problems: &[String]) -> Result<(), String> {
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
 }

@@ -26,6 +26,7 @@ impl PodActor {
         let rejection = admit::rejection(self.pod(), &self.ctx.config.allowed_unsafe_sysctls, host);
         // Evidence of an earlier run may come only from its status, which must not bypass the checks above.
         if rejection.is_none() && !self.observed.containers.is_empty() {
+            tracing::debug!("admitted the pod: it has run on this node before");
             return;
         }
         let rejection = rejection.or_else(|| huge_pages::rejection(self.pod(), self.ctx.deps.runtime.huge_pages()));
@@ -39,6 +40,8 @@ impl PodActor {
             self.act(Action::End(end), now_ms()).await;
             return;
         }
+
+        tracing::debug!("admitted the pod: it fits this node, which allows its settings");
         for ignored in admit::ignored(self.pod(), host) {
             self.event(None, true, "IgnoredField", ignored.into()).await;
         }

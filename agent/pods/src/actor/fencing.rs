@@ -10,7 +10,7 @@ use super::{Event, PodActor};
 use crate::context::now_ms;
 use crate::life::lease;
 use crate::life::observed::{Sandbox, Stage};
-use crate::spec::translate::identity;
+use crate::logging::spawn_step;
 
 impl PodActor {
     /// Starts the renewal task if a lease is requested or the helper may hold one.
@@ -32,12 +32,13 @@ impl PodActor {
                 let sender = sender.clone();
                 async move { drop(sender.send(Event::Leased(request)).await) }
             };
-            self.fencing.lease_holder = Some(AbortOnDropHandle::new(tokio::spawn(renewer.run(sandbox, confirm))));
+            self.fencing.lease_holder = Some(AbortOnDropHandle::new(spawn_step(renewer.run(sandbox, confirm))));
         }
     }
 
     /// Records a confirmed lease request, or `None` for a release.
     pub(super) fn on_lease_confirmed(&mut self, request: Option<String>) {
+        tracing::debug!(is_armed = request.is_some(), "the fencing lease has changed");
         self.fencing.released = request.is_none();
         if request.is_none() {
             self.fencing.lease_holder = None;
@@ -90,11 +91,10 @@ impl PodActor {
     }
 
     async fn report(&self, warning: bool, reason: &str, message: &str) {
-        let id = identity(self.pod());
         match warning {
-            true => tracing::warn!(namespace = id.namespace, pod = id.name, "{message}"),
-            false => tracing::info!(namespace = id.namespace, pod = id.name, "{message}"),
+            true => tracing::warn!(reason, "{message}"),
+            false => tracing::info!(reason, "{message}"),
         }
-        self.event(None, warning, reason, message.into()).await;
+        self.ctx.report_event(self.pod(), None, warning, reason, message.into()).await;
     }
 }

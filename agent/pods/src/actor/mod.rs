@@ -5,6 +5,7 @@
 //! immediately.
 
 mod admission;
+mod decisions;
 mod disruption;
 mod fencing;
 mod outcome;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use skiff_daemon::clock::ClockSteps;
 use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
+use skiff_volumes::log_if_slow;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -34,6 +36,7 @@ use crate::life::observed::{ContainerObserved, ObservedPod, PodOutcome, Sandbox,
 use crate::life::plan::{Action, DesiredPod, plan};
 use crate::life::record::PodRecord;
 use crate::life::resize::{POD, is_allocated, with_allocated};
+use crate::logging::{self, spawn_blocking_step, spawn_step};
 use crate::objects::Key;
 use crate::probes::probe::{self};
 use crate::spec::critical::is_static;
@@ -124,6 +127,7 @@ impl PodActor {
         sandbox: Option<RuntimePod>,
     ) -> PodActor {
         let mut actor = PodActor::new(ctx, directory, input);
+        let _span = actor.span().entered();
         actor.observed = record.observed;
         actor.reported = record.status;
         actor.skip_status = false;
@@ -140,6 +144,11 @@ impl PodActor {
             actor.occupant.set(Footprint::of(&with_allocated(actor.pod(), &actor.observed.given)));
         }
         actor
+    }
+
+    /// The span in which to run this worker.
+    pub fn span(&self) -> tracing::Span {
+        logging::span(self.pod())
     }
 
     /// Resumes interrupted operations from the runtime's state.
@@ -179,6 +188,7 @@ impl PodActor {
 
     /// Runs until the pod is gone or the agent stops.
     pub async fn run(mut self) {
+        tracing::debug!(uid = self.pod().metadata.uid, "the pod is assigned to this node");
         let mut clock = ClockSteps::subscribe();
         recover_from_status(&self.current.pod, &mut self.observed, now_ms());
         self.admit().await;
@@ -335,7 +345,7 @@ impl PodActor {
         self.states = Some(sandbox.watch());
         self.storage = StorageLimits::of(self.pod()).filter(|_| !is_static(self.pod())).map(|limits| {
             let (sandbox, paths, sender) = (sandbox.clone(), self.paths.clone(), self.sender.clone());
-            AbortOnDropHandle::new(tokio::spawn(async move {
+            AbortOnDropHandle::new(spawn_step(async move {
                 let restart_reason = limits.wait_until_exceeded(sandbox, paths).await;
                 let _ = sender.send(Event::Evicted(restart_reason)).await;
             }))
@@ -349,6 +359,7 @@ impl PodActor {
 
     /// Starts an action. Returns true if the pod must be replanned immediately.
     async fn act(&mut self, action: Action, now: u64) -> bool {
+        self.log_action(&action);
         match action {
             Action::CreateSandbox => self.create_sandbox(),
             Action::TearDown => self.tear_down(),
@@ -376,7 +387,7 @@ impl PodActor {
             }
             Action::End(end) => {
                 if !end.reason.is_empty() {
-                    self.event(None, end.failed, &end.reason, end.message.clone()).await;
+                    self.ctx.report_event(self.pod(), None, end.failed, &end.reason, end.message.clone()).await;
                 }
                 self.observed.end = Some(end);
                 return true;
@@ -395,9 +406,9 @@ impl PodActor {
             (self.ctx.clone(), self.allocated_pod(), self.paths.clone(), self.sender.clone());
         self.tokens = self.blocked.is_none().then(|| prepare::request_tokens(&ctx, &pod));
         let lease_holder = lease::request(&pod).map(|_| ctx.lease_holder(&pod));
-        tokio::spawn(async move {
+        spawn_step(async move {
             if let Some(lease_holder) = lease_holder
-                && !lease_holder.may_mount().await
+                && !log_if_slow("a fencing lease", lease_holder.may_mount()).await
             {
                 let restart_reason = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
                 return drop(sender.send(Event::Sandbox(Err(("Fenced", restart_reason)))).await);
@@ -434,22 +445,26 @@ impl PodActor {
         let unused = self.observed.end.is_some().then(|| self.paths.volumes());
         let (ctx, pod, sandbox, sender) =
             (self.ctx.clone(), self.pod().clone(), self.sandbox.take(), self.sender.clone());
-        tokio::spawn(async move {
+        spawn_step(async move {
             let down = async || {
                 let work = prepare::tear_down(&ctx, &pod, sandbox.clone());
                 catch_panic("tear down", &identity(&pod).uid, work).await.flatten()
             };
-            while let Err(restart_reason) = down().await {
-                let id = identity(&pod);
-                tracing::warn!(
-                    namespace = id.namespace,
-                    pod = id.name,
-                    "cannot tear the pod down, retrying: {restart_reason}"
-                );
+            while let Err(error) = down().await {
+                ctx.log_failure(&pod, None, "FailedKillPod", &format!("cannot tear the pod down: {error}"));
                 tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
             }
             if let Some(dir) = unused {
-                let _ = tokio::task::spawn_blocking(move || ctx.deps.runtime.trash().discard(&dir)).await;
+                let discarded =
+                    spawn_blocking_step(move || dir.exists().then(|| ctx.deps.runtime.trash().discard(&dir))).await;
+                let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+                match discarded {
+                    Ok(Some(Err(error))) => tracing::warn!("cannot delete the pod's ephemeral volumes: {error}"),
+                    Ok(Some(Ok(()))) if volumes.any(|volume| volume.empty_dir.is_some()) => {
+                        tracing::info!("deleted the pod's emptyDir volumes: the pod has terminated")
+                    }
+                    _ => {}
+                }
             }
             let _ = sender.send(Event::TornDown).await;
         });
@@ -463,7 +478,7 @@ impl PodActor {
             *message = format!("{text}: {message}");
         }
         self.event(Some(name), false, "BackOff", text).await;
-        self.event(Some(name), true, "Failed", "Error: ImagePullBackOff".into()).await;
+        self.ctx.report_event(self.pod(), Some(name), true, "Failed", "Error: ImagePullBackOff".into()).await;
     }
 
     /// Writes the pod's files, initially or after an object change or for token renewal.
@@ -479,7 +494,7 @@ impl PodActor {
         let tokens = self.tokens.take();
         let (ctx, pod, paths, ip, sender) =
             (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.ip(), self.sender.clone());
-        tokio::spawn(async move {
+        spawn_step(async move {
             let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, first, tokens);
             let result = catch_panic("files", &identity(&pod).uid, work).await.flatten();
             let _ = sender.send(Event::Files { first, result }).await;
@@ -491,7 +506,7 @@ impl PodActor {
         let (Some(sandbox), Some(PodIps(known))) = (self.sandbox.clone(), self.ip()) else { return };
         let (ctx, pod) = (self.ctx.clone(), self.pod().clone());
         let sender = self.sender.clone();
-        tokio::spawn(async move {
+        spawn_step(async move {
             match prepare::attach(&ctx, &pod, &sandbox).await {
                 Ok(ips) if known.iter().all(|ip| ips.contains(ip)) => {}
                 Ok(_) => drop(sender.send(Event::AddressLost(known)).await),
@@ -538,7 +553,7 @@ impl PodActor {
         };
         self.live.insert(name.to_owned(), live);
         let (name, sender) = (name.to_owned(), self.sender.clone());
-        tokio::spawn(async move {
+        spawn_step(async move {
             let work = starter.start(&container, attempt);
             let result = catch_panic("start", &identity(&starter.pod).uid, work).await;
             let result = result.unwrap_or_else(|restart_reason| Err(StartError::Config(restart_reason)));
@@ -571,10 +586,14 @@ impl PodActor {
             None => false,
         };
         live.probes = live.probes.take().filter(|_| container.readiness_probe.is_some() && restart_reason.is_none());
-        if !is_shortened {
+        if is_shortened {
+            tracing::debug!(container = name, grace_seconds, "shortening the grace period");
+        } else {
+            self.log_stop(name, grace_seconds, restart_reason.as_deref());
             let message = restart_reason.unwrap_or_else(|| format!("Stopping container {name}"));
-            self.event(Some(name), false, "Killing", message).await;
+            self.ctx.report_event(self.pod(), Some(name), false, "Killing", message).await;
         }
+
         let image = self.ctx.deps.runtime.images().resolve(container.image.as_deref().unwrap_or_default());
         let signal = stop_signal(&container, &image.map(|image| image.config).unwrap_or_default());
         let attempt = self.seen(name).attempt;
@@ -590,7 +609,7 @@ impl PodActor {
             hook: !is_shortened,
             signal,
         };
-        let task = AbortOnDropHandle::new(tokio::spawn(killer.kill()));
+        let task = AbortOnDropHandle::new(spawn_step(killer.kill()));
         self.live.entry(name.to_owned()).or_default().kill = Some((task, deadline_ms));
     }
 
@@ -601,7 +620,7 @@ impl PodActor {
         let target = target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref());
         let (sender, mut update) = mpsc::channel(4);
         let (events, owner) = (self.sender.clone(), name.to_owned());
-        let task = tokio::spawn(async move {
+        let task = spawn_step(async move {
             let forward = async {
                 while let Some(update) = update.recv().await {
                     let event = Event::Probe { name: owner.clone(), attempt, update };

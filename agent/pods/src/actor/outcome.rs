@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use skiff_runtime::Phase;
 
+use super::decisions::FAILED_HOOK;
 use super::{CONFIG_RETRY_MS, Event, PodActor, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
 use crate::life::addresses::PodIps;
@@ -11,6 +12,7 @@ use crate::life::backoff::Backoff;
 use crate::life::observed::{Exit, Sandbox, Stage, Volumes, container_id};
 use crate::life::plan::EVICTED;
 use crate::life::restart::{restarts, start_over};
+use crate::logging::spawn_step;
 use crate::pressure::limit_events::report_pid_limit;
 use crate::probes::probe::{ProbeKind, ProbeUpdate};
 use crate::spec::resources::containers;
@@ -24,6 +26,13 @@ const MESSAGES_BYTES_MAX: usize = 12 << 10;
 /// A blocked pod has no backoff, so that it starts as soon as its disk is mounted or the other pod has exited.
 const BLOCKED_RETRY_MS: u64 = 1_000;
 const BLOCKED_REPORT_MS: u64 = 300_000;
+
+/// Removes an exited instance. After a failure it is removed with the sandbox.
+async fn remove_container(sandbox: skiff_runtime::Pod, id: String) {
+    if let Err(error) = sandbox.remove_container(&id).await {
+        tracing::debug!(id, "cannot remove the exited container: {error}");
+    }
+}
 
 impl PodActor {
     /// Applies the runtime's state: container exits and sandbox loss.
@@ -61,7 +70,7 @@ impl PodActor {
             if let Some(exit) = exit {
                 if exit.reason == "OOMKilled" {
                     let cause = format!("Container {name} was killed because it ran out of memory");
-                    self.event(Some(&name), true, "OOMKilled", cause).await;
+                    self.ctx.report_event(self.pod(), Some(&name), true, "OOMKilled", cause).await;
                 }
                 if exit.code != 0 && sandbox.denied_forks(&id) > 0 {
                     report_pid_limit(&self.ctx, self.pod()).await;
@@ -70,8 +79,7 @@ impl PodActor {
                 if !state.gone {
                     // Persist the exit code before the helper discards it.
                     self.save(self.reported.clone());
-                    let sandbox = sandbox.clone();
-                    tokio::spawn(async move { sandbox.remove_container(&id).await });
+                    spawn_step(remove_container(sandbox.clone(), id));
                 }
             }
         }
@@ -107,8 +115,7 @@ impl PodActor {
         let Some(sandbox) = &self.sandbox else { return };
         let exits = self.observed.containers.values().flat_map(|seen| seen.exit().into_iter().chain(&seen.last));
         for exit in exits {
-            let (sandbox, id) = (sandbox.clone(), exit.id.clone());
-            tokio::spawn(async move { sandbox.remove_container(&id).await });
+            spawn_step(remove_container(sandbox.clone(), exit.id.clone()));
         }
     }
 
@@ -142,12 +149,13 @@ impl PodActor {
 
     pub(super) async fn ended(&mut self, name: &str, exit: Exit) {
         self.live.remove(name);
-        let code = exit.code;
+        let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code));
+        self.log_exit(name, &exit, again);
+
         let seen = self.seen(name);
         seen.stage = Stage::Exited(exit);
         (seen.started, seen.ready) = (false, false);
         let waits = seen.backoff.wait_ms > 0;
-        let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, code));
         if waits && again && self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none() {
             let id = identity(self.pod());
             let message =
@@ -160,6 +168,7 @@ impl PodActor {
         let now = now_ms();
         match event {
             Event::Sandbox(Ok((sandbox, ip))) => {
+                tracing::debug!(ips = ?ip.as_deref().unwrap_or_default(), "created the sandbox");
                 self.set_sandbox(sandbox);
                 self.sandbox_backoff = Backoff::default();
                 self.blocked = None;
@@ -199,9 +208,9 @@ impl PodActor {
         let is_recent =
             |(reported, at_ms): &(String, u64)| *reported == message && now.abs_diff(*at_ms) < BLOCKED_REPORT_MS;
         if !self.blocked.as_ref().is_some_and(is_recent) {
-            tracing::warn!(pod = self.pod().metadata.name, "the pod waits: {message}");
+            tracing::warn!(reason, "the pod waits: {message}");
             self.blocked = Some((message.clone(), now));
-            self.event(None, true, reason, message).await;
+            self.ctx.report_event(self.pod(), None, true, reason, message).await;
         }
     }
 
@@ -234,6 +243,7 @@ impl PodActor {
             _ if is_stale => self.observed.volumes = Volumes::None,
             _ if self.sandbox.is_none() || (first && self.observed.volumes != Volumes::Preparing) => {}
             Ok(renew_ms) => {
+                tracing::debug!(first, "wrote the volumes' files");
                 self.renew_ms = if self.refresh_again { now } else { renew_ms };
                 self.files_backoff = Backoff::default();
                 if first {
@@ -272,7 +282,7 @@ impl PodActor {
                 if let Some(cause) = started.hook_failure {
                     let grace =
                         self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-                    let message = format!("FailedPostStartHook: {cause}");
+                    let message = format!("{FAILED_HOOK}: {cause}");
                     self.kill(name, grace.max(0) as u64, Some(message)).await;
                 }
             }
@@ -313,14 +323,24 @@ impl PodActor {
             return;
         }
         match update {
-            ProbeUpdate::Started => seen.started = true,
-            ProbeUpdate::Ready(ready) => seen.ready = ready,
+            ProbeUpdate::Started => {
+                tracing::debug!(container = name, "the container has started up: no startup probe is pending");
+                seen.started = true;
+            }
+            ProbeUpdate::Ready(ready) => {
+                tracing::debug!(container = name, ready, "the container's readiness has changed");
+                seen.ready = ready;
+            }
             ProbeUpdate::Failed(kind, cause) => {
                 let message = format!("{} probe failed: {cause}", kind.label());
-                self.event(Some(name), true, "Unhealthy", message).await;
+                self.log_probe_failure(name, kind, &cause);
+                self.ctx.report_event(self.pod(), Some(name), true, "Unhealthy", message).await;
             }
             ProbeUpdate::Warning(kind, cause) => {
-                self.event(Some(name), true, "ProbeWarning", format!("{} probe warning: {cause}", kind.label())).await;
+                // The cause quotes the response's body.
+                tracing::debug!(container = name, ?kind, "a probe passed with a warning");
+                let message = format!("{} probe warning: {cause}", kind.label());
+                self.ctx.report_event(self.pod(), Some(name), true, "ProbeWarning", message).await;
             }
             ProbeUpdate::RestartRequired(kind, grace) => {
                 let own = self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);

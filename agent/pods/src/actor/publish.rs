@@ -12,6 +12,7 @@ use crate::life::observed::{Sandbox, Stage, container_id, public_id};
 use crate::life::record::PodRecord;
 use crate::life::restart::restarts;
 use crate::life::status::status;
+use crate::logging::spawn_blocking_step;
 use crate::metrics;
 use crate::spec::ephemeral;
 use crate::spec::translate::identity;
@@ -59,6 +60,7 @@ impl PodActor {
         if !self.has_reported && self.report_ms.is_none_or(|due_ms| due_ms <= now) {
             (self.has_reported, self.report_ms) = (true, None);
             let (id, status) = (identity(self.pod()), self.reported.clone());
+            tracing::debug!(phase = status.phase, "reporting the pod's status");
             let report =
                 Report::PodStatus { namespace: id.namespace, name: id.name, uid: id.uid, status: Box::new(status) };
             let _ = self.ctx.reports.send(report).await;
@@ -130,8 +132,11 @@ impl PodActor {
         self.ctx.running.release(self.pod());
         self.release_devices();
         metrics::PROBES.forget("pod_uid", &id.uid);
+
+        let reason = self.removal_reason().unwrap_or_else(|| "the pod has no spec".into());
+        tracing::info!("removing the pod with its files and logs: {reason}");
         let (ctx, paths) = (self.ctx.clone(), self.paths.clone());
-        let removed = tokio::task::spawn_blocking(move || {
+        let removed = spawn_blocking_step(move || {
             exposed::remove(&ctx.deps.mounts.dir, &paths.dir);
             let discard = |dir: &Path| ctx.deps.runtime.trash().discard(dir);
             let (files, logs) = (discard(&paths.dir), ctx.config.var_log.remove(&paths.logs, discard));

@@ -10,6 +10,7 @@ use skiff_runtime::{ImageRecord, ImageStore};
 
 use crate::context::PodsConfig;
 use crate::desired::DesiredState;
+use crate::logging;
 use crate::spec::translate::{PodPaths, identity};
 use crate::streams::directory::PodDirectory;
 
@@ -32,11 +33,16 @@ pub fn remove_images(
     is_enough: &dyn Fn() -> bool,
 ) -> GcOutcome {
     // First remove the remains of failed pulls.
-    if !is_enough()
-        && let Err(error) = images.collect()
-    {
-        tracing::warn!("low disk space: failed to remove unreferenced image data: {error}");
+    if !is_enough() {
+        match images.collect() {
+            Ok(freed) if freed.images > 0 => {
+                tracing::info!(images = freed.images, "low disk space: removed images that have no name")
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!("low disk space: failed to remove unreferenced image data: {error}"),
+        }
     }
+
     let mut tried = BTreeSet::new();
     loop {
         if is_enough() {
@@ -82,7 +88,7 @@ pub fn remove_logs(config: &PodsConfig, directory: &PodDirectory) {
     for (_, pod) in directory.all().into_iter().filter(|(_, pod)| pod.is_terminating && pod.is_torn_down) {
         let logs = PodPaths::new(&config.root_dir, &config.log_dir, &identity(&pod.object)).logs;
         if fs::exists(&logs).unwrap_or(false) && config.var_log.remove(&logs, |dir| fs::remove_dir_all(dir)).is_ok() {
-            tracing::info!(logs = %logs.display(), "low disk space: removed the logs of a terminated pod");
+            tracing::info!(pod = %logging::name(&pod.object), "low disk space: removed the logs of a terminated pod");
         }
     }
 }

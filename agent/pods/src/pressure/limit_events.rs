@@ -7,8 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_daemon::tasks::TaskResult;
+use tracing::Instrument as _;
 
 use crate::context::Context;
+use crate::logging;
 use crate::streams::directory::PodDirectory;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -16,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const LOG_SPAN_MIN: Duration = Duration::from_secs(60);
 
 /// Polls until the agent stops.
-pub async fn run(ctx: Arc<Context>, directory: PodDirectory) {
+pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
     let mut denied_forks = BTreeMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -26,12 +29,14 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) {
                 let (Some(sandbox), Some(id)) = (&pod.sandbox, &container.running) else { continue };
                 let (key, forks) = ((pod.uid.clone(), id.clone()), sandbox.denied_forks(id));
                 if forks > before.get(&key).copied().unwrap_or(0) {
-                    report_pid_limit(&ctx, &pod.object).await;
+                    report_pid_limit(&ctx, &pod.object).instrument(logging::span(&pod.object)).await;
                 }
                 denied_forks.insert(key, forks);
                 if container.log.as_ref().is_some_and(|log| floods(log, ctx.config.bounds.log_files)) {
                     let message = format!("Container {name} logs so much that only its most recent output is retained");
-                    ctx.event(&pod.object, Some(name), true, "LogFlood", message).await;
+                    ctx.event(&pod.object, Some(name), true, "LogFlood", message)
+                        .instrument(logging::span(&pod.object))
+                        .await;
                 }
             }
             tokio::task::coop::consume_budget().await;

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skiff_daemon::tasks::{self, TaskResult};
+
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, now_ms};
 use crate::desired::Report;
@@ -47,7 +49,7 @@ struct PressureMonitor {
 }
 
 /// Runs until the agent stops.
-pub async fn run(ctx: Arc<Context>, directory: PodDirectory) {
+pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
     let mut watcher = PressureMonitor {
         ctx,
         directory,
@@ -62,8 +64,8 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) {
     };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // A panic is already logged, and the next poll starts fresh.
-        let _ = catch_panic("pressure", "", watcher.poll()).await;
+        // The monitor keeps its state after a panic, or it would evict a second pod while the first terminates.
+        tasks::report(catch_panic("pressure", "", watcher.poll()).await);
     }
 }
 
@@ -216,7 +218,7 @@ impl PressureMonitor {
         let candidates = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
         let Some(pod) = ranking::select_victim(candidates, shortage) else { return false };
         let message = ranking::message(&pod, shortage);
-        tracing::warn!(namespace = pod.key.0, pod = pod.key.1, "evicted: {message}");
+        tracing::debug!(pod = %format_args!("{}/{}", pod.key.0, pod.key.1), "selected for eviction: {message}");
         self.ctx.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name())).await;
         crate::metrics::EVICTIONS.add(&[("eviction_signal", shortage.signal.name())], 1);
         self.evicting = Some((pod.key, pod.uid.clone(), now + EVICTION_WAIT_MS));

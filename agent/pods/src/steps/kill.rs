@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::context::Context;
+use crate::logging::spawn_step;
 use crate::probes::target::ProbeTarget;
-use crate::steps::start::run_hook;
+use crate::steps::start::{report_hook_failure, run_hook};
 
 /// The minimum grace period after the hook, as in the kubelet.
 pub const MIN_GRACE_AFTER_HOOK: Duration = Duration::from_secs(2);
@@ -39,17 +40,10 @@ impl ContainerStop {
         if let Some(hook) = hook.filter(|_| self.hook)
             && let Err(message) = run_hook(hook, &self.container, &self.target, self.grace).await
         {
-            self.ctx
-                .event(
-                    &self.pod,
-                    Some(&self.container.name),
-                    true,
-                    "FailedPreStopHook",
-                    format!("PreStopHook failed: {message}"),
-                )
-                .await;
+            report_hook_failure(&self.ctx, &self.pod, &self.container.name, "PreStopHook", hook, &message).await;
         }
         let left = self.grace.saturating_sub(started.elapsed()).max(MIN_GRACE_AFTER_HOOK.min(self.grace));
+        tracing::debug!(container = self.container.name, signal = self.signal, "sending the stop signal");
         // An error means that it has already exited.
         let _ = self.target.pod.signal(id, self.signal, false).await;
         if tokio::time::timeout(left, self.target.pod.wait_exit(id)).await.is_err() {
@@ -59,7 +53,7 @@ impl ContainerStop {
                 self.grace
             );
             // Spawned separately, because this task is aborted with the container and the kill must not wait.
-            tokio::spawn(async move { ctx.event(&pod, Some(&name), true, "ExceededGracePeriod", message).await });
+            spawn_step(async move { ctx.event(&pod, Some(&name), true, "ExceededGracePeriod", message).await });
             let _ = self.target.pod.signal(id, libc::SIGKILL, true).await;
         }
     }

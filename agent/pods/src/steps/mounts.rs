@@ -6,9 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_volumes::{MountSpec, Ownership, Source};
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_volumes::{MountSpec, Ownership, Source, log_if_slow};
+use tracing::Instrument as _;
 
 use crate::context::Context;
+use crate::logging::spawn_blocking_step;
 use crate::metrics;
 use crate::spec::translate::identity;
 use crate::storage::exposed;
@@ -42,7 +45,11 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Resu
         }
         let place = ResolvedVolume { read_only: same.iter().all(|one| one.read_only), ..place.clone() };
         let plugin = if matches!(wanted.source, Source::Nfs(..)) { "kubernetes.io/nfs" } else { "kubernetes.io/csi" };
-        let (begun, mounted) = (Instant::now(), mount(ctx, pod, wanted, place).await);
+
+        let span = tracing::error_span!("mount", volume = wanted.name);
+        span.in_scope(|| tracing::debug!(plugin, read_only = place.read_only, "mounting the volume"));
+        let begun = Instant::now();
+        let mounted = mount(ctx, pod, wanted, place).instrument(span).await;
         metrics::volume_mount(plugin, begun, mounted.is_err());
         mounted.map_err(|reason| setup_error(&reason))?;
     }
@@ -57,8 +64,9 @@ async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, place: ResolvedVolu
         Ownership::ApplyOnMismatch => Some("OnRootMismatch".into()),
     };
     let Some(group) = context.fs_group.and_then(|group| u32::try_from(group).ok()) else { return Ok(()) };
-    let given = tokio::task::spawn_blocking(move || apply_fs_group_to_dir(&place.path, group, policy.as_deref())).await;
-    given.map_err(std::io::Error::other).flatten().map_err(|error| format!("apply fsGroup: {error}"))
+    let applying = spawn_blocking_step(move || apply_fs_group_to_dir(&place.path, group, policy.as_deref()));
+    let applied = log_if_slow("fsGroup to be applied to the volume's files", applying).await;
+    applied.map_err(std::io::Error::other).flatten().map_err(|error| format!("apply fsGroup: {error}"))
 }
 
 /// Unmounts volumes and unprepares claims, once nothing in the pod runs.
@@ -70,7 +78,7 @@ pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let (unmounted, unprepared) = (unmounted.map_err(String::from), unprepared.map_err(String::from));
     for (reason, outcome) in [("FailedUnmount", &unmounted), ("FailedUnprepareDynamicResources", &unprepared)] {
         if let Err(why) = outcome {
-            ctx.event(pod, None, true, reason, why.clone()).await;
+            ctx.report_event(pod, None, true, reason, why.clone()).await;
         }
     }
     unmounted.and(unprepared)
@@ -82,20 +90,22 @@ pub fn pods(ctx: &Context) -> BTreeSet<String> {
 }
 
 /// Unmounts the volumes of pods whose records were lost. Pods that are still desired are left to their own tasks.
-pub async fn sweep(ctx: Arc<Context>, mut uids: BTreeSet<String>) {
-    let Ok(desired) = ctx.desired.clone().wait_for(|desired| desired.synced).await.map(|desired| desired.clone())
-    else {
-        return;
-    };
+pub async fn sweep(ctx: Arc<Context>, mut uids: BTreeSet<String>) -> TaskResult {
+    let desired = ctx.desired.clone().wait_for(|desired| desired.synced).await?.clone();
     uids.retain(|uid| desired.pods.values().all(|pod| pod.metadata.uid.as_ref() != Some(uid)));
-    let (mounts, claims) = (&ctx.deps.mounts, &ctx.deps.claims);
-    let each = uids.into_iter().map(|uid| async move {
-        while let Err(reason) =
-            mounts.tear_down(&uid).await.map_err(String::from).and(claims.unprepare(&uid).await.map_err(String::from))
-        {
-            tracing::warn!(pod = uid, "{reason}; trying again");
-            tokio::time::sleep(RETRY).await;
-        }
-    });
-    futures_util::future::join_all(each).await;
+
+    futures_util::future::join_all(uids.iter().map(|uid| release_orphan(&ctx, uid))).await;
+    Ok(())
+}
+
+async fn release_orphan(ctx: &Context, uid: &str) {
+    tracing::debug!(uid, "releasing volumes and claims: their pod is not assigned to this node");
+    loop {
+        let unmounted = ctx.deps.mounts.tear_down(uid).await.map_err(String::from);
+        let unprepared = ctx.deps.claims.unprepare(uid).await.map_err(String::from);
+        let Err(error) = unmounted.and(unprepared) else { return };
+
+        tasks::report_error(&format!("cleaning up after the pod with UID {uid}: {error}"));
+        tokio::time::sleep(RETRY).await;
+    }
 }

@@ -2,6 +2,8 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_types::local_volumes::{LocalVolume, was_used};
+use skiff_volumes::log_if_slow;
+use tracing::Instrument as _;
 
 use crate::context::Context;
 use crate::desired::DesiredState;
@@ -30,7 +32,10 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
         let was_used = was_used(volume);
         let group = fs_group(pod);
 
-        let prepared = tokio::task::spawn_blocking(move || directories.prepare(&name, was_used, group)).await;
+        let span = tracing::error_span!("mount", volume = local.directory);
+        span.in_scope(|| tracing::debug!(was_used, "preparing the local-path volume"));
+        let preparing = tokio::task::spawn_blocking(move || directories.prepare(&name, was_used, group));
+        let prepared = log_if_slow("the volume's disk", preparing).instrument(span).await;
         if let Err(error) = prepared.unwrap_or_else(|error| Err(std::io::Error::from(error).into())) {
             let message =
                 format!("MountVolume.SetUp failed for volume {:?} on {}: {error}", local.directory, local.node);

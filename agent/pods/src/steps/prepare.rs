@@ -10,11 +10,13 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_api::handlers::HANDLERS;
 use skiff_runtime::{Pod as RuntimePod, private};
+use skiff_volumes::log_if_slow;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::{Context, now_ms};
 use crate::desired::DesiredState;
 use crate::life::addresses::PodIps;
+use crate::logging::{spawn_blocking_step, spawn_step};
 use crate::metrics;
 use crate::spec::admit;
 use crate::spec::critical::is_static;
@@ -47,7 +49,9 @@ pub async fn sandbox(
     mounts::set_up(ctx, pod, &places).await.map_err(|reason| ("FailedMount", reason))?;
     let unprepared =
         |reason| ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {reason}"));
-    ctx.deps.claims.prepare(pod).await.map_err(unprepared)?;
+    log_if_slow("the DRA drivers to prepare the pod's claims", ctx.deps.claims.prepare(pod))
+        .await
+        .map_err(unprepared)?;
     let hostname = etc_files::hostname(pod, &ctx.config.node_name);
     let kernel_name = etc_files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
     let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max);
@@ -60,7 +64,7 @@ pub async fn sandbox(
     if host_network {
         return Ok((runtime_pod, None));
     }
-    match attach(ctx, pod, &runtime_pod).await {
+    match log_if_slow("the pod's network interface", attach(ctx, pod, &runtime_pod)).await {
         Ok(ip) => Ok((runtime_pod, Some(ip))),
         Err(error) => {
             let _ = ctx.deps.network.detach(identity(pod).uid).await;
@@ -88,7 +92,7 @@ pub async fn clear(ctx: &Context, pod: &Pod) {
     if let Some(left) = ctx.deps.runtime.recover_pod(&uid).await
         && let Err(error) = left.pod.delete().await
     {
-        tracing::warn!(pod = %uid, "cleaning up a leftover sandbox: {error}");
+        tracing::warn!("cleaning up a leftover sandbox: {error}");
     }
     let _ = ctx.deps.network.detach(uid).await;
 }
@@ -110,7 +114,8 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, runtime_pod: Option<RuntimePod>
         if has_pod_network {
             linger::until_delivered(&runtime_pod).await;
         }
-        metrics::runtime("stop_podsandbox", runtime_pod.delete()).await.map_err(|error| error.to_string())?;
+        let deleting = log_if_slow("the pod's processes to exit", runtime_pod.delete());
+        metrics::runtime("stop_podsandbox", deleting).await.map_err(|error| error.to_string())?;
     }
     if has_pod_network {
         ctx.deps.network.detach(identity(pod).uid).await?;
@@ -127,7 +132,7 @@ pub type TokenTask = AbortOnDropHandle<Result<Tokens, String>>;
 /// Requests the pod's tokens ahead of [`files`].
 pub fn request_tokens(ctx: &Arc<Context>, pod: &Arc<Pod>) -> TokenTask {
     let (ctx, pod) = (ctx.clone(), pod.clone());
-    AbortOnDropHandle::new(tokio::spawn(async move { tokens(&ctx, &pod).await }))
+    AbortOnDropHandle::new(spawn_step(async move { tokens(&ctx, &pod).await }))
 }
 
 async fn tokens(ctx: &Context, pod: &Pod) -> Result<Tokens, String> {
@@ -177,7 +182,7 @@ pub async fn files(
     let sized = sizes::enforce(ctx, pod, first);
     let (pod, runtime_pod, paths, ctx) = (pod.clone(), runtime_pod.clone(), paths.clone(), ctx.clone());
     let (desired, situation, capacity) = (ctx.now(), ctx.situation(ip), ctx.config.capacity);
-    let written = tokio::task::spawn_blocking(move || {
+    let written = spawn_blocking_step(move || {
         write_small(&paths.dir, &texts)?;
         let sources = Sources { pod: &pod, desired: &desired, situation: &situation, node: capacity, tokens: &tokens };
         let own = paths.volumes();
@@ -191,7 +196,9 @@ pub async fn files(
         }
         if first { apply_fs_group(&pod, &desired, at) } else { Ok(()) }
     });
-    written.await.map_err(|error| format!("the file writing task failed: {error}"))??;
+    log_if_slow("the file systems of the pod's volumes", written)
+        .await
+        .map_err(|error| format!("the file writing task failed: {error}"))??;
     sized.await;
     Ok(renew_ms)
 }

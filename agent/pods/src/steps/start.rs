@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use skiff_runtime::image::ImageName;
 use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
+use skiff_volumes::log_if_slow;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::life::addresses::PodIps;
 use crate::life::lease;
 use crate::life::observed::{container_id, public_id};
+use crate::logging;
 use crate::metrics;
 use crate::probes::check::ProbeCheck;
 use crate::probes::http::HttpGet;
@@ -108,8 +110,9 @@ impl ContainerStarter {
         let configs = self.pull_configs();
         let pull =
             ImagePull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
+        let what = format!("the pull of image {image:?}");
         let ensured = tokio::select! {
-            ensured = metrics::runtime(if will_pull { "pull_image" } else { "image_status" }, pull.run()) => ensured,
+            ensured = metrics::runtime(if will_pull { "pull_image" } else { "image_status" }, log_if_slow(&what, pull.run())) => ensured,
             () = self.cancel.cancelled() => return Err(StartError::Cancelled),
         };
         match ensured {
@@ -129,7 +132,8 @@ impl ContainerStarter {
             }
             Err(error) => {
                 self.event(container, true, error.event(), error.to_string()).await;
-                self.event(container, true, "Failed", format!("Error: {}", error.reason())).await;
+                let summary = format!("Error: {}", error.reason());
+                self.ctx.report_event(&self.pod, Some(&container.name), true, "Failed", summary).await;
                 Err(StartError::Image { reason: error.reason(), message: error.to_string() })
             }
         }
@@ -194,7 +198,8 @@ impl ContainerStarter {
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
         self.wait_for_lease().await?;
-        if let Err(error) = metrics::runtime("start_container", self.sandbox.start_container(spec)).await {
+        let starting = log_if_slow("the container's mounts and process", self.sandbox.start_container(spec));
+        if let Err(error) = metrics::runtime("start_container", starting).await {
             let _ = self.sandbox.remove_container(&id).await;
             return Err(match error {
                 // The image was removed after the check, so it is pulled again.
@@ -212,7 +217,7 @@ impl ContainerStarter {
             && let Err(reason) =
                 run_hook(hook, container, &self.target(container, attempt), Duration::from_secs(3600)).await
         {
-            self.event(container, true, "FailedPostStartHook", format!("PostStartHook failed: {reason}")).await;
+            report_hook_failure(&self.ctx, &self.pod, &container.name, "PostStartHook", hook, &reason).await;
             started.hook_failure = Some(reason);
         }
         Ok(started)
@@ -303,6 +308,21 @@ pub fn target(ctx: &Context, sandbox: &RuntimePod, name: &str, attempt: u32, ip:
         .unwrap_or(std::net::IpAddr::from([127, 0, 0, 1]));
     let netns = ip.and_then(|_| sandbox.netns_path().ok());
     ProbeTarget { pod: sandbox.clone(), container_id: container_id(name, attempt), ip: address, netns }
+}
+
+/// Logs and reports a failed hook. `kind` is `PostStartHook` or `PreStopHook`.
+pub async fn report_hook_failure(
+    ctx: &Context,
+    pod: &Pod,
+    container: &str,
+    kind: &str,
+    hook: &LifecycleHandler,
+    cause: &str,
+) {
+    let reason = format!("Failed{kind}");
+    let logged = logging::handler_failure(hook.exec.is_some(), cause);
+    ctx.log_failure(pod, Some(container), &reason, &format!("{kind} failed: {logged}"));
+    ctx.report_event(pod, Some(container), true, &reason, format!("{kind} failed: {cause}")).await;
 }
 
 /// Runs a lifecycle hook.

@@ -5,42 +5,58 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::reads;
+use skiff_daemon::tasks::{self, TaskResult};
 use skiff_types::local_volumes::LocalVolume;
+use skiff_volumes::log_if_slow;
+use tracing::Instrument as _;
 
 use crate::context::Context;
 use crate::desired::Report;
-use crate::storage::local_volumes::{LocalVolumeError, LocalVolumes};
+use crate::storage::local_volumes::LocalVolumes;
 use crate::streams::directory::PodDirectory;
 
 /// Retry delay for a volume that is still in use or could not be removed.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Processes removals until the agent stops.
-pub async fn run(ctx: Arc<Context>, directory: PodDirectory) {
+pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
     let mut desired = ctx.desired.clone();
     let mut done = BTreeSet::new();
     loop {
         let state = desired.borrow_and_update().clone();
         let mut waits = false;
+        let mut result = Ok(());
         for volume in state.removals.values() {
             let uid = volume.metadata.uid.clone().unwrap_or_default();
             if done.contains(&uid) {
                 continue;
             }
-            if is_used(volume, &directory) || !remove(&ctx, volume).await {
+
+            let span = tracing::error_span!("reclaim", volume = volume.metadata.name);
+            if is_used(volume, &directory) {
+                span.in_scope(|| tracing::debug!("keeping the deleted volume's data: a pod still uses it"));
                 waits = true;
                 continue;
             }
+            if let Err(error) = remove(&ctx, volume).instrument(span).await {
+                result = result.and(Err(error));
+                waits = true;
+                continue;
+            }
+
             done.insert(uid.clone());
             let name = volume.metadata.name.clone().unwrap_or_default();
             let _ = ctx.reports.send(Report::VolumeGone { name, uid }).await;
         }
+        tasks::report(result);
+
         let is_known = |uid: &String| state.removals.values().any(|volume| volume.metadata.uid.as_ref() == Some(uid));
         done.retain(is_known);
         tokio::select! {
-            changed = desired.changed() => if changed.is_err() { return },
+            changed = desired.changed() => if changed.is_err() { return Ok(()) },
             () = tokio::time::sleep(RETRY), if waits => {}
         }
     }
@@ -56,20 +72,17 @@ fn is_used(volume: &PersistentVolume, directory: &PodDirectory) -> bool {
     in_namespace.any(|(_, pod)| reads::of_pod(&skiff_json::json!(*pod.object)).contains(&claim))
 }
 
-/// Returns true if the data is gone.
-async fn remove(ctx: &Context, volume: &PersistentVolume) -> bool {
-    let Some(local) = LocalVolume::of(volume) else { return true };
+async fn remove(ctx: &Context, volume: &PersistentVolume) -> anyhow::Result<()> {
+    let Some(local) = LocalVolume::of(volume) else { return Ok(()) };
     let volumes = LocalVolumes::new(&ctx.config.volumes_dir);
     let name = local.directory.to_owned();
 
-    match tokio::task::spawn_blocking(move || volumes.delete(&name)).await {
-        Ok(Ok(())) => true,
-        // The agent's start and `skiff doctor` report this.
-        Ok(Err(LocalVolumeError::DiskMissing(_))) => false,
-        Ok(Err(error)) => {
-            tracing::warn!(volume = local.directory, %error, "failed to remove the data of a deleted volume, retrying");
-            false
-        }
-        Err(_) => false,
-    }
+    let deleting = tokio::task::spawn_blocking(move || volumes.delete(&name));
+    let deleted = log_if_slow("the deletion of the volume's files", deleting).await?;
+    deleted.with_context(|| format!("cannot remove the data of the deleted volume {}", local.directory))?;
+
+    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    let claim = claim.and_then(|claim| Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?)));
+    tracing::info!(claim, "deleted the volume's data: its PersistentVolume was deleted with the reclaim policy Delete");
+    Ok(())
 }
