@@ -1,7 +1,7 @@
 //! Starts and stops the agent, and lists its tasks.
 //!
-//! Tasks start in three stages: the connection to the servers, what adopted pods rely on, and the rest. The pod manager,
-//! the volume manager and the data plane process list their own.
+//! Tasks start in three stages: the connection to the servers, what adopted pods rely on, and the rest. The pod
+//! manager, the volume manager and the data plane process list their own.
 
 use crate::context::{Agent, open_runtime};
 use crate::kubelet::{self, Kubelet};

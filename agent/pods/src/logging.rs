@@ -21,8 +21,8 @@ pub fn name(pod: &Pod) -> String {
     format!("{}/{}", metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default())
 }
 
-/// The span of a pod's life on this node. It has the highest level, because a span that was disabled when it was created
-/// stays so after the log level is raised.
+/// The span of a pod's life on this node. It has the highest level, because a span that was disabled when it was
+/// created stays so after the log level is raised.
 pub fn span(pod: &Pod) -> Span {
     tracing::error_span!(parent: None, "pod", pod = %name(pod))
 }
