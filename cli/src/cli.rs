@@ -1,7 +1,8 @@
 //! Top-level command-line definition and subcommand dispatch.
 
 use crate::commands::{
-    backup, build, compose, container, dashboard, demo, install, kube, recover, run, start_empty, status, store, up,
+    admin, backup, build, compose, container, dashboard, demo, install, kube, recover, run, service, shared,
+    start_empty, status, store, up,
 };
 use crate::data_dir;
 use crate::missing_data::{ExpectedData, Service};
@@ -76,6 +77,8 @@ enum Command {
     Load(load::LoadArgs),
     #[command(flatten)]
     Kube(kube::Verb),
+    #[command(flatten)]
+    Admin(admin::Verb),
 }
 
 pub(crate) fn command() -> clap::Command {
@@ -86,7 +89,7 @@ pub(crate) fn command() -> clap::Command {
 pub fn run() -> anyhow::Result<ExitCode> {
     crate::secrets::move_secrets_to_env().context("re-executing with the token in the environment")?;
     let root = command();
-    let arguments = kube::move_leading_flags(std::env::args_os().collect());
+    let arguments = shared::move_leading_flags(std::env::args_os().collect());
     let arguments = crate::config_file::complete(&root, arguments)?;
     let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
@@ -137,18 +140,19 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Down(args) => return block_on(1, up::down(args)),
         Command::Status(args) => return block_on(1, status::status(args)),
         Command::Dashboard(args) => return block_on(2, dashboard::run(args)),
-        Command::CheckObjects => kube::upgrade::object_rules::run()?,
+        Command::CheckObjects => admin::upgrade::object_rules::run()?,
         Command::DemoImage => block_on(1, crate::workload::image::upload(&skiff_client::Api::from_environment()?))?,
         Command::Web(args) => block_on_this_thread(web::run(args))?,
         Command::Load(args) => block_on_this_thread(load::run(args))?,
         Command::Kube(verb) => return block_on(1, kube::run(verb)),
+        Command::Admin(verb) => return block_on(1, admin::run(verb)),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Call it before the options are resolved, because some of them come from the data directory.
 fn wait_for_data((service, data_dir): (Service, &std::path::Path)) -> anyhow::Result<ExpectedData> {
-    let is_installed = install::data_location::is_installed(data_dir);
+    let is_installed = service::data_location::is_installed(data_dir);
     let data = ExpectedData { service, data_dir: data_dir.to_owned(), is_installed };
     data.wait()?;
     Ok(data)
@@ -158,7 +162,7 @@ fn print_completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
     // Buffered, because the generator panics when it cannot write.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command(), "skiff", &mut script);
-    kube::print_bytes(&script)
+    shared::print_bytes(&script)
 }
 
 /// Replaces this process with `skiff-bench`, found beside this binary or on the `PATH`.

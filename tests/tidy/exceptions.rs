@@ -58,15 +58,15 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/apiserver/src/endpoints/", &[]),
     ("proto/api/src/aggregation/resources.rs", &[]),
     ("controller/apiserver/src/aggregate/discovery.rs", &["serverRelativeURL"]),
-    ("cli/src/commands/kube/token.rs", &["serverAddressByClientCIDRs", "serverAddress"]),
-    ("cli/src/commands/kube/discovery.rs", &["singularResource", "responseKind.kind"]),
+    ("cli/src/commands/admin/token.rs", &["serverAddressByClientCIDRs", "serverAddress"]),
+    ("cli/src/commands/shared/discovery.rs", &["singularResource", "responseKind.kind"]),
     // The Gateway API, whose kinds are defined on demand.
     ("controller/reconcile/src/external/gateway", &[]),
     ("controller/apiserver/src/admission/host_claims.rs", &["spec.controllerName"]),
     ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
     // A kubeconfig, and the agent's servers.json.
     ("cli/src/commands/up/user_kubeconfig.rs", &[]),
-    ("cli/src/commands/install/health.rs", &["servers"]),
+    ("cli/src/commands/service/health.rs", &["servers"]),
     // Table responses of the API.
     ("cli/src/commands/kube/get.rs", &["rows"]),
     ("cli/src/commands/kube/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),
@@ -86,7 +86,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/apiserver/src/dialer/kubeconfig.rs", &[]),
     ("controller/apiserver/src/subresources/token.rs", &["warnafter", "node", "node.uid"]),
     ("proto/identity/src/kubeconfig.rs", &[]),
-    ("cli/src/commands/kube/kubeconfig.rs", &["users", "contexts", "current-context"]),
+    ("cli/src/commands/admin/kubeconfig.rs", &["users", "contexts", "current-context"]),
     ("proto/client/src/kubeconfig/", &[]),
     ("proto/client/src/rest.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
@@ -95,7 +95,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("tests/bench/src/containers.rs", &[]),
     ("agent/node/src/streams.rs", &["Width", "Height"]),
     // The kubelet's configuration.
-    ("cli/src/commands/kube/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
+    ("cli/src/commands/admin/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
     // The kubelet's summary.
     ("agent/node/src/kubelet/io.rs", &[]),
     // Volume snapshots, which are custom resources.

@@ -3,8 +3,9 @@
 pub(super) mod docker_flags;
 mod output;
 
-use super::kube::image::{self, PullStep};
-use super::kube::{KubeconfigArgs, push};
+use super::admin::image::{self, PullStep};
+use super::admin::push;
+use super::shared::{KubeconfigArgs, interrupted};
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use docker_flags::{DockerFlags, FlagTable, Handling};
@@ -22,7 +23,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Maximum size of a build secret.
 const SECRET_BYTES_MAX: u64 = 1 << 20;
@@ -204,17 +204,6 @@ async fn deliver(args: &BuildArgs, store: &ImageStore, record: &ImageRecord) -> 
         }
     }
     Ok(())
-}
-
-/// Completes on SIGINT or SIGTERM.
-pub(super) fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
-    let (mut sigint, mut sigterm) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    Ok(async move {
-        tokio::select! {
-            _ = sigint.recv() => {}
-            _ = sigterm.recv() => {}
-        }
-    })
 }
 
 /// Uploads the image to the cluster of the current kubeconfig under the requested names only.

@@ -1,4 +1,7 @@
 //! User-facing CLI commands, one module per command.
+//!
+//! `kube` groups the kubectl-like commands, and `admin` those that administer a cluster. `shared` is below all
+//! commands, and `service` below those that act on this machine's installation.
 
 /// Prints a line to stdout, ignoring errors such as a closed pipe (`skiff status | head -1`).
 #[macro_export]
@@ -10,6 +13,7 @@ macro_rules! tell {
 }
 
 pub mod access;
+pub mod admin;
 pub mod backup;
 pub mod build;
 pub mod cluster;
@@ -22,6 +26,8 @@ pub mod install;
 pub mod kube;
 pub mod recover;
 pub mod run;
+pub(crate) mod service;
+pub(crate) mod shared;
 pub mod start_empty;
 pub mod status;
 pub mod store;

@@ -1,7 +1,7 @@
 //! `skiff recover`: continues a cluster from one server after a majority of the servers is lost.
 
-use super::install::data_location;
-use super::kube::ClusterArgs;
+use super::service::data_location;
+use super::shared::ClusterArgs;
 use crate::confirm::ConfirmArgs;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};

@@ -123,7 +123,7 @@ pub struct ServerArgs {
     #[arg(long, help_heading = "Images")]
     registry_name: Vec<String>,
     #[command(flatten, next_help_heading = "Scheduled backups")]
-    backup: crate::commands::backup::ScheduleArgs,
+    backup: crate::commands::shared::backup_flags::ScheduleArgs,
     #[command(flatten)]
     node: NodeArgs,
 }

@@ -1,6 +1,6 @@
 //! `skiff start-empty`: the operator's decision to go on without data that is missing or damaged. It deletes nothing.
 
-use super::install::data_location;
+use super::service::data_location;
 use crate::confirm::ConfirmArgs;
 use crate::{missing_data, set_aside};
 use anyhow::{Context as _, ensure};

@@ -1,6 +1,6 @@
 //! `skiff backup create` and `skiff backup keygen`.
 
-use crate::commands::kube::ClusterArgs;
+use crate::commands::shared::ClusterArgs;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::TryStreamExt as _;

@@ -1,8 +1,8 @@
 //! `skiff backup list`, and the state of scheduled backups for `skiff status` and `skiff doctor`.
 
 use super::create::explain;
-use super::flags::S3Args;
-use crate::commands::kube::{ClusterArgs, JsonArgs};
+use crate::commands::shared::backup_flags::S3Args;
+use crate::commands::shared::{ClusterArgs, JsonArgs};
 use anyhow::{Context as _, ensure};
 use skiff_backup::{ClusterStatus, Stored};
 use skiff_client::{Api, ApiError};

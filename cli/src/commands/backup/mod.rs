@@ -1,13 +1,11 @@
 //! `skiff backup`: creates, lists, verifies and restores backups of a cluster.
 
 mod create;
-mod flags;
 mod list;
 mod restore;
 mod source;
 mod verify;
 
-pub use flags::ScheduleArgs;
 pub use list::{BackupHealth, health};
 
 /// Back up a cluster, and restore it

@@ -4,7 +4,7 @@
 //! data renamed into place.
 
 use super::source::{SourceArgs, TemporaryDir};
-use crate::commands::install::data_location;
+use crate::commands::service::data_location;
 use crate::missing_data;
 use crate::set_aside::{self, Move};
 use anyhow::{Context as _, ensure};

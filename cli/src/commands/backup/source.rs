@@ -1,6 +1,6 @@
 //! Reads a backup from a file or a bucket into a private temporary folder.
 
-use super::flags::S3Args;
+use crate::commands::shared::backup_flags::S3Args;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use skiff_backup::{Backup, Identities, SERVER_FILES};

@@ -1,7 +1,7 @@
 //! `skiff backup verify`: reads a whole backup and describes it.
 
 use super::source::{SourceArgs, TemporaryDir};
-use crate::commands::kube::JsonArgs;
+use crate::commands::shared::JsonArgs;
 use skiff_backup::{Backup, SNAPSHOT, VolumeCopy};
 
 /// Check that a backup is complete and intact, and show what it holds

@@ -1,6 +1,6 @@
 //! The destinations of `skiff build --output` and `-o`. Source: Docker's reference for `buildx build --output`.
 
-use crate::commands::kube::push;
+use crate::commands::admin::push;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use skiff_runtime::{ImageRecord, ImageStore};

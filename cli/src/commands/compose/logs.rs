@@ -1,7 +1,7 @@
 //! `skiff compose logs`: the logs of all pods of a project, with a prefix on each line.
 
 use super::objects::{Objects, service};
-use crate::commands::kube::{LineReader, encode, flag, print_bytes, query};
+use crate::commands::shared::{LineReader, encode, flag, print_bytes, query};
 use anyhow::ensure;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;

@@ -8,7 +8,7 @@ mod ps;
 mod state;
 mod up;
 
-use super::kube::print_bytes;
+use super::shared::print_bytes;
 use project::{ConvertArgs, ProjectArgs};
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
 //! Reads, applies and deletes the objects of a project.
 
-use crate::commands::kube::{encode, is_missing, query};
+use crate::commands::shared::{encode, is_missing, query};
 use anyhow::Context as _;
 use skiff_client::Api;
 use skiff_compose::{PROJECT_LABEL, SERVICE_LABEL};

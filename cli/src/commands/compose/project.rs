@@ -1,7 +1,7 @@
 //! The flags that select a project and its cluster, and those of the conversion.
 
 use super::objects::Objects;
-use crate::commands::kube::KubeconfigArgs;
+use crate::commands::shared::KubeconfigArgs;
 use skiff_client::Api;
 use skiff_compose::{Conversion, Settings, Source};
 use std::path::PathBuf;

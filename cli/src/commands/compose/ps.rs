@@ -2,7 +2,7 @@
 
 use super::objects::{Objects, service};
 use super::state::status;
-use crate::commands::kube::JsonArgs;
+use crate::commands::shared::JsonArgs;
 use serde::Serialize;
 use skiff_compose::dns_label;
 use skiff_json::Value;

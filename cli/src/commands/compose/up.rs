@@ -4,7 +4,7 @@ use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, kind, service};
 use super::project::{ConvertArgs, ProjectArgs};
 use super::ps;
 use super::state::{POLL_INTERVAL, WaitArgs, is_finished};
-use crate::commands::kube::{encode, query};
+use crate::commands::shared::{encode, query};
 use anyhow::{Context as _, bail, ensure};
 use skiff_client::ApiError;
 use skiff_compose::{Build, Condition, Conversion, HASH_ANNOTATION, PROJECT_LABEL, Service};

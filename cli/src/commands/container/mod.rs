@@ -107,7 +107,7 @@ pub struct PsArgs {
     #[arg(short, long, conflicts_with = "output")]
     quiet: bool,
     #[command(flatten)]
-    output: super::kube::JsonArgs,
+    output: super::shared::JsonArgs,
 }
 
 #[derive(clap::Args, Debug)]
@@ -202,13 +202,13 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
             };
             let mut log = skiff_pods::read_log(host::log(&one.pod), range, lives);
             while let Some(piece) = log.recv().await {
-                super::kube::print_bytes(&piece.context("reading the container's log")?)?;
+                super::shared::print_bytes(&piece.context("reading the container's log")?)?;
             }
         }
         Verb::Exec { interactive, tty, env, workdir, name, command } => {
             let one = place()?.find(&name).await?;
             let env = options::variables(&env)?;
-            let window = super::kube::window();
+            let window = super::shared::window();
             let spec = ExecSpec { container: CONTAINER.into(), args: command, env, cwd: workdir, tty, window };
             let mut session = one.pod.exec(spec, interactive).await?;
             streams::join(session.take_io(), interactive, tty).await?;

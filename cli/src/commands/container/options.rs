@@ -4,7 +4,7 @@ use super::isolation::IsolationArgs;
 use super::ports::{self, PublishedPort};
 use super::volumes::Volume;
 use crate::commands::build::docker_flags::{DockerFlags, FlagTable, Handling, hosts_line};
-use crate::commands::kube::KubeconfigArgs;
+use crate::commands::shared::KubeconfigArgs;
 use anyhow::{Context as _, ensure};
 use skiff_build::signal_number;
 use skiff_client::registries::RegistryArgs;

@@ -1,6 +1,6 @@
 //! Connects the local terminal to the standard streams of a container process.
 
-use crate::commands::kube::{RawMode, window};
+use crate::commands::shared::{RawMode, window};
 use anyhow::Context as _;
 use skiff_runtime::{ExecIo, Terminal};
 use std::io::{Read as _, Write as _};

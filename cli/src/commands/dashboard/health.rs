@@ -1,8 +1,8 @@
 //! The findings of `skiff doctor`, and the remaining lifetimes of the cluster's certificates, as JSON.
 
 use super::detached::detached;
-use crate::commands::kube::doctor::report::{CONCURRENCY, DoctorReport};
-use crate::commands::kube::doctor::{cluster, node_names};
+use crate::commands::admin::doctor::report::{CONCURRENCY, DoctorReport};
+use crate::commands::admin::doctor::{cluster, node_names};
 use anyhow::Context as _;
 use axum::extract::State;
 use axum::routing::{get, post};

@@ -7,7 +7,7 @@ mod scheduling;
 
 pub mod local;
 
-use crate::commands::kube::ClusterArgs;
+use crate::commands::shared::ClusterArgs;
 use axum::Router;
 use skiff_client::Api;
 use skiff_dashboard::{Dashboard, Upstream};

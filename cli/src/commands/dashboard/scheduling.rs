@@ -1,8 +1,9 @@
 //! The data of `skiff explain` and `skiff drill` as JSON.
 
 use super::detached::detached;
-use crate::commands::kube::drill::{self, PodOutcome, Row};
-use crate::commands::kube::{encode, explain};
+use crate::commands::admin::drill::{self, PodOutcome, Row};
+use crate::commands::kube::explain;
+use crate::commands::shared::encode;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};

@@ -1,7 +1,7 @@
 //! Removes what a stopped server or agent has left: cgroups with their processes, mounts and files.
 
 use super::mounts::{self, Remover, entries, remove_if_empty};
-use super::settings::{DEFAULT_DATA_DIR, Settings};
+use crate::commands::service::settings::{DEFAULT_DATA_DIR, Settings};
 use anyhow::Context as _;
 use nix::mount::{MntFlags, umount2};
 use prost::Message as _;

@@ -1,7 +1,7 @@
 //! Protects the cluster's quorum while a server is installed or uninstalled.
 
-use super::health::{self, in_time};
-use super::settings::{Role, Settings};
+use crate::commands::service::health::{self, in_time};
+use crate::commands::service::settings::{Role, Settings};
 use anyhow::{Context as _, bail};
 use skiff_client::{Api, grpc};
 use skiff_proto::fleet::Member;

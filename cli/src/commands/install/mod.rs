@@ -7,14 +7,10 @@
 
 mod config_edit;
 mod data;
-pub(crate) mod data_location;
-pub(crate) mod health;
 mod membership;
 mod mounts;
 mod plan;
-pub(crate) mod settings;
 mod setup;
-pub(crate) mod systemd;
 mod uninstall;
 
 pub use setup::{InstallArgs, install};

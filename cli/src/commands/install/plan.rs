@@ -1,8 +1,9 @@
 //! Decides what `skiff install` changes on this machine. Nothing here changes anything.
 
-use super::settings::{Role, Settings, read};
-use super::systemd::{self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit};
-use super::{config_edit, data_location};
+use super::config_edit;
+use crate::commands::service::data_location;
+use crate::commands::service::settings::{Role, Settings, read};
+use crate::commands::service::systemd::{self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit};
 use crate::config_file::{self, DEFAULT_PATH, Keys};
 use anyhow::{Context as _, bail, ensure};
 use clap::parser::ValueSource;

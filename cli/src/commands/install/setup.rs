@@ -1,13 +1,14 @@
 //! `skiff install`: applies a plan, and waits until the machine is ready.
 
+use super::config_edit;
 use super::membership::{self, Membership};
 use super::plan::{self, FileChange, Plan, RUNNING_BINARY};
-use super::settings::{self, DEFAULT_DATA_DIR, Role, Settings};
-use super::systemd::{self, BINARY, SHUTDOWN_UNIT, Unit, systemctl};
-use super::{config_edit, health};
-use crate::commands::kube::doctor::preflight::{self, Needs};
-use crate::commands::kube::doctor::report::DoctorReport;
+use crate::commands::admin::doctor::preflight::{self, Needs};
+use crate::commands::admin::doctor::report::DoctorReport;
 use crate::commands::run::{AgentArgs, ServerArgs};
+use crate::commands::service::health;
+use crate::commands::service::settings::{self, DEFAULT_DATA_DIR, Role, Settings};
+use crate::commands::service::systemd::{self, BINARY, SHUTDOWN_UNIT, Unit, systemctl};
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use clap::{ArgMatches, Args, Command};

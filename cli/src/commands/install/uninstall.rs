@@ -4,11 +4,13 @@
 //! settings are removed last, because they name the data directory.
 
 use super::data::Data;
-use super::data_location::drop_in_path;
 use super::membership::{self, Departure};
 use super::mounts::{Remover, remove_if_empty};
-use super::settings::{DEFAULT_DATA_DIR, Role, Settings};
-use super::systemd::{self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit, systemctl};
+use crate::commands::service::data_location::drop_in_path;
+use crate::commands::service::settings::{DEFAULT_DATA_DIR, Role, Settings};
+use crate::commands::service::systemd::{
+    self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit, systemctl,
+};
 use crate::commands::{cluster, container};
 use crate::config_file::DEFAULT_PATH;
 use crate::confirm::ConfirmArgs;

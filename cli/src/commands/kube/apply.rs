@@ -4,11 +4,9 @@
 //! validated with a server dry run. Only then are the objects written, in file order, with custom
 //! resources after their CRDs.
 
-use super::discovery::{Discovery, Resource};
 use super::documents;
-use super::is_missing;
-use super::output::print_text;
-use super::target::{ClusterArgs, flag, query};
+use crate::commands::shared::discovery::{Discovery, Resource};
+use crate::commands::shared::{ClusterArgs, flag, is_missing, print_text, query};
 use anyhow::{Context as _, anyhow, bail};
 use skiff_api::manifest::{Document, field_errors};
 use skiff_client::{Api, ApiError};

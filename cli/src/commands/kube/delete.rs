@@ -1,11 +1,9 @@
 //! `skiff delete`: deletes objects by name, label or file, and by default waits until they are gone.
 
-use super::discovery::{Discovery, Resource};
-use super::get::LineReader;
+use super::documents;
 use super::names::resolve;
-use super::output::print_text;
-use super::target::{ClusterArgs, query};
-use super::{documents, is_missing};
+use crate::commands::shared::discovery::{Discovery, Resource};
+use crate::commands::shared::{ClusterArgs, LineReader, format_error, is_missing, print_text, query};
 use anyhow::{Context as _, bail};
 use skiff_client::Api;
 use skiff_json::{Value, json};
@@ -100,7 +98,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             }
             Err(error) if is_missing(&error) => {
                 if !options.ignore_not_found {
-                    eprintln!("{}", super::format_error(&error));
+                    eprintln!("{}", format_error(&error));
                     missing = true;
                 }
             }

@@ -5,10 +5,9 @@
 mod page;
 mod pages;
 
-use super::discovery::{Discovery, Resource};
 use super::names::resolve;
-use super::output::print_text;
-use super::target::{ClusterArgs, query};
+use crate::commands::shared::discovery::{Discovery, Resource};
+use crate::commands::shared::{ClusterArgs, print_text, query};
 use anyhow::bail;
 use page::Page;
 use skiff_client::Api;

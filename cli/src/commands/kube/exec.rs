@@ -3,9 +3,9 @@
 //! Source: the v5.channel.k8s.io protocol. Each message is a channel number and data: 0 stdin, 1 stdout, 2 stderr, 3
 //! the final Status, 4 the window size; 255 closes the channel named in its data.
 
-use super::target::{ClusterArgs, encode, flag, query};
-use super::terminal::{RawMode, size};
-use super::{names, output};
+use super::names;
+use crate::commands::shared::terminal::{RawMode, size};
+use crate::commands::shared::{ClusterArgs, encode, flag, print_bytes, query};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -86,7 +86,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
                 let message = message.context("the server closed the connection before the command ended")?;
                 match message.context("the connection to the container was lost")? {
                     Message::Binary(data) if !data.is_empty() => match data[0] {
-                        STDOUT => output::print_bytes(&data[1..])?,
+                        STDOUT => print_bytes(&data[1..])?,
                         STDERR => std::io::stderr().lock().write_all(&data[1..])?,
                         STATUS => return exit_code(&skiff_json::from_slice(&data[1..]).context("the closing status is not JSON")?),
                         _ => {}

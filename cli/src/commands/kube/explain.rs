@@ -1,11 +1,10 @@
 //! `skiff explain pod NAME`: shows how the scheduler filters and scores each node for a pod. It runs the real scheduler
 //! locally on the current API state.
 
-use super::discovery::Discovery;
 use super::names;
-use super::output::print_text;
-use super::target::ClusterArgs;
-use super::whatif::WhatIf;
+use crate::commands::shared::discovery::Discovery;
+use crate::commands::shared::whatif::WhatIf;
+use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail};
 use skiff_client::Api;
 use skiff_json::Value;

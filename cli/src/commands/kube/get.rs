@@ -1,14 +1,10 @@
 //! `skiff get`: lists objects as server-side tables or in full, and watches them with `-w`.
 
-use super::discovery::{Discovery, Resource};
-use super::is_missing;
 use super::names::{ResourceRef, resolve};
-use super::output::{self, OutputFormat, TableOptions, TablePrinter, print_text};
-use super::target::{ClusterArgs, query};
+use super::output::{self, OutputFormat, TableOptions, TablePrinter};
+use crate::commands::shared::discovery::{Discovery, Resource};
+use crate::commands::shared::{ClusterArgs, LineReader, format_error, is_missing, print_text, query};
 use anyhow::{Context as _, bail};
-use bytes::{Buf as _, BytesMut};
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
 use skiff_client::{Api, ApiError};
 use skiff_json::Value;
 use std::process::ExitCode;
@@ -131,7 +127,7 @@ async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow
                 Ok(page) => page,
                 Err(error) if one.1.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
-                        eprintln!("{}", super::format_error(&error));
+                        eprintln!("{}", format_error(&error));
                         missing = true;
                     }
                     break;
@@ -169,7 +165,7 @@ async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyho
             let page = match options.page(api, one, "application/json", &from).await {
                 Err(error) if one.1.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
-                        eprintln!("{}", super::format_error(&error));
+                        eprintln!("{}", format_error(&error));
                         missing = true;
                     }
                     break;
@@ -211,37 +207,6 @@ async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyho
         }
     }
     Ok(if missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
-}
-
-/// Reads a streaming body line by line.
-pub struct LineReader {
-    body: Incoming,
-    buffer: BytesMut,
-}
-
-impl LineReader {
-    pub fn new(body: Incoming) -> LineReader {
-        LineReader { body, buffer: BytesMut::new() }
-    }
-
-    /// Returns the next line without its newline, or `None` at the end of the body.
-    pub async fn next(&mut self) -> anyhow::Result<Option<bytes::Bytes>> {
-        loop {
-            if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {
-                let line = self.buffer.split_to(end).freeze();
-                self.buffer.advance(1);
-                return Ok(Some(line));
-            }
-            match self.body.frame().await {
-                Some(frame) => {
-                    if let Ok(data) = frame.context("the connection to the server was lost")?.into_data() {
-                        self.buffer.extend_from_slice(&data);
-                    }
-                }
-                None => return Ok(None),
-            }
-        }
-    }
 }
 
 async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>) -> anyhow::Result<ExitCode> {

@@ -1,8 +1,7 @@
 //! `skiff logs`: prints or follows a container's log.
 
 use super::names;
-use super::output::print_bytes;
-use super::target::{ClusterArgs, encode, flag, query};
+use crate::commands::shared::{ClusterArgs, encode, flag, print_bytes, query};
 use anyhow::Context as _;
 use http_body_util::BodyExt as _;
 use std::process::ExitCode;

@@ -1,7 +1,7 @@
 //! Parses resource arguments such as `pods`, `pod web-1`, `pod/web-1 svc/web` and `pods,services`.
 
-use super::discovery::{Discovery, Resource};
-use super::target::{encode, query};
+use crate::commands::shared::discovery::{Discovery, Resource};
+use crate::commands::shared::{encode, query};
 use anyhow::{Context as _, bail};
 use skiff_client::Api;
 use skiff_json::Value;
@@ -88,8 +88,8 @@ fn selector_of(object: &Value) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::discovery::tests::sample;
     use super::*;
+    use crate::commands::shared::discovery::tests::sample;
     use skiff_json::json;
 
     #[test]

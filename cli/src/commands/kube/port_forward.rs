@@ -3,10 +3,9 @@
 //! Source: the v4.channel.k8s.io protocol of port-forward. Channel 0 has the data and channel 1 an error, and each
 //! starts with the port number. Half-close on channel 255 is Skiff's extension, which other servers ignore.
 
-use super::discovery::Discovery;
-use super::errors::format_error;
 use super::names;
-use super::target::{ClusterArgs, encode};
+use crate::commands::shared::discovery::Discovery;
+use crate::commands::shared::{ClusterArgs, encode, format_error, interrupted};
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -57,7 +56,7 @@ struct Forwarder {
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let target = Arc::new(Target::find(&options).await?);
-    let interrupted = crate::commands::build::interrupted()?;
+    let interrupted = interrupted()?;
     let forwarder = Arc::new(Forwarder { options, target: Mutex::new(target.clone()) });
     for (index, (local, remote)) in target.ports.iter().enumerate() {
         for listener in listen(&forwarder.options.address, *local).await? {

@@ -1,9 +1,8 @@
 //! `skiff scale`: sets a workload's replica count.
 
-use super::discovery::Discovery;
 use super::names;
-use super::output::print_text;
-use super::target::ClusterArgs;
+use crate::commands::shared::discovery::Discovery;
+use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::bail;
 use skiff_json::json;
 use std::process::ExitCode;

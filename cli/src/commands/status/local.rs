@@ -2,7 +2,7 @@
 
 use crate::commands::backup::{self, BackupHealth};
 use crate::commands::cluster::{LocalCluster, is_ready, items};
-use crate::commands::install::health::in_time;
+use crate::commands::service::health::in_time;
 use serde::Serialize;
 use skiff_local::{Folder, NodeStatus};
 use std::path::PathBuf;

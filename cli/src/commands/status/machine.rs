@@ -2,10 +2,10 @@
 
 use crate::commands::backup::{self, BackupHealth};
 use crate::commands::cluster::{is_ready, items};
-use crate::commands::install::data_location;
-use crate::commands::install::health::{self, in_time};
-use crate::commands::install::settings::{Role, Settings};
-use crate::commands::install::systemd::Unit;
+use crate::commands::service::data_location;
+use crate::commands::service::health::{self, in_time};
+use crate::commands::service::settings::{Role, Settings};
+use crate::commands::service::systemd::Unit;
 use anyhow::ensure;
 use serde::Serialize;
 use skiff_client::{Api, ApiError};

@@ -23,7 +23,7 @@ pub struct MembersArgs {
     #[arg(long, value_name = "NAME_OR_ID,...", value_delimiter = ',')]
     vote: Vec<String>,
     #[command(flatten)]
-    output: crate::commands::kube::JsonArgs,
+    output: crate::commands::shared::JsonArgs,
 }
 
 pub async fn run(args: MembersArgs) -> anyhow::Result<()> {

@@ -1,8 +1,7 @@
 //! `skiff kubeconfig create`: issues a user's kubeconfig through the CertificateSigningRequest API.
 
-use super::output::print_text;
-use super::target::{ClusterArgs, encode};
-use super::{errors::is_missing, token::join_address};
+use super::token::join_address;
+use crate::commands::shared::{ClusterArgs, encode, is_missing, print_text};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use skiff_client::{Api, ApiError, LOCAL_CLUSTER_DIR};

@@ -1,7 +1,6 @@
 //! `skiff token`: creates, lists and deletes join tokens for agents and servers.
 
-use super::output::print_text;
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, encode, print_text};
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
 use skiff_client::{Api, join};
@@ -90,7 +89,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             // The argument is not repeated, because it may be a mistyped token.
             let is_known = list(&api).await?.iter().any(|token| token.id == id);
             anyhow::ensure!(is_known, "there is no such token; `skiff token list` shows the IDs");
-            api.delete(&format!("{SECRETS}/bootstrap-token-{}", super::target::encode(&id)), &json!({})).await?;
+            api.delete(&format!("{SECRETS}/bootstrap-token-{}", encode(&id)), &json!({})).await?;
             print_text(&format!("deleted token {id}\n"))?;
         }
     }

@@ -1,8 +1,7 @@
 //! `skiff image`: manages images in the cluster registry, which nodes can run without an external registry.
 
-use super::output::{JsonArgs, print_text};
 use super::push::{self, read_docker_config};
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, JsonArgs, print_text};
 use crate::progress::{ProgressArgs, Step};
 use skiff_json::json;
 use skiff_proto::fleet as pb;

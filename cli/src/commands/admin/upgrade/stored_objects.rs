@@ -5,8 +5,8 @@
 
 use super::binary::Binary;
 use super::object_rules::{Evaluation, HEADER};
-use crate::commands::kube::discovery::{Discovery, Resource};
-use crate::commands::kube::target::encode;
+use crate::commands::shared::discovery::{Discovery, Resource};
+use crate::commands::shared::encode;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use nix::sys::memfd::{MFdFlags, memfd_create};

@@ -1,7 +1,6 @@
 //! `skiff secrets-encrypt`: manages the keys that encrypt Secrets at rest.
 
-use super::output::{JsonArgs, print_text};
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, JsonArgs, encode, print_text};
 use anyhow::{Context as _, ensure};
 use skiff_client::Api;
 use skiff_json::json;
@@ -72,14 +71,14 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         }
         Verb::Forget { key, cluster } => {
             let api = cluster.api()?;
-            read(api.post(&format!("{FORGET}{}", super::target::encode(&key)), &json!({})).await?)?;
+            read(api.post(&format!("{FORGET}{}", encode(&key)), &json!({})).await?)?;
             let forgotten = |report: &EncryptionStatus| {
                 report.servers.iter().all(|server| server.keys.iter().all(|id| id.to_string() != key))
             };
             wait(&api, forgotten).await?
         }
         Verb::Drop { key, cluster } => {
-            read(cluster.api()?.post(&format!("{DROP}{}", super::target::encode(&key)), &json!({})).await?)?
+            read(cluster.api()?.post(&format!("{DROP}{}", encode(&key)), &json!({})).await?)?
         }
     };
     print_text(&format_report(&report))?;

@@ -1,8 +1,6 @@
 //! `skiff token-key`: rotation of the key that signs service account tokens.
 
-use super::errors::is_missing;
-use super::output::print_text;
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, is_missing, print_text};
 use crate::confirm::ConfirmArgs;
 use anyhow::{anyhow, ensure};
 use skiff_client::Api;

@@ -3,10 +3,9 @@
 //! Without `--dry-run`, it also disconnects the node from the servers for a while and prints measured recovery times
 //! next to the prediction. The node's pods keep running, as in a real partition.
 
-use super::output::print_text;
-use super::target::ClusterArgs;
-use super::whatif::WhatIf;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
+use crate::commands::shared::whatif::WhatIf;
+use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail, ensure};
 use skiff_api::admission::quota;
 use skiff_api::fencing::{Failover, LAPSED_MS, is_unreachable};

@@ -3,10 +3,9 @@
 //!
 //! Rebalancing is never automatic: the scheduler places a pod once, so existing pods do not move to a new node.
 
-use super::output::print_text;
-use super::target::ClusterArgs;
-use super::whatif::WhatIf;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
+use crate::commands::shared::whatif::WhatIf;
+use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::bail;
 use skiff_client::Api;
 use skiff_json::json;

@@ -1,7 +1,6 @@
 //! `skiff member`: lists the cluster's servers and removes permanently lost ones.
 
-use super::output::{JsonArgs, print_text};
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, JsonArgs, print_text};
 use skiff_json::json;
 use skiff_proto::fleet as pb;
 use std::process::ExitCode;

@@ -1,9 +1,22 @@
 //! Formatting and classification of API errors for the kubectl-style commands.
 
+use super::print::is_broken_pipe;
 use skiff_client::ApiError;
+use std::process::ExitCode;
+
+/// Prints a command's error in kubectl's format, which scripts expect.
+pub fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
+    result.unwrap_or_else(|error| {
+        if is_broken_pipe(&error) {
+            return ExitCode::SUCCESS;
+        }
+        eprintln!("{}", format_error(&error));
+        ExitCode::FAILURE
+    })
+}
 
 /// Formats a server or client error as kubectl does.
-pub(super) fn format_error(error: &anyhow::Error) -> String {
+pub fn format_error(error: &anyhow::Error) -> String {
     let Some(api_error) = error.downcast_ref::<ApiError>() else { return format!("error: {error:#}") };
     let message = api_error.status["message"].as_str().map_or_else(|| api_error.status.to_string(), String::from);
     match api_error.status["reason"].as_str().filter(|r| !r.is_empty()) {

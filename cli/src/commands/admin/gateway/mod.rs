@@ -2,9 +2,7 @@
 
 mod definitions;
 
-use super::is_missing;
-use super::output::print_text;
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, is_missing, print_text};
 use anyhow::Context as _;
 use skiff_api::meta;
 use skiff_client::{Api, ApiError};

@@ -1,7 +1,6 @@
 //! `skiff policy trace`: shows whether one pod may connect to another, and which NetworkPolicy decides.
 
-use super::output::print_text;
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail};
 use skiff_api::meta;
 use skiff_api::network_policy::trace::{Direction, Pod, Target, TraceEndpoint, Verdict, verdict};

@@ -1,6 +1,6 @@
 //! Pushes an image from this machine to a registry, for `skiff image push` and `skiff build --push=TO`.
 
-use super::target::ClusterArgs;
+use crate::commands::shared::ClusterArgs;
 use crate::progress::{ProgressArgs, Step};
 use anyhow::Context as _;
 use skiff_client::registries::RegistryArgs;

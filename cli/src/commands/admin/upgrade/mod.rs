@@ -9,8 +9,7 @@ mod machine;
 pub mod object_rules;
 mod stored_objects;
 
-use super::output::print_text;
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, interrupted, print_text};
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use binary::Binary;
@@ -108,7 +107,7 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
     let result = tokio::select! {
         result = rollout => result,
         never = lock.renew_forever() => match never {},
-        () = crate::commands::build::interrupted()? => Err(anyhow!("interrupted; run the command again to resume")),
+        () = interrupted()? => Err(anyhow!("interrupted; run the command again to resume")),
     };
     lock.release().await;
     result

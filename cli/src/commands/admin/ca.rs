@@ -1,7 +1,6 @@
 //! `skiff ca`: rotation of the cluster CA.
 
-use super::output::{JsonArgs, print_text};
-use super::target::ClusterArgs;
+use crate::commands::shared::{ClusterArgs, JsonArgs, print_text};
 use anyhow::{bail, ensure};
 use skiff_identity::{issuer_hash, split_certificates};
 use skiff_proto::fleet as pb;

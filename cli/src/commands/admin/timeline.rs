@@ -1,7 +1,6 @@
 //! `skiff timeline`: prints the history of failovers, rollouts and leader changes.
 
-use super::output::JsonArgs;
-use super::target::{ClusterArgs, encode};
+use crate::commands::shared::{ClusterArgs, JsonArgs, encode};
 use anyhow::bail;
 use jiff::{Timestamp, tz::TimeZone};
 use skiff_client::{Api, ApiError};

@@ -3,6 +3,7 @@
 //! The `skiff upgrade` of other releases calls it, so its interface is fixed. The input is one JSON object per line,
 //! with each CRD before its custom resources. The output is [`HEADER`], followed by one finding per line.
 
+use crate::commands::shared::print_text;
 use anyhow::Context as _;
 use skiff_api::custom::{self, Definition};
 use skiff_api::kinds::{self, Kind, Registry};
@@ -19,7 +20,7 @@ const ERRORS_MAX: usize = 3;
 pub fn run() -> anyhow::Result<()> {
     let findings = Evaluation::of(std::io::stdin().lock())?.findings;
     let lines: String = findings.iter().map(|finding| finding.replace(char::is_control, " ") + "\n").collect();
-    crate::commands::kube::output::print_text(&format!("{HEADER}{lines}"))
+    print_text(&format!("{HEADER}{lines}"))
 }
 
 pub struct Evaluation {

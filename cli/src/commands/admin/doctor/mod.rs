@@ -5,9 +5,8 @@ mod from_pods;
 pub(crate) mod preflight;
 pub(crate) mod report;
 
-use super::output::print_text;
-use super::target::ClusterArgs;
 use crate::commands::backup::BackupHealth;
+use crate::commands::shared::{ClusterArgs, print_text};
 use futures_util::StreamExt as _;
 use report::{CONCURRENCY, DoctorReport, call_node};
 use skiff_api::meta;

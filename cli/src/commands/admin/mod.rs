@@ -1,0 +1,63 @@
+//! The commands that administer a running cluster: its members, credentials, images, upgrades and health.
+//!
+//! Each command is a module with `Options` and `run`. Errors go to stderr in kubectl's format, with exit code 1.
+
+pub mod ca;
+pub mod doctor;
+pub mod drill;
+pub mod gateway;
+pub mod image;
+pub mod kubeconfig;
+pub mod member;
+pub mod policy;
+pub mod push;
+pub mod rebalance;
+pub mod secrets_encrypt;
+mod timeline;
+pub mod token;
+pub mod token_key;
+pub mod upgrade;
+
+use super::shared::exit_code;
+use std::process::ExitCode;
+
+/// The subcommands.
+#[derive(clap::Subcommand, Debug)]
+pub enum Verb {
+    Drill(drill::Options),
+    Timeline(timeline::Options),
+    Doctor(doctor::Options),
+    Rebalance(rebalance::Options),
+    Image(image::Options),
+    Gateway(gateway::Options),
+    Member(member::Options),
+    Policy(policy::Options),
+    Token(token::Options),
+    TokenKey(token_key::Options),
+    #[command(alias = "sealing")]
+    SecretsEncrypt(secrets_encrypt::Options),
+    Ca(ca::Options),
+    Kubeconfig(kubeconfig::Options),
+    Upgrade(upgrade::Options),
+}
+
+/// Runs a subcommand, and prints its error.
+pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
+    let result = match verb {
+        Verb::Doctor(options) => doctor::run(options).await,
+        Verb::Drill(options) => drill::run(options).await,
+        Verb::Timeline(options) => timeline::run(options).await,
+        Verb::Rebalance(options) => rebalance::run(options).await,
+        Verb::Image(options) => image::run(options).await,
+        Verb::Gateway(options) => gateway::run(options).await,
+        Verb::Member(options) => member::run(options).await,
+        Verb::Policy(options) => policy::run(options).await,
+        Verb::Token(options) => token::run(options).await,
+        Verb::TokenKey(options) => token_key::run(options).await,
+        Verb::SecretsEncrypt(options) => secrets_encrypt::run(options).await,
+        Verb::Ca(options) => ca::run(options).await,
+        Verb::Kubeconfig(options) => kubeconfig::run(options).await,
+        Verb::Upgrade(options) => upgrade::run(options).await,
+    };
+    Ok(exit_code(result))
+}

@@ -1,0 +1,18 @@
+//! The arguments, output, signal handling and API helpers that several commands use. It imports no command.
+
+pub mod backup_flags;
+pub mod discovery;
+mod errors;
+mod lines;
+mod print;
+mod signals;
+mod target;
+pub mod terminal;
+pub mod whatif;
+
+pub use errors::{exit_code, format_error, is_missing};
+pub use lines::LineReader;
+pub use print::{JsonArgs, print_bytes, print_text};
+pub use signals::interrupted;
+pub use target::{ClusterArgs, KubeconfigArgs, encode, flag, move_leading_flags, query};
+pub use terminal::{RawMode, size as window};

@@ -1,0 +1,14 @@
+//! Lets a command clean up when it is interrupted.
+
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Completes on SIGINT or SIGTERM.
+pub fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
+    let (mut sigint, mut sigterm) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = sigint.recv() => {}
+            _ = sigterm.recv() => {}
+        }
+    })
+}
