@@ -82,7 +82,7 @@ enum Command {
 }
 
 pub(crate) fn command() -> clap::Command {
-    crate::help::with_examples(Cli::command(), "skiff")
+    crate::help::with_examples(crate::help::with_groups(Cli::command()), "skiff")
 }
 
 /// Parses the command line and runs the command.

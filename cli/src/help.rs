@@ -1,6 +1,39 @@
-//! Adds the examples of `examples.txt` to `--help`. Its tests generate the command reference in the docs.
+//! Adds headings and the examples of `examples.txt` to `--help`. Its tests generate the command reference in the docs.
 
 use clap::Command;
+
+/// The headings of `skiff --help`, each with its commands.
+const GROUPS: [(&str, &[&str]); 8] = [
+    ("Getting started", &["up", "down", "demo", "dashboard"]),
+    ("Workloads", &["apply", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
+    ("Images and standalone containers", &["build", "image", "container", "run", "ps", "stop", "rm"]),
+    ("Troubleshooting", &["status", "doctor", "log-level", "timeline", "explain", "drill", "policy"]),
+    ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),
+    ("Cluster administration", &["upgrade", "member", "rebalance", "gateway", "backup", "recover", "start-empty"]),
+    ("Credentials and keys", &["token", "kubeconfig", "ca", "token-key", "secrets-encrypt"]),
+    ("Other", &["store", "completion", "help"]),
+];
+
+/// Lists the commands under headings. clap has headings only for flags, so the list becomes part of the template.
+pub fn with_groups(root: Command) -> Command {
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
+    let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or_default();
+
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        template += &format!("\n{header}{heading}:{header:#}\n");
+        for name in names {
+            // clap adds `help` later.
+            let about = root.find_subcommand(name).and_then(Command::get_about);
+            let about = about.map_or("Print this message or the help of a command".into(), ToString::to_string);
+            template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
+        }
+    }
+
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    root.help_template(template)
+}
 
 fn examples() -> impl Iterator<Item = &'static str> {
     include_str!("examples.txt").lines().filter(|line| !line.starts_with('#'))
@@ -34,6 +67,19 @@ mod tests {
         let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help");
         let below = shown.flat_map(|sub| visible(sub, &format!("{path} {}", sub.get_name())));
         std::iter::once((path.to_owned(), command)).chain(below).collect()
+    }
+
+    #[test]
+    fn every_command_is_under_exactly_one_heading() {
+        let mut root = command();
+        root.build();
+
+        let mut shown: Vec<_> =
+            root.get_subcommands().filter(|sub| !sub.is_hide_set()).map(Command::get_name).collect();
+        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        shown.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, shown, "update GROUPS");
     }
 
     #[test]

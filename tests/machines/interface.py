@@ -61,7 +61,11 @@ def documented(binary, *command):
     for variable in re.findall(r"\[env: (\w+)", text):
         yield " ".join(["variable", *command, variable])
 
-    listing = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    if command:
+        listing = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    else:
+        # The top level has several headings.
+        listing = text.partition("\nOptions:\n")[0]
     for name, summary in re.findall(r"^  (?!help )(\S+)(.*)", listing, re.MULTILINE):
         for word in [name, *re.findall(r"\[alias(?:es)?: ([\w-]+)", summary)]:
             yield " ".join(["command", *command, word])
