@@ -85,6 +85,24 @@ pub fn cycles(imports: &Imports) -> Vec<Vec<&str>> {
     found
 }
 
+/// Merges the files of each module directly in `folder`, and keeps the imports between those modules.
+///
+/// Two folders can import each other although no two of their files do.
+pub fn between_children(imports: &Imports, folder: &str) -> Imports {
+    let child = |file: &str| {
+        let name = file.strip_prefix(folder)?.split('/').next()?.trim_end_matches(".rs");
+        (!["mod", "lib"].contains(&name)).then(|| name.to_owned())
+    };
+
+    let mut merged = Imports::new();
+    for (file, imported) in imports {
+        let Some(from) = child(file) else { continue };
+        let others = imported.iter().filter_map(|file| child(file)).filter(|to| *to != from);
+        merged.entry(from.clone()).or_default().extend(others);
+    }
+    merged
+}
+
 fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
     let mut seen = BTreeSet::from([from]);
     let mut open = vec![from];

@@ -55,6 +55,23 @@ fn files_of_a_crate_have_no_import_cycle() {
 }
 
 #[test]
+fn folders_of_the_command_line_have_no_import_cycle() {
+    let tree = Tree::read();
+    let imports = cycles::imports(&tree, &tree.modules("cli/src/lib.rs"));
+    let folders: BTreeSet<_> = imports.keys().filter_map(|file| Some(&file[..=file.rfind('/')?])).collect();
+    assert!(folders.contains("cli/src/commands/"));
+
+    let mut faults = Vec::new();
+    for folder in folders {
+        for cycle in cycles::cycles(&cycles::between_children(&imports, folder)) {
+            faults
+                .push(format!("in {folder}, {} import each other: move what they share below them", cycle.join(", ")));
+        }
+    }
+    assert_no_faults(faults);
+}
+
+#[test]
 fn every_file_has_a_module_header() {
     let faults = Tree::read().files.into_values().filter(|file| !has_module_header(&file.text));
     assert_no_faults(

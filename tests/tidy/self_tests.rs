@@ -117,6 +117,15 @@ fn finds_strongly_connected_files() {
 }
 
 #[test]
+fn finds_a_cycle_between_folders_whose_files_have_none() {
+    let edges = [("src/a/x.rs", "src/b.rs"), ("src/b/y.rs", "src/a/z.rs"), ("src/c.rs", "src/a/x.rs")];
+    let imports = edges.iter().map(|(from, to)| (from.to_string(), [to.to_string()].into())).collect();
+
+    assert!(cycles::cycles(&imports).is_empty());
+    assert_eq!(cycles::cycles(&cycles::between_children(&imports, "src/")), [["a", "b"]]);
+}
+
+#[test]
 fn detects_missing_module_headers() {
     assert!(has_module_header("//! Why this file exists.\nmod a;"));
     assert!(has_module_header("//! Why this\n//! file exists.\n"));
