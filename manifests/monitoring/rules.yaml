@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: The controller {{ $labels.name }} has had more than 100 keys queued for 10 minutes.
           description: Look for slow admission webhooks, and for errors in the leader's log.
+      - alert: SkiffTaskFailing
+        expr: skiff_task_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The task {{ $labels.task }} keeps failing on {{ $labels.instance }}.
+          description: "`skiff doctor` shows its last error."
       - alert: SkiffTaskPanicked
         expr: increase(skiff_panics_total[15m]) > 0 or skiff_panics_total > 0 unless skiff_panics_total offset 15m
         labels: {severity: warning}

@@ -8,6 +8,7 @@ pub mod drill;
 pub mod gateway;
 pub mod image;
 pub mod kubeconfig;
+mod log_level;
 pub mod member;
 pub mod policy;
 pub mod push;
@@ -27,6 +28,7 @@ pub enum Verb {
     Drill(drill::Options),
     Timeline(timeline::Options),
     Doctor(doctor::Options),
+    LogLevel(log_level::Options),
     Rebalance(rebalance::Options),
     Image(image::Options),
     Gateway(gateway::Options),
@@ -45,6 +47,7 @@ pub enum Verb {
 pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
     let result = match verb {
         Verb::Doctor(options) => doctor::run(options).await,
+        Verb::LogLevel(options) => log_level::run(options).await,
         Verb::Drill(options) => drill::run(options).await,
         Verb::Timeline(options) => timeline::run(options).await,
         Verb::Rebalance(options) => rebalance::run(options).await,

@@ -26,8 +26,10 @@ async fn doctor(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure
     detached(move || async move {
         let (api, mut report) = (upstream.api(), DoctorReport::default());
         let summary = cluster(&api, &node_names(&api).await?, &mut report).await;
-        let DoctorReport { passed, faults, untested } = report;
-        Ok(Json(json!({"summary": summary, "passed": passed, "faults": faults, "untested": untested})))
+        let DoctorReport { passed, faults, warnings, untested } = report;
+        Ok(Json(json!({
+            "summary": summary, "passed": passed, "faults": faults, "warnings": warnings, "untested": untested,
+        })))
     })
     .await
 }

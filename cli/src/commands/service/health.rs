@@ -4,6 +4,7 @@ use super::settings::{Role, Settings};
 use crate::commands::cluster::is_ready;
 use anyhow::{Context as _, bail, ensure};
 use skiff_client::{Api, ApiError, grpc, kubeconfig};
+use skiff_daemon::debug::{DebugRequest, MachineReport};
 use skiff_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -40,6 +41,18 @@ pub fn agent_apis(settings: &Settings) -> anyhow::Result<Vec<Api>> {
     servers.extend(given.filter(|given| !servers.contains(given)));
     ensure!(!servers.is_empty(), "the agent knows no server");
     Ok(servers.into_iter().map(|server| api.at(server)).collect())
+}
+
+/// Queries this machine's agent and data plane through the agent's socket, which needs no server.
+pub async fn agent_report(settings: &Settings, request: DebugRequest) -> MachineReport {
+    let data_dir = settings.data_dir();
+    let query = tokio::task::spawn_blocking(move || skiff_node::shutdown::process_reports(&data_dir, &request));
+
+    let machine = MachineReport { kind: "nodes".into(), name: settings.name(), ..Default::default() };
+    match query.await.context("querying the agent").flatten() {
+        Ok(processes) => MachineReport { processes, ..machine },
+        Err(error) => MachineReport { error: Some(format!("{error:#}")), ..machine },
+    }
 }
 
 /// Reads this machine's Node from the first server that has it.

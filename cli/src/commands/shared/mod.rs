@@ -1,6 +1,7 @@
 //! The arguments, output, signal handling and API helpers that several commands use. It imports no command.
 
 pub mod backup_flags;
+pub mod debug;
 pub mod discovery;
 mod errors;
 mod lines;

@@ -47,6 +47,14 @@ impl ClusterArgs {
         self.config.kubeconfig.is_some() || self.config.context.is_some() || std::env::var_os("KUBECONFIG").is_some()
     }
 
+    /// The folder that holds the selected cluster if it is a local one, which keeps its kubeconfig there.
+    pub fn local_cluster_dir(&self) -> PathBuf {
+        let from_environment = || std::env::split_paths(&std::env::var_os("KUBECONFIG")?).next();
+        let file = self.config.kubeconfig.clone().or_else(from_environment);
+        let folder = file.and_then(|file| Some(std::path::absolute(file).ok()?.parent()?.to_owned()));
+        folder.unwrap_or(skiff_client::LOCAL_CLUSTER_DIR.into())
+    }
+
     /// Returns the API client with the requested namespace.
     pub fn api(&self) -> anyhow::Result<Api> {
         let mut api = Api::load(&self.config.source())?;

@@ -3,6 +3,7 @@
 use crate::commands::backup::{self, BackupHealth};
 use crate::commands::cluster::{LocalCluster, is_ready, items};
 use crate::commands::service::health::in_time;
+use crate::commands::shared::debug::{self, FailingTask};
 use serde::Serialize;
 use skiff_local::{Folder, NodeStatus};
 use std::path::PathBuf;
@@ -16,6 +17,7 @@ pub struct LocalStatus {
     /// Why the API does not respond.
     api_error: Option<String>,
     backup: Option<BackupHealth>,
+    pub failing_tasks: Vec<FailingTask>,
     /// As for `skiff up --publish`.
     published: Vec<String>,
     kubeconfig: PathBuf,
@@ -55,7 +57,12 @@ pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
         kubeconfig: cluster.dir.join("kubeconfig"),
         ..LocalStatus::default()
     };
-    match cluster.api.get("/api/v1/nodes").await {
+
+    let (nodes, machines) = tokio::join!(cluster.api.get("/api/v1/nodes"), debug::machines(&cluster.api));
+    // An older server reports no tasks, and one that is down shows in `api_error`.
+    status.failing_tasks = debug::failing_tasks(&machines.unwrap_or_default());
+
+    match nodes {
         Ok(nodes) => {
             let node = |node| Node { name: skiff_types::meta::name(node).into(), ready: is_ready(node) };
             status.nodes = items(&nodes).map(node).collect();
@@ -85,6 +92,10 @@ impl LocalStatus {
         }
         let problem = self.backup.as_ref().and_then(|backup| backup.problem.as_ref());
         lines.extend(problem.map(|problem| format!("\nbackup: {problem}")));
+        if !self.failing_tasks.is_empty() {
+            lines.push(String::new());
+            lines.extend(self.failing_tasks.iter().map(ToString::to_string));
+        }
         lines.push(format!("\nexport KUBECONFIG={}", self.kubeconfig.display()));
         lines.join("\n")
     }

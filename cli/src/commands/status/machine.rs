@@ -2,13 +2,14 @@
 
 use crate::commands::backup::{self, BackupHealth};
 use crate::commands::cluster::{is_ready, items};
-use crate::commands::service::data_location;
 use crate::commands::service::health::{self, in_time};
 use crate::commands::service::settings::{Role, Settings};
-use crate::commands::service::systemd::Unit;
+use crate::commands::service::{self, data_location};
+use crate::commands::shared::debug::{self, FailingTask};
 use anyhow::ensure;
 use serde::Serialize;
 use skiff_client::{Api, ApiError};
+use skiff_daemon::debug::DebugRequest;
 use std::path::{Path, PathBuf};
 
 const NO_QUORUM: &str = "the servers have no quorum: start those that are down and check the network, or if they are \
@@ -32,6 +33,8 @@ pub struct MachineStatus {
     leader: Option<String>,
     quorum: Option<bool>,
     backup: Option<BackupHealth>,
+    /// A server lists those of all machines. The persistent ones are also in `problems`.
+    failing_tasks: Vec<FailingTask>,
     pub problems: Vec<String>,
 }
 
@@ -53,7 +56,7 @@ struct Server {
 
 /// `None` if the machine is neither a server nor an agent.
 pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatus>> {
-    let Some((settings, unit)) = find(data_dir)? else { return Ok(None) };
+    let Some((settings, unit)) = service::find(data_dir)? else { return Ok(None) };
     let mut status = MachineStatus {
         role: settings.role,
         name: settings.name(),
@@ -66,6 +69,7 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
         leader: None,
         quorum: None,
         backup: None,
+        failing_tasks: Vec::new(),
         problems: Vec::new(),
     };
     if let Some(notice) = crate::machine_name::duplicate_notice(&status.data_dir) {
@@ -85,32 +89,30 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
     } else if settings.runs_pods() && !skiff_node::shutdown::is_agent_running(&status.data_dir) {
         status.problems.push(format!("the agent is not running: see `journalctl -u {service}`"));
     }
-    if let Err(error) = status.query(&settings).await {
+
+    let (queried, tasks) = tokio::join!(status.query(&settings), failing_tasks(&settings));
+    if let Err(error) = queried {
         status.problems.push(format!("{error:#}"));
     }
+    status.problems.extend(tasks.iter().filter(|task| task.persistent).map(ToString::to_string));
+    status.failing_tasks = tasks;
     Ok(Some(status))
 }
 
-/// Prefers the role whose unit is in use, and then the one whose data exists.
-fn find(data_dir: Option<&Path>) -> anyhow::Result<Option<(Settings, Unit)>> {
-    let mut found = Vec::new();
-    for role in Role::ALL {
-        let mut unit = Unit::read(role.unit())?;
-        if !nix::unistd::geteuid().is_root() {
-            ensure!(!unit.is_in_use() && data_dir.is_none(), "reading the status needs root: run it with sudo");
-            continue;
-        }
-        let mut settings = Settings::load(role)?;
-        let installed = settings.data_dir();
-        data_dir.into_iter().try_for_each(|dir| settings.set_data_dir(dir))?;
-        if settings.data_dir() != installed {
-            unit = Unit::default();
-        }
-        if unit.is_in_use() || Role::of_data(&settings.data_dir()) == Some(role) {
-            found.push((settings, unit));
-        }
+/// An older release reports no tasks, and the other checks report a process that does not respond.
+async fn failing_tasks(settings: &Settings) -> Vec<FailingTask> {
+    let mut machines = match health::server_api(settings) {
+        Ok(api) => debug::machines(&api).await.unwrap_or_default(),
+        Err(_) => Vec::new(),
+    };
+
+    let name = settings.name();
+    let has_own_node =
+        machines.iter().any(|machine| machine.kind == "nodes" && machine.name == name && machine.error.is_none());
+    if settings.runs_pods() && !has_own_node {
+        machines.push(health::agent_report(settings, DebugRequest::default()).await);
     }
-    Ok(found.into_iter().min_by_key(|(_, unit)| !unit.is_in_use()))
+    debug::failing_tasks(&machines)
 }
 
 fn version(binary: &Path) -> Option<String> {
@@ -206,6 +208,8 @@ impl MachineStatus {
         }
         rows.extend(self.quorum.map(|has| ("Quorum", if has { "yes" } else { "lost" }.into())));
         rows.extend(self.backup.as_ref().map(|backup| ("Backup", backup.summary.clone())));
+        let recent = self.failing_tasks.iter().filter(|task| !task.persistent);
+        rows.extend(recent.map(|task| ("Warning", task.to_string())));
         rows.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));
         let line = |(label, value): &(&str, String)| {
             format!("{:<9}{}", format!("{label}:"), value.replace(char::is_control, " "))

@@ -44,5 +44,5 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
     }
     let status = local::read(&cluster).await?;
     tell!("{}", if is_json { skiff_json::to_string_pretty(&status)? } else { status.text() });
-    Ok(ExitCode::SUCCESS)
+    Ok(if status.failing_tasks.iter().any(|task| task.persistent) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

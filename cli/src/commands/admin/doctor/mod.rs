@@ -1,18 +1,21 @@
 //! `skiff doctor`: tests a cluster from its nodes and from inside pods, or this host before Skiff runs on it. Each
 //! fault comes with a likely cause and a next step. A check that could not run is reported as not tested.
 
+mod bundle;
 mod from_pods;
 pub(crate) mod preflight;
 pub(crate) mod report;
 
 use crate::commands::backup::BackupHealth;
-use crate::commands::shared::{ClusterArgs, print_text};
+use crate::commands::service::settings::DEFAULT_DATA_DIR;
+use crate::commands::shared::{ClusterArgs, debug, print_text};
 use futures_util::StreamExt as _;
 use report::{CONCURRENCY, DoctorReport, call_node};
 use skiff_api::meta;
 use skiff_client::{Api, ApiError};
 use skiff_json::Value;
 use skiff_node::diagnostics::NodeDiagnostics;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -20,8 +23,8 @@ const API_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum clock skew: more than response latency, and less than tokens and certificates tolerate.
 const CLOCK_SKEW_MAX_MS: i64 = 5000;
 
-/// Test the cluster's network, DNS, clocks, cgroups and disks, or without a cluster this host; the exit code is 1 if
-/// there is a fault
+/// Test the cluster's network, DNS, clocks, cgroups, disks and tasks, or without a cluster this host; the exit code is
+/// 1 if there is a fault
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(flatten)]
@@ -29,18 +32,35 @@ pub struct Options {
     /// Check only whether this host can run Skiff [default: if there is no kubeconfig]
     #[arg(long)]
     preflight: bool,
+    /// Also write the findings and all machines' settings, tasks and logs to a new .tar.gz; the exit code is 0 if it
+    /// was written
+    #[arg(long, value_name = "FILE", conflicts_with = "preflight")]
+    bundle: Option<PathBuf>,
     #[command(flatten)]
     host: preflight::Options,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let mut report = DoctorReport::default();
-    let summary = match connect(&options, &mut report).await? {
-        Some((api, nodes)) => cluster(&api, &nodes, &mut report).await,
-        None => preflight::run(&options.host, &mut report),
-    };
-    print_text(&report.text(&summary))?;
+    let checks = check(&options, &mut report);
+
+    if let Some(path) = &options.bundle {
+        let data_dir = Some(options.host.data_dir.as_path()).filter(|dir| *dir != Path::new(DEFAULT_DATA_DIR));
+        bundle::create(path, &options.cluster, data_dir, checks).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    print_text(&checks.await?)?;
     Ok(if report.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs the checks, and returns the text of the report.
+async fn check(options: &Options, report: &mut DoctorReport) -> anyhow::Result<String> {
+    let summary = match connect(options, report).await? {
+        Some((api, nodes)) => cluster(&api, &nodes, report).await,
+        None => preflight::run(&options.host, report),
+    };
+    Ok(report.text(&summary))
 }
 
 /// Returns the API client and the node names, or `None` if there is no cluster to test.
@@ -65,6 +85,7 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
                 "cannot list the nodes at {host} ({error:#}): check that a majority of servers are running"
             ));
             report.untested.push("the cluster's nodes and network".into());
+            check_tasks(&api, report).await;
             Ok(None)
         }
     }
@@ -77,6 +98,8 @@ pub(crate) async fn node_names(api: &Api) -> anyhow::Result<Vec<String>> {
 
 /// Returns a summary of the checks that ran.
 pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> String {
+    check_tasks(api, report).await;
+
     let checkups: Vec<_> = nodes.iter().map(|node| checkup(api, node)).collect();
     let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(CONCURRENCY).collect().await;
     let (mut paths, mut reachable) = (0, Vec::new());
@@ -98,13 +121,28 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
     if let Some(summary) = from_pods::run(api, &reachable, report).await {
         report.passed.push(summary);
     }
-    match crate::commands::backup::health(api).await {
+    match debug::within(API_TIMEOUT, crate::commands::backup::health(api)).await {
         Ok(Some(BackupHealth { problem: Some(problem), .. })) => report.faults.push(problem),
         Ok(Some(_)) => {}
         Ok(None) => report.untested.push("backups: that needs the role cluster-admin and an upgraded server".into()),
         Err(error) => report.untested.push(format!("backups: {error:#}")),
     }
     format!("{} nodes, {paths} paths between them tested with ICMP, TCP, UDP and large packets", nodes.len())
+}
+
+async fn check_tasks(api: &Api, report: &mut DoctorReport) {
+    let machines = match debug::machines(api).await {
+        Ok(machines) => machines,
+        Err(error) => return report.untested.push(format!("background tasks: {error:#}")),
+    };
+
+    for task in debug::failing_tasks(&machines) {
+        let findings = if task.persistent { &mut report.faults } else { &mut report.warnings };
+        findings.push(task.to_string());
+    }
+
+    let errors = machines.iter().flat_map(debug::errors);
+    report.untested.extend(errors.map(|error| format!("background tasks of the {error}")));
 }
 
 /// Returns the number of paths that a node tested, and its faults.

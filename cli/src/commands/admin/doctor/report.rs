@@ -14,6 +14,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct DoctorReport {
     pub passed: Vec<String>,
     pub faults: Vec<String>,
+    /// Findings that may clear by themselves. They do not change the exit code.
+    pub warnings: Vec<String>,
     /// Skipped checks, each with the reason.
     pub untested: Vec<String>,
 }
@@ -22,12 +24,14 @@ impl DoctorReport {
     /// Formats one line per finding, then `summary` and the verdict.
     pub fn text(&self, summary: &str) -> String {
         let verdict = match (self.faults.len(), self.untested.len()) {
-            (0, 0) => "nothing is wrong".into(),
+            (0, 0) if self.warnings.is_empty() => "nothing is wrong".into(),
+            (0, 0) => format!("no faults found, warnings: {}", self.warnings.len()),
             (0, untested) => format!("no faults found, not tested: {untested}"),
             (faults, _) => format!("faults: {faults}"),
         };
         let lines = (self.passed.iter().map(|line| format!("ok: {line}")))
             .chain(self.faults.iter().cloned())
+            .chain(self.warnings.iter().map(|line| format!("warning: {line}")))
             .chain(self.untested.iter().map(|line| format!("not tested: {line}")))
             .chain([format!("{summary}; {verdict}")]);
         // Strip control characters so that text from a node cannot control the terminal.
@@ -56,11 +60,18 @@ mod tests {
     #[test]
     fn health_is_reported_only_if_every_check_ran() {
         let text = |faults, untested| {
-            DoctorReport { passed: vec![], faults: vec!["f\x1b".into(); faults], untested: vec!["u".into(); untested] }
-                .text("s")
+            DoctorReport {
+                faults: vec!["f\x1b".into(); faults],
+                untested: vec!["u".into(); untested],
+                ..Default::default()
+            }
+            .text("s")
         };
         assert_eq!(text(0, 0), "s; nothing is wrong\n");
         assert_eq!(text(0, 1), "not tested: u\ns; no faults found, not tested: 1\n");
         assert_eq!(text(1, 1), "f \nnot tested: u\ns; faults: 1\n");
+
+        let report = DoctorReport { warnings: vec!["w".into()], ..Default::default() };
+        assert_eq!(report.text("s"), "warning: w\ns; no faults found, warnings: 1\n");
     }
 }

@@ -18,6 +18,7 @@ interface Findings {
   summary: string;
   passed: string[];
   faults: string[];
+  warnings: string[];
   untested: string[];
 }
 
@@ -76,6 +77,7 @@ function Doctor() {
           </p>
           <Table label="Findings" columns={["Result", "Finding"]}>
             {rows("bad", "Fault", data.faults)}
+            {rows("warn", "Warning", data.warnings)}
             {rows("warn", "Not tested", data.untested)}
             {rows("ok", "Passed", data.passed)}
           </Table>

@@ -1,0 +1,117 @@
+//! The client of the servers' debug API, and the failing tasks in its reports.
+
+use super::target::encode;
+use anyhow::{Context as _, anyhow};
+use serde::Serialize;
+use skiff_client::{Api, ApiError};
+use skiff_daemon::debug::{DebugRequest, MachineReport, PATH, ProcessReport};
+use skiff_daemon::tasks::TaskState;
+use skiff_json::json;
+use std::time::Duration;
+
+/// A server waits 2 s for the other machines.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+const LOG_TIMEOUT: Duration = Duration::from_secs(60);
+/// Shorter failures are routine during a leader change or a restart.
+const PERSISTENT_AFTER_SECONDS: u64 = 30;
+
+pub async fn within<T>(limit: Duration, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let response = tokio::time::timeout(limit, request).await;
+    response.ok().with_context(|| format!("no response within {} s", limit.as_secs()))?
+}
+
+/// Lists every server and node with its processes, without their logs. This needs no quorum.
+pub async fn machines(api: &Api) -> anyhow::Result<Vec<MachineReport>> {
+    let explain = |error: anyhow::Error| match error.downcast_ref::<ApiError>().map(|error| error.code) {
+        Some(403) => anyhow!("this needs the role cluster-admin"),
+        Some(404) => anyhow!("the server runs an older release; upgrade it with `skiff upgrade`"),
+        _ => error,
+    };
+    let response = within(REQUEST_TIMEOUT, api.get(PATH)).await.map_err(explain)?;
+    Ok(skiff_json::from_value(response)?)
+}
+
+/// Sends `request` to the processes of one server or node.
+pub async fn query(api: &Api, machine: &MachineReport, request: &DebugRequest) -> anyhow::Result<Vec<ProcessReport>> {
+    // A machine that missed the list's deadline may only be slow, so it gets a second, short chance.
+    let limit = if request.with_log && machine.error.is_none() { LOG_TIMEOUT } else { REQUEST_TIMEOUT };
+    let path = format!("{PATH}/{}/{}", encode(&machine.kind), encode(&machine.name));
+    let response = within(limit, api.post(&path, &json!(request))).await?;
+    Ok(skiff_json::from_value(response)?)
+}
+
+/// Names each part of a machine that reported an error, as in `node a1: no response within 2 s`.
+pub fn errors(machine: &MachineReport) -> Vec<String> {
+    let name = &machine.name;
+    let kind = machine.kind.trim_end_matches('s');
+    let of_process = |report: &ProcessReport| Some(format!("{} of {name}: {}", report.process, report.error.as_ref()?));
+
+    let of_machine = machine.error.iter().map(|error| format!("{kind} {name}: {error}"));
+    of_machine.chain(machine.processes.iter().filter_map(of_process)).collect()
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FailingTask {
+    machine: String,
+    process: String,
+    task: String,
+    subject: String,
+    seconds: u64,
+    last_error: String,
+    /// Whether the task has failed for long enough to count as a fault.
+    pub persistent: bool,
+}
+
+impl std::fmt::Display for FailingTask {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let FailingTask { machine, process, task, subject, seconds, last_error, .. } = self;
+        let subject = if subject.is_empty() { String::new() } else { format!(" ({subject})") };
+        let line = format!("{machine}: {process} task {task}{subject} has been failing for {seconds} s: {last_error}");
+
+        // Text from another machine must not control the terminal.
+        f.write_str(&line.replace(char::is_control, " "))
+    }
+}
+
+pub fn failing_tasks(machines: &[MachineReport]) -> Vec<FailingTask> {
+    let mut failing = Vec::new();
+    for machine in machines {
+        for process in &machine.processes {
+            let tasks = process.tasks.iter().filter(|task| task.state == TaskState::Failing);
+            failing.extend(tasks.map(|task| FailingTask {
+                machine: machine.name.clone(),
+                process: process.process.clone(),
+                task: task.name.clone(),
+                subject: task.subject.clone(),
+                seconds: task.seconds_in_state,
+                last_error: task.last_error.clone().unwrap_or_default(),
+                persistent: task.seconds_in_state >= PERSISTENT_AFTER_SECONDS,
+            }));
+        }
+    }
+    failing
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_task_that_keeps_failing_is_persistent() {
+        let tasks = json!([
+            {"name": "recovered", "state": "Running", "secondsInState": 90, "lastError": "old"},
+            {"name": "timeline", "state": "Failing", "secondsInState": 29, "lastError": "no leader"},
+            {"name": "peer", "subject": "s2", "state": "Failing", "secondsInState": 30, "lastError": "a\nb"},
+        ]);
+        let machine = json!({"name": "s1", "processes": [{"process": "server", "tasks": tasks}]});
+
+        let failing = failing_tasks(&[skiff_json::from_value(machine).unwrap()]);
+        let found: Vec<_> = failing.iter().map(|task| (task.to_string(), task.persistent)).collect();
+        let expected = [
+            ("s1: server task timeline has been failing for 29 s: no leader".to_owned(), false),
+            ("s1: server task peer (s2) has been failing for 30 s: a b".to_owned(), true),
+        ];
+        assert_eq!(found, expected);
+    }
+}
