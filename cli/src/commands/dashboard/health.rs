@@ -2,7 +2,7 @@
 
 use super::detached::detached;
 use crate::commands::admin::doctor::report::{CONCURRENCY, DoctorReport};
-use crate::commands::admin::doctor::{cluster, node_names};
+use crate::commands::admin::doctor::{check_tasks, cluster, node_names};
 use anyhow::Context as _;
 use axum::extract::State;
 use axum::routing::{get, post};
@@ -25,6 +25,7 @@ pub fn routes() -> Router<Upstream> {
 async fn doctor(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure> {
     detached(move || async move {
         let (api, mut report) = (upstream.api(), DoctorReport::default());
+        check_tasks(&api, &mut report).await;
         let summary = cluster(&api, &node_names(&api).await?, &mut report).await;
         let DoctorReport { passed, faults, warnings, untested } = report;
         Ok(Json(json!({

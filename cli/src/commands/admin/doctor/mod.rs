@@ -76,7 +76,10 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
             return Ok(None);
         }
     };
-    match node_names(&api).await {
+
+    // The tasks may explain why the nodes cannot be listed.
+    let (names, ()) = tokio::join!(node_names(&api), check_tasks(&api, report));
+    match names {
         Ok(names) => Ok(Some((api, names))),
         Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code < 500) => Err(error),
         Err(error) => {
@@ -85,7 +88,6 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
                 "cannot list the nodes at {host} ({error:#}): check that a majority of servers are running"
             ));
             report.untested.push("the cluster's nodes and network".into());
-            check_tasks(&api, report).await;
             Ok(None)
         }
     }
@@ -98,8 +100,6 @@ pub(crate) async fn node_names(api: &Api) -> anyhow::Result<Vec<String>> {
 
 /// Returns a summary of the checks that ran.
 pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> String {
-    check_tasks(api, report).await;
-
     let checkups: Vec<_> = nodes.iter().map(|node| checkup(api, node)).collect();
     let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(CONCURRENCY).collect().await;
     let (mut paths, mut reachable) = (0, Vec::new());
@@ -130,7 +130,7 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
     format!("{} nodes, {paths} paths between them tested with ICMP, TCP, UDP and large packets", nodes.len())
 }
 
-async fn check_tasks(api: &Api, report: &mut DoctorReport) {
+pub(crate) async fn check_tasks(api: &Api, report: &mut DoctorReport) {
     let machines = match debug::machines(api).await {
         Ok(machines) => machines,
         Err(error) => return report.untested.push(format!("background tasks: {error:#}")),
