@@ -67,15 +67,14 @@ async fn run(folder: &Path) -> anyhow::Result<(usize, usize)> {
 
 /// Starts a full control plane on an empty store.
 async fn start() -> anyhow::Result<SocketAddr> {
-    let tokens = std::env::temp_dir().join(format!("skiff-golden-controllers-{}.csv", std::process::id()));
+    let dir = skiff_test_support::temp_dir("golden-controllers");
+    let tokens = dir.path().join("tokens.csv");
     std::fs::write(&tokens, TOKENS)?;
     let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
-    config.token_file = Some(tokens.clone());
+    config.token_file = Some(tokens);
     config.service_cidr = "10.96.0.0/16".parse().map_err(anyhow::Error::msg)?;
     config.ca_pem = "".into();
-    let server = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes));
-    std::fs::remove_file(&tokens)?;
-    let server = server?;
+    let server = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes))?;
     server.ready().await;
     let settings = Settings {
         ca: "".into(),

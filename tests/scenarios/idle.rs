@@ -1,7 +1,7 @@
 //! Checks that a cluster is idle after each scenario, by each process's CPU time, threads and open files. It also
 //! checks for leftovers on the host once all clusters are down.
 
-use crate::local::{Local, TIMEOUT};
+use crate::local::{Local, TIMEOUT, WAIT};
 use anyhow::{Context as _, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -123,14 +123,10 @@ fn groups(dir: &Path, depth: u32, all: &mut BTreeSet<String>) {
 
 /// Fails if the host has anything that it did not have before.
 pub fn left_nothing(before: &BTreeSet<String>) -> anyhow::Result<()> {
-    let started = Instant::now();
-    loop {
+    // The kernel tears down some namespaces asynchronously.
+    WAIT.until_blocking("a clean machine", || {
         let left: Vec<_> = machine().difference(before).cloned().collect();
-        if left.is_empty() {
-            return Ok(());
-        }
-        // The kernel tears down some namespaces asynchronously.
-        ensure!(started.elapsed() < Duration::from_secs(10), "left behind on this machine: {}", left.join(", "));
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        ensure!(left.is_empty(), "left behind on this machine: {}", left.join(", "));
+        Ok(true)
+    })
 }

@@ -1,10 +1,10 @@
 //! A test harness for running the host's kubectl binaries against a real cluster.
 
-use crate::local::{Local, TIMEOUT, text, wait_until};
+use crate::local::{Local, text, wait_until};
 use anyhow::{Context as _, ensure};
+use skiff_test_support::until_blocking;
 use std::io::Write as _;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Instant;
 
 /// The kubectl binaries, oldest first: the colon-separated paths in `SKIFF_KUBECTL`, or else the one in `PATH`. A run
 /// that must be complete fails without one.
@@ -44,14 +44,8 @@ impl Drop for Running {
 impl Running {
     /// Waits for the client to exit and returns its exit code.
     pub fn code(mut self) -> anyhow::Result<Option<i32>> {
-        let started = Instant::now();
-        loop {
-            if let Some(status) = self.0.try_wait()? {
-                return Ok(status.code());
-            }
-            ensure!(started.elapsed() < TIMEOUT, "the client does not end");
-            std::thread::sleep(std::time::Duration::from_millis(10));
-        }
+        let status = until_blocking("the client to exit", || Ok(self.0.try_wait()?))?;
+        Ok(status.code())
     }
 }
 

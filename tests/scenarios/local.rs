@@ -4,10 +4,11 @@ use crate::idle;
 use anyhow::{Context as _, ensure};
 use skiff_cli::commands::cluster::{LocalCluster, is_ready, items};
 use skiff_json::Value;
+use skiff_test_support::Wait;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The binary under test: cargo's, or the one named by `SKIFF_BINARY` at build time.
 pub const SKIFF: &str = match option_env!("SKIFF_BINARY") {
@@ -16,6 +17,8 @@ pub const SKIFF: &str = match option_env!("SKIFF_BINARY") {
 };
 /// Long enough for a heavily loaded machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// Most polls start a program, so frequent ones would starve the work being waited for.
+pub const WAIT: Wait = Wait::up_to(TIMEOUT).every(Duration::from_millis(150));
 
 /// The number of lines per log that are shown on a failure.
 const LOG_TAIL_LINES: usize = 12;
@@ -73,18 +76,12 @@ impl Local {
 
     /// Polls until a command's output is acceptable, and returns it.
     pub fn until(&self, args: &[&str], good: impl Fn(&str) -> bool) -> anyhow::Result<String> {
-        let started = Instant::now();
-        loop {
-            // A command may fail while servers are down.
+        WAIT.until_blocking(&format!("the expected output of skiff {args:?}"), || {
             let output = self.skiff(args)?;
-            let said = text(&output.stdout);
-            if output.status.success() && good(&said) {
-                return Ok(said);
-            }
-            let complaint = text(&output.stderr);
-            ensure!(started.elapsed() < TIMEOUT, "skiff {args:?} still says:\n{said}{complaint}");
-            std::thread::sleep(poll_interval(started));
-        }
+            let printed = text(&output.stdout);
+            ensure!(output.status.success() && good(&printed), "{printed}{}", text(&output.stderr));
+            Ok(Some(printed))
+        })
     }
 
     /// Direct access to the cluster's processes, links and API.
@@ -202,45 +199,22 @@ pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(work)
 }
 
-/// The delay before the next poll. Most polls start a program, so frequent ones would starve the work being waited for.
-fn poll_interval(started: Instant) -> Duration {
-    (started.elapsed() / 6).clamp(Duration::from_millis(20), Duration::from_millis(300))
-}
-
 /// Polls until `done` returns true. Errors during an API server failover are ignored.
 pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
     what: &str,
     mut done: impl FnMut() -> F,
 ) -> anyhow::Result<()> {
-    let started = Instant::now();
-    loop {
-        let state = tokio::time::timeout(Duration::from_secs(10), done()).await.context("no response within 10 s");
-        match state.and_then(|s| s) {
-            Ok(true) => return Ok(()),
-            Ok(false) => {
-                ensure!(started.elapsed() < TIMEOUT, "timed out after {} s waiting until {what}", TIMEOUT.as_secs())
-            }
-            Err(e) if started.elapsed() > TIMEOUT => return Err(e.context(format!("waiting until {what}"))),
-            Err(_) => {}
-        }
-        tokio::time::sleep(poll_interval(started)).await;
-    }
+    // A request to a server that is cut off may never return.
+    let check = || {
+        let attempt = tokio::time::timeout(Duration::from_secs(10), done());
+        async { attempt.await.context("no response within 10 s")? }
+    };
+    WAIT.every(Duration::from_millis(50)).until(what, check).await
 }
 
 /// The blocking version of [`until`].
-pub fn wait_until(what: &str, mut done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    let started = Instant::now();
-    loop {
-        match done() {
-            Ok(true) => return Ok(()),
-            Ok(false) => {
-                ensure!(started.elapsed() < TIMEOUT, "timed out after {} s waiting until {what}", TIMEOUT.as_secs())
-            }
-            Err(e) if started.elapsed() > TIMEOUT => return Err(e.context(format!("waiting until {what}"))),
-            Err(_) => {}
-        }
-        std::thread::sleep(poll_interval(started));
-    }
+pub fn wait_until(what: &str, done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    WAIT.until_blocking(what, done)
 }
 
 /// The string at a JSON pointer, or empty if it is missing.

@@ -6,24 +6,18 @@ use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skiff_cli::commands::cluster::LocalCluster;
+use skiff_test_support::Wait;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A fatal error must appear without waiting for a timeout.
 const AT_ONCE: Duration = Duration::from_secs(15);
 
 /// Waits for a process that should fail, and returns its error output.
 fn error_output(mut child: Child) -> anyhow::Result<String> {
-    let started = Instant::now();
-    let ended = loop {
-        match child.try_wait()? {
-            Some(status) => break Some(status),
-            None if started.elapsed() > AT_ONCE => break None,
-            None => std::thread::sleep(Duration::from_millis(20)),
-        }
-    };
+    let ended = Wait::up_to(AT_ONCE).until_blocking("the exit", || Ok(child.try_wait()?));
     let _ = child.kill();
     let output = child.wait_with_output()?;
     let said = text(&output.stderr);
@@ -134,10 +128,10 @@ pub fn servers(local: &Local) -> anyhow::Result<()> {
 
 /// Each command that needs root fails without it and explains what to do.
 pub fn without_root() -> anyhow::Result<()> {
-    let data = std::env::temp_dir().join(format!("skiff-test-nobody-{}", std::process::id()));
-    std::fs::create_dir_all(&data)?;
+    let dir = skiff_test_support::temp_dir("nobody");
+    let data = dir.path();
     let nobody = 65534;
-    std::os::unix::fs::chown(&data, Some(nobody), Some(nobody))?;
+    std::os::unix::fs::chown(data, Some(nobody), Some(nobody))?;
     // Run a copy, because this user may not have access to the build directory.
     let program = data.join("skiff");
     // If this process wrote it, another thread's child could inherit the open file, and exec would fail with ETXTBSY.
@@ -148,14 +142,12 @@ pub fn without_root() -> anyhow::Result<()> {
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         error_output(child)
     };
-    let checked = refused(&["up", "--dir"])
+    refused(&["up", "--dir"])
         .and_then(|stderr| expect("up without root", &stderr, &["root", "sudo"]))
         .and_then(|()| refused(&["agent", "--server", "127.0.0.1:1", "--data-dir"]))
         .and_then(|stderr| expect("an agent without root", &stderr, &["root"]))
         .and_then(|()| refused(&["build"]))
-        .and_then(|stderr| expect("a build without root", &stderr, &["root", "sudo"]));
-    std::fs::remove_dir_all(&data)?;
-    checked
+        .and_then(|stderr| expect("a build without root", &stderr, &["root", "sudo"]))
 }
 
 /// A record in the store's file format: length, CRC-32 (IEEE 802.3), payload.

@@ -19,7 +19,7 @@ fn tls(dir: &Dir, authority: &TestCa, name: &str) -> Vec<String> {
 }
 
 async fn own_keys() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let ours = TestCa::new(&dir, "ours")?;
     for name in ["a", "b", "c", "new"] {
         ours.issue(&dir, name, &["skiff-store"])?;
@@ -139,7 +139,7 @@ async fn cluster_of(endpoint: &str) -> anyhow::Result<u64> {
 /// A cluster with no recorded member keys, as after an upgrade. After a rolling restart, each member is bound to its
 /// key.
 async fn one_by_one() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let ours = TestCa::new(&dir, "ours")?;
     for name in ["a", "b", "c", "new"] {
         ours.issue(&dir, name, &["skiff-store"])?;

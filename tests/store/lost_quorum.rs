@@ -7,7 +7,7 @@ use anyhow::ensure;
 pub const TESTS: &[Test] = &[("a lost quorum is recovered from", || Box::pin(recover()))];
 
 async fn recover() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let servers = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?;
     let endpoints: Vec<_> = servers.iter().map(|s| s.endpoint().to_owned()).collect();
     let load = Load::start(&endpoints.iter().map(String::as_str).collect::<Vec<_>>());

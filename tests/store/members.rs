@@ -21,7 +21,7 @@ async fn voters(endpoint: &str) -> anyhow::Result<usize> {
 }
 
 async fn grow_and_shrink() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let mut servers = vec![ServerSpec::new(&dir, "m1", &[])?.start().await?];
     let load = Load::start(&[servers[0].endpoint()]);
     load.more(50).await?;
@@ -69,7 +69,7 @@ async fn grow_and_shrink() -> anyhow::Result<()> {
 }
 
 async fn learner() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let servers = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?;
     let load = Load::start(&[servers[0].endpoint()]);
     let plan = ServerSpec::joining(&dir, "d", &servers[1])?;
@@ -96,7 +96,7 @@ async fn add_learner(dir: &Dir, name: &str, beside: &Server) -> anyhow::Result<S
 }
 
 async fn replaced() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let old = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?;
     let load = Load::start(&old.iter().map(Server::endpoint).collect::<Vec<_>>());
     let mut new = Vec::new();
@@ -137,7 +137,7 @@ async fn replaced() -> anyhow::Result<()> {
 }
 
 async fn no_majority() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let mut servers = leader_first(start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?).await?;
     // A member can be healthy before its client address is committed.
     until("every client address is listed", || async {
@@ -165,7 +165,7 @@ async fn no_majority() -> anyhow::Result<()> {
 }
 
 async fn rolling_restart() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let mut servers = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?;
     let endpoints: Vec<_> = servers.iter().map(|s| s.endpoint().to_owned()).collect();
     let load = Load::start(&endpoints.iter().map(String::as_str).collect::<Vec<_>>());
@@ -187,7 +187,7 @@ async fn rolling_restart() -> anyhow::Result<()> {
 }
 
 async fn moved() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let mut servers = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?;
     let id = servers[0].id().await?;
     let plan = servers.remove(0).terminate().await?;

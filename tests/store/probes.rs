@@ -6,7 +6,7 @@ use anyhow::ensure;
 pub const TESTS: &[Test] = &[("health and metrics over HTTP", || Box::pin(probes()))];
 
 async fn probes() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let servers = leader_first(start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?).await?;
     for server in &servers {
         ensure!(http(server.endpoint(), "/health").await? == (200, r#"{"health":"true","reason":""}"#.into()));

@@ -6,7 +6,7 @@ use anyhow::ensure;
 pub const TESTS: &[Test] = &[("invalid options are reported by name", || Box::pin(options()))];
 
 async fn options() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let (taken, unused, peer) = (listener.local_addr()?.to_string(), free_address()?, free_address()?);
     let none = dir.arg("none.pem");

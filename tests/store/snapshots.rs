@@ -43,7 +43,7 @@ async fn cancelled_watch(endpoint: &str, revision: i64) -> anyhow::Result<(i64, 
 }
 
 async fn one_to_three() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let old = ServerSpec::new(&dir, "old", &[])?.start().await?;
     for i in 0..20 {
         ctl(old.endpoint(), &["put", &format!("k{}", i % 7), &i.to_string()]).await?;
@@ -109,7 +109,7 @@ async fn one_to_three() -> anyhow::Result<()> {
 }
 
 async fn three_to_one() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let old = leader_first(start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?).await?;
     for i in 0..5 {
         ctl(old[0].endpoint(), &["put", &format!("k{i}"), "v"]).await?;
@@ -135,7 +135,7 @@ async fn three_to_one() -> anyhow::Result<()> {
 }
 
 async fn rejects_invalid_snapshots() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let server = ServerSpec::new(&dir, "one", &[])?.start().await?;
     for i in 0..50 {
         ctl(server.endpoint(), &["put", &format!("key{i}"), "value"]).await?;

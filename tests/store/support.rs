@@ -4,13 +4,15 @@ use anyhow::{Context as _, bail, ensure};
 use libtest_mimic::Failed;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::etcdserverpb::kv_client::KvClient;
+pub use skiff_test_support::until;
+use skiff_test_support::{TempDir, temp_dir};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -57,30 +59,20 @@ pub fn free_address() -> anyhow::Result<String> {
 }
 
 /// A temporary directory, removed on drop.
-pub struct Dir(PathBuf);
+pub struct Dir(TempDir);
 
 impl Dir {
-    pub fn new() -> anyhow::Result<Dir> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("skiff-store-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let dir = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&dir)?;
-        Ok(Dir(dir))
+    pub fn new() -> Dir {
+        Dir(temp_dir("store"))
     }
 
     pub fn sub(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+        self.0.path().join(name)
     }
 
     /// The path of an entry, as a command argument.
     pub fn arg(&self, name: &str) -> String {
         self.sub(name).display().to_string()
-    }
-}
-
-impl Drop for Dir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -306,19 +298,19 @@ impl Server {
 }
 
 /// Reorders the servers so that the leader is first.
-pub async fn leader_first(servers: Vec<Server>) -> anyhow::Result<Vec<Server>> {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        for at in 0..servers.len() {
-            if servers[at].is_leader().await? {
-                let mut servers = servers;
-                servers.swap(0, at);
-                return Ok(servers);
+pub async fn leader_first(mut servers: Vec<Server>) -> anyhow::Result<Vec<Server>> {
+    let find_leader = || async {
+        for (at, server) in servers.iter().enumerate() {
+            if server.is_leader().await? {
+                return Ok(Some(at));
             }
         }
-        ensure!(Instant::now() < deadline, "no leader was elected");
-        tokio::time::sleep(Duration::from_millis(30)).await;
-    }
+        Ok(None)
+    };
+
+    let leader = until("a leader", find_leader).await?;
+    servers.swap(0, leader);
+    Ok(servers)
 }
 
 /// HTTP/1.1 GET without TLS: the status and the body.
@@ -444,19 +436,6 @@ async fn write(shared: Arc<LoadShared>, writer: usize) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
-}
-
-/// Waits until a condition holds.
-pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
-    what: &str,
-    mut holds: impl FnMut() -> F,
-) -> anyhow::Result<()> {
-    let deadline = Instant::now() + WAIT_MAX;
-    while !holds().await? {
-        ensure!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(30)).await;
-    }
-    Ok(())
 }
 
 /// Checks that the output contains every expected string.

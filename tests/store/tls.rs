@@ -14,7 +14,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 async fn clients() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let (ours, theirs) = (TestCa::new(&dir, "ours")?, TestCa::new(&dir, "theirs")?);
     ours.issue(&dir, "server", &["127.0.0.1", "localhost"])?;
     ours.issue(&dir, "alice", &[])?;
@@ -81,7 +81,7 @@ async fn clients() -> anyhow::Result<()> {
 }
 
 async fn members() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let (ours, theirs) = (TestCa::new(&dir, "ours")?, TestCa::new(&dir, "theirs")?);
     ours.issue(&dir, "peer", &["skiff-store"])?;
     ours.issue(&dir, "nameless", &["somebody"])?;
@@ -129,7 +129,7 @@ async fn members() -> anyhow::Result<()> {
 async fn members_only() -> anyhow::Result<()> {
     use skiff_proto::store as pb;
     use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let ours = TestCa::new(&dir, "ours")?;
     for (name, sans) in
         [("peer", &["skiff-store"][..]), ("person", &[]), ("node", &["node.example"]), ("wild", &["*.example"])]
@@ -175,7 +175,7 @@ async fn idle_connections() -> anyhow::Result<()> {
     use std::time::Duration;
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpSocket;
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let ours = TestCa::new(&dir, "ours")?;
     ours.issue(&dir, "peer", &["skiff-store"])?;
     let (certificate, key, ca) = (dir.arg("peer.crt"), dir.arg("peer.key"), ours.file(&dir));
@@ -223,7 +223,7 @@ pub fn peer_client(
 
 /// A certificate replaced on disk is used without a restart. An invalid one is logged and ignored.
 async fn changed_files() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let (ours, next) = (TestCa::new(&dir, "ours")?, TestCa::new(&dir, "next")?);
     ours.issue(&dir, "peer", &["skiff-store"])?;
     next.issue(&dir, "new", &["skiff-store"])?;
@@ -254,7 +254,7 @@ async fn changed_files() -> anyhow::Result<()> {
 }
 
 async fn beyond_loopback() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let port = |addr: String| addr.rsplit(':').next().unwrap_or_default().to_owned();
     let everywhere = || Ok::<_, anyhow::Error>(format!("0.0.0.0:{}", port(free_address()?)));
     for whose in ["clients", "peers"] {

@@ -22,7 +22,7 @@ fn written(bytes: &[u8]) -> usize {
 }
 
 async fn verify() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = Dir::new();
     let server = ServerSpec::new(&dir, "one", &[])?.start().await?;
     for i in 0..30 {
         ctl(server.endpoint(), &["put", &format!("key{i}"), "a value of some length"]).await?;

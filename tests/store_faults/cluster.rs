@@ -5,6 +5,7 @@ use crate::network;
 use anyhow::{Context as _, bail, ensure};
 use nix::sys::signal::Signal;
 use skiff_local::{Host, LocalConfig, NodeSpec};
+use skiff_test_support::Wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -225,16 +226,16 @@ impl Drop for Cluster {
     }
 }
 
-/// Polls until a condition holds.
+/// Returns the time until a condition holds. An error ends the wait, because it can be a violation.
 pub fn wait_until(
     what: &str,
     max: Duration,
     mut done: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<Duration> {
     let start = Instant::now();
-    while !done().with_context(|| format!("waiting until {what}"))? {
-        ensure!(start.elapsed() < max, "timed out after {} s waiting until {what}", max.as_secs());
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let wait = Wait::up_to(max).every(Duration::from_millis(10));
+    let outcome = wait.until_blocking(what, || Ok(Some(done()).filter(|outcome| !matches!(outcome, Ok(false)))))?;
+
+    outcome.with_context(|| format!("waiting until {what}"))?;
     Ok(start.elapsed())
 }

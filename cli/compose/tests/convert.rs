@@ -2,14 +2,11 @@
 
 use skiff_compose::{Condition, Conversion, Settings, Source};
 use skiff_json::{Value, json};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Converts a folder with these files, and returns an error as its message.
 fn project(files: &[(&str, &[u8])], node: Option<&str>) -> Result<Conversion, String> {
-    static COUNT: AtomicUsize = AtomicUsize::new(0);
-    let root =
-        std::env::temp_dir().join(format!("compose-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed)));
-    let dir = root.join("My_Shop");
+    let root = skiff_test_support::temp_dir("compose");
+    let dir = root.path().join("My_Shop");
     for (name, content) in files {
         std::fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
         std::fs::write(dir.join(name), content).unwrap();
@@ -23,7 +20,6 @@ fn project(files: &[(&str, &[u8])], node: Option<&str>) -> Result<Conversion, St
             &Settings { namespace, node, volume_size: "1Gi".into(), ..Settings::default() },
         )
     });
-    std::fs::remove_dir_all(root).unwrap();
     result.map_err(|error| format!("{error:#}"))
 }
 

@@ -243,9 +243,10 @@ fn absent_is_ok(removed: io::Result<()>, path: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use skiff_test_support::{TempDir, temp_dir};
 
-    fn folder_with(name: &str, files: &[(&str, &str)]) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("skiff-folder-{name}-{}", std::process::id()));
+    fn folder_with(root: &TempDir, files: &[(&str, &str)]) -> PathBuf {
+        let dir = root.path().join("cluster");
         for (file, text) in files {
             fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
             fs::write(dir.join(file), text).unwrap();
@@ -256,11 +257,11 @@ mod tests {
     #[test]
     fn files_with_our_names_do_not_make_a_cluster() {
         let names = ["kubeconfig", "subnet", "supervisor.json", "s1.log", "s1/server/ca.key"];
-        let dir = folder_with("foreign", &names.map(|name| (name, "{}")));
+        let root = temp_dir("foreign");
+        let dir = folder_with(&root, &names.map(|name| (name, "{}")));
         assert!(Folder::find(&dir).unwrap().is_none());
         assert!(Folder::claim(&dir).unwrap_err().to_string().contains("is not empty"));
         assert_eq!(entries(&dir).len(), names.len());
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
@@ -269,18 +270,19 @@ mod tests {
         let ours = ["s1.log", "s1/server/ca.key", "a1.log", "a1/agent/lock", "a1/logs/x", "a2.log", "a2/agent/lock"];
         let mut files = vec![(SPEC, spec), ("kubeconfig", "server: https://127.0.0.1:40123\n")];
         files.extend(ours.iter().chain(&["thesis.txt", "a2/notes", "a3/agent/notes"]).map(|name| (*name, "")));
-        let dir = folder_with("older", &files);
+        let root = temp_dir("older");
+        let dir = folder_with(&root, &files);
         let mut folder = Folder::claim(&dir).unwrap();
         assert_eq!(folder.manifest, Manifest { servers: 1, agents: 2, port: 40123, ..Manifest::default() });
         assert!(folder.grow(1, 3).unwrap_err().to_string().contains("cannot add the node a3"));
         assert_eq!(folder.remove().unwrap(), ["a2", "a3", "thesis.txt"]);
         assert_eq!(entries(&dir.join("a2")), ["notes"]);
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn folder_is_removed_only_if_the_cluster_created_it() {
-        let dir = folder_with("new", &[]);
+        let root = temp_dir("new");
+        let dir = folder_with(&root, &[]);
         let mut folder = Folder::claim(&dir).unwrap();
         folder.grow(3, 2).unwrap();
         folder.grow(1, 4).unwrap();

@@ -3,13 +3,14 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use skiff_local::{Direction, Host, LocalConfig, NodeSpec, cgroups, registry, supervisor_main};
+use skiff_test_support::{temp_dir, until_blocking};
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
@@ -78,10 +79,6 @@ fn hold(name: &str, dir: &Path) {
     }
 }
 
-fn folder(name: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("skiff-local-{}-{name}", std::process::id()))
-}
-
 fn cgroup_of(name: &str) -> PathBuf {
     let own = cgroups::bases().unwrap();
     // Use the hierarchy in which the test's cgroup is deepest.
@@ -116,30 +113,14 @@ fn greet(to: SocketAddr) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes[..length]).into_owned())
 }
 
-fn until(what: &str, mut is: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !is() {
-        assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-struct Cleanup(PathBuf);
-
-impl Drop for Cleanup {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 fn nodes_connect_and_partitions_drop_packets() {
-    let dir = Cleanup(folder("meet"));
-    let host = Host::create(config("meet", &dir.0, true)).unwrap();
+    let dir = temp_dir("meet");
+    let host = Host::create(config("meet", dir.path(), true)).unwrap();
     host.spawn(node(&host, "a1", 7000)).unwrap();
     host.spawn(node(&host, "a2", 7000)).unwrap();
     let to = SocketAddr::from((host.address("a2").unwrap(), 7000));
     let reach = |from: &str| host.run_in(from, || greet(to)).unwrap();
-    until("a2 responds to a1", || reach("a1").is_ok_and(|answer| answer == "a2"));
+    until_blocking("a2 responds to a1", || Ok(reach("a1").is_ok_and(|answer| answer == "a2"))).unwrap();
     for direction in [Direction::Out, Direction::In, Direction::Both] {
         host.cut("a2", direction).unwrap();
         let error = reach("a1").unwrap_err();
@@ -149,7 +130,7 @@ fn nodes_connect_and_partitions_drop_packets() {
             "{direction:?}: a partition drops packets instead of rejecting them"
         );
         host.heal("a2").unwrap();
-        until("a2 responds again", || reach("a1").is_ok());
+        until_blocking("a2 responds again", || Ok(reach("a1").is_ok())).unwrap();
     }
     // One-way partition: a2's outgoing packets are dropped, but incoming ones arrive.
     host.cut("a2", Direction::Out).unwrap();
@@ -158,8 +139,8 @@ fn nodes_connect_and_partitions_drop_packets() {
     let _ = reach("a1");
     assert!(received() > before);
     host.shutdown().unwrap();
-    assert!(!dir.0.join("cluster").exists());
-    assert_eq!(registry::all(&dir.0.join("registry")), []);
+    assert!(!dir.path().join("cluster").exists());
+    assert_eq!(registry::all(&dir.path().join("registry")), []);
 }
 
 fn packets_received() -> u64 {
@@ -169,18 +150,18 @@ fn packets_received() -> u64 {
 }
 
 fn the_api_follows_live_servers() {
-    let dir = Cleanup(folder("api"));
-    let host = Host::create(config("api", &dir.0, true)).unwrap();
+    let dir = temp_dir("api");
+    let host = Host::create(config("api", dir.path(), true)).unwrap();
     for name in ["s1", "s2"] {
         host.spawn(node(&host, name, 6443)).unwrap();
     }
     // If s2 listened first and answered a request, the proxy would prefer it from then on.
     let first = SocketAddr::from((host.address("s1").unwrap(), 6443));
-    until("s1 serves", || host.run_in("s1", || greet(first)).unwrap().is_ok());
+    until_blocking("s1 serves", || Ok(host.run_in("s1", || greet(first)).unwrap().is_ok())).unwrap();
     let api = SocketAddr::from((Ipv4Addr::LOCALHOST, host.port()));
-    until("s1 answers", || greet(api).is_ok_and(|answer| answer == "s1"));
+    until_blocking("s1 answers", || Ok(greet(api).is_ok_and(|answer| answer == "s1"))).unwrap();
     host.kill("s1", Signal::SIGKILL).unwrap();
-    until("s2 answers", || greet(api).is_ok_and(|answer| answer == "s2"));
+    until_blocking("s2 answers", || Ok(greet(api).is_ok_and(|answer| answer == "s2"))).unwrap();
     host.restart("s1").unwrap();
     // The last responding server is tried first. A connection to a partitioned server is closed, so that the client
     // reconnects.
@@ -191,7 +172,7 @@ fn the_api_follows_live_servers() {
     host.cut("s2", Direction::Both).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     assert!(matches!(stream.read(&mut bytes), Ok(0) | Err(_)));
-    until("s1 responds again", || greet(api).is_ok_and(|answer| answer == "s1"));
+    until_blocking("s1 responds again", || Ok(greet(api).is_ok_and(|answer| answer == "s1"))).unwrap();
     let status = host.status().unwrap();
     assert_eq!(status.nodes.len(), 2);
     assert_eq!(status.nodes[1].cut, Some(Direction::Both));
@@ -199,8 +180,8 @@ fn the_api_follows_live_servers() {
 }
 
 fn orphans_outlive_an_agent_but_not_the_cluster() {
-    let dir = Cleanup(folder("orphan"));
-    let host = Host::create(config("orphan", &dir.0, true)).unwrap();
+    let dir = temp_dir("orphan");
+    let host = Host::create(config("orphan", dir.path(), true)).unwrap();
     let file = host.dir().join("orphan.pid");
     let mut agent = node(&host, "a1", 7001);
     agent.argv[2] = format!("orphan:{}", file.display());
@@ -208,24 +189,24 @@ fn orphans_outlive_an_agent_but_not_the_cluster() {
     assert!(host.outer_pid(pid).is_ok());
     let orphan = SocketAddr::from((host.address("a1").unwrap(), 7000));
     let alive = || host.run_in("a1", || greet(orphan)).unwrap().is_ok();
-    until("the agent's child serves", alive);
+    until_blocking("the agent's child serves", || Ok(alive())).unwrap();
     // The agent writes the file before it listens, which can be after its child does.
     let parent = SocketAddr::from((orphan.ip(), 7001));
-    until("the agent serves", || host.run_in("a1", || greet(parent)).unwrap().is_ok());
+    until_blocking("the agent serves", || Ok(host.run_in("a1", || greet(parent)).unwrap().is_ok())).unwrap();
     let inner: i32 = std::fs::read_to_string(&file).unwrap().parse().unwrap();
     let outer = host.outer_pid(inner).unwrap();
     host.kill("a1", Signal::SIGKILL).unwrap();
-    until("the child serves without its agent", alive);
+    until_blocking("the child serves without its agent", || Ok(alive())).unwrap();
     host.restart("a1").unwrap_or_default();
     host.shutdown().unwrap();
     assert_eq!(registry::started(outer), None, "nothing outlives the cluster");
 }
 
 fn killing_parent_stops_tied_cluster() {
-    let dir = Cleanup(folder("killed"));
+    let dir = temp_dir("killed");
     let mut parent = std::process::Command::new("/proc/self/exe")
         .args(["hold", "killed"])
-        .arg(&dir.0)
+        .arg(dir.path())
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
@@ -235,29 +216,29 @@ fn killing_parent_stops_tied_cluster() {
     assert!(registry::started(supervisor).is_some());
     parent.kill().unwrap();
     parent.wait().unwrap();
-    until("the supervisor is gone", || registry::started(supervisor).is_none());
+    until_blocking("the supervisor is gone", || Ok(registry::started(supervisor).is_none())).unwrap();
     assert!(cgroup_of("killed").is_dir(), "a cgroup is left");
-    let registry_folder = dir.0.join("registry");
+    let registry_folder = dir.path().join("registry");
     let _held = registry::lock(&registry_folder).unwrap();
     let swept = registry::sweep(&registry_folder).unwrap();
     assert_eq!(swept.len(), 1);
-    assert!(!cgroup_of("killed").exists() && !dir.0.join("cluster").exists());
+    assert!(!cgroup_of("killed").exists() && !dir.path().join("cluster").exists());
 }
 
 fn an_untied_cluster_is_found_by_its_directory() {
-    let dir = Cleanup(folder("untied"));
-    let made = Host::create(config("untied", &dir.0, false)).unwrap();
+    let dir = temp_dir("untied");
+    let made = Host::create(config("untied", dir.path(), false)).unwrap();
     made.spawn(node(&made, "s1", 6443)).unwrap();
-    let (cluster, registry_folder) = (made.dir().to_owned(), dir.0.join("registry"));
-    let again = Host::create(config("untied", &dir.0, false)).unwrap_err();
+    let (cluster, registry_folder) = (made.dir().to_owned(), dir.path().join("registry"));
+    let again = Host::create(config("untied", dir.path(), false)).unwrap_err();
     assert!(again.to_string().contains("is running"), "{again}");
     let api = SocketAddr::from((Ipv4Addr::LOCALHOST, made.port()));
     drop(made);
     let found = Host::open(&cluster, &registry_folder).unwrap();
-    until("s1 answers", || greet(api).is_ok_and(|answer| answer == "s1"));
+    until_blocking("s1 answers", || Ok(greet(api).is_ok_and(|answer| answer == "s1"))).unwrap();
     // A second instance can run at the same time.
-    let mut second = config("second", &dir.0, true);
-    second.dir = dir.0.join("second");
+    let mut second = config("second", dir.path(), true);
+    second.dir = dir.path().join("second");
     let second = Host::create(second).unwrap();
     assert_ne!(second.subnet(), found.subnet());
     second.shutdown().unwrap();
@@ -267,8 +248,8 @@ fn an_untied_cluster_is_found_by_its_directory() {
 
 /// A killed supervisor remains until the last process in its PID namespace is reaped. Here a tracer delays that.
 fn start_waits_for_exiting_instance() {
-    let dir = Cleanup(folder("ending"));
-    let (before, registry_folder) = (config("ending", &dir.0, false), dir.0.join("registry"));
+    let dir = temp_dir("ending");
+    let (before, registry_folder) = (config("ending", dir.path(), false), dir.path().join("registry"));
     let made = Host::create(before.clone()).unwrap();
     let traced = made.outer_pid(made.spawn(node(&made, "s1", 6443)).unwrap()).unwrap();
     // SAFETY: PTRACE_SEIZE reads and writes no memory of this process.
@@ -276,12 +257,12 @@ fn start_waits_for_exiting_instance() {
     assert_eq!(seized, 0, "trace {traced}: {}", std::io::Error::last_os_error());
     let supervisor = made.status().unwrap().pid;
     kill(Pid::from_raw(supervisor), Signal::SIGKILL).unwrap();
-    until("the supervisor stops responding", || made.status().is_err());
+    until_blocking("the supervisor stops responding", || Ok(made.status().is_err())).unwrap();
     assert!(registry::started(supervisor).is_some(), "it should be held by the process that is traced");
     drop(made);
     let starting = std::thread::spawn(move || Host::create(before));
-    until("the start has begun", || is_locked(&registry_folder));
-    until("the traced process has ended", || registry::started(traced).is_none());
+    until_blocking("the start has begun", || Ok(is_locked(&registry_folder))).unwrap();
+    until_blocking("the traced process has ended", || Ok(registry::started(traced).is_none())).unwrap();
     assert!(!starting.is_finished() && is_locked(&registry_folder), "the start should wait");
     waitpid(Pid::from_raw(traced), None).unwrap();
     let again = starting.join().unwrap().unwrap();
@@ -297,17 +278,17 @@ fn is_locked(registry: &Path) -> bool {
 }
 
 fn bad_requests_return_clear_errors() {
-    let dir = Cleanup(folder("bad"));
+    let dir = temp_dir("bad");
     let assert_rejected = |config: LocalConfig, part: &str| {
         let error = format!("{:#}", Host::create(config).unwrap_err());
         assert!(error.contains(part), "{error}");
     };
-    assert_rejected(config("Not A Name", &dir.0, true), "not a valid local cluster name");
-    let mut taken = config("bad", &dir.0, true);
+    assert_rejected(config("Not A Name", dir.path(), true), "not a valid local cluster name");
+    let mut taken = config("bad", dir.path(), true);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     taken.port = listener.local_addr().unwrap().port();
     assert_rejected(taken, "choose another port");
-    let host = Host::create(config("bad", &dir.0, true)).unwrap();
+    let host = Host::create(config("bad", dir.path(), true)).unwrap();
     let says = |result: anyhow::Result<i32>, part: &str| {
         let error = format!("{:#}", result.unwrap_err());
         assert!(error.contains(part), "{error}");

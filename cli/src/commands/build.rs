@@ -354,7 +354,8 @@ mod tests {
 
     #[test]
     fn parses_secret_flag() {
-        let path = std::env::temp_dir().join(format!("skiff-secret-{}", std::process::id()));
+        let dir = skiff_test_support::temp_dir("secret");
+        let path = dir.path().join("secret");
         std::fs::write(&path, "s").unwrap();
         let check = |text: &str, expect: Result<(&str, &str), &str>| match (secret(text), expect) {
             (Ok(got), Ok((id, content))) => assert_eq!(got, (id.to_owned(), content.as_bytes().to_vec()), "{text}"),
@@ -371,6 +372,5 @@ mod tests {
         check("id=a,src=/none", Err("/none"));
         check("id=a,env=CARGO_PKG_NAME,mode=1", Err("only id, src and env are supported"));
         check("id=NOT_SET_ANYWHERE", Err("is not set"));
-        std::fs::remove_file(path).unwrap();
     }
 }

@@ -11,11 +11,12 @@ use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType
 use skiff_cli::commands::cluster::is_ready;
 use skiff_client::Api;
 use skiff_json::json;
+use skiff_test_support::Wait;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
@@ -110,25 +111,24 @@ impl World {
         let expect: Vec<bool> = tries()
             .map(|((from, to), port, protocol)| passes(policies, &facts[from], &facts[to], port, protocol))
             .collect();
-        let begun = Instant::now();
-        loop {
+        let check = async || {
             let looks = tries().map(|((from, to), port, protocol)| {
                 let (from, to) = (&self.pods[from], (self.pods[to].ip, port));
                 async move { if protocol == "TCP" { from.reaches(to).await } else { from.is_echoed(to).await } }
             });
             let seen = join_all(looks).await.into_iter().collect::<anyhow::Result<Vec<bool>>>()?;
             if seen == expect {
-                return Ok(());
+                return Ok(true);
             }
-            if begun.elapsed() > TIMEOUT / 2 {
-                let wrong = tries().zip(seen.iter().zip(&expect)).filter(|(_, (seen, expect))| seen != expect);
-                let wrong = wrong.map(|(((from, to), port, protocol), (seen, _))| {
-                    let verb = if *seen { "reaches" } else { "does not reach" };
-                    format!("{} {verb} {} on {port}/{protocol}", self.pods[from], self.pods[to])
-                });
-                bail!("{policies:?}: {}", wrong.collect::<Vec<_>>().join("; "));
-            }
-        }
+
+            let wrong = tries().zip(seen.iter().zip(&expect)).filter(|(_, (seen, expect))| seen != expect);
+            let wrong = wrong.map(|(((from, to), port, protocol), (seen, _))| {
+                let verb = if *seen { "reaches" } else { "does not reach" };
+                format!("{} {verb} {} on {port}/{protocol}", self.pods[from], self.pods[to])
+            });
+            bail!("{policies:?}: {}", wrong.collect::<Vec<_>>().join("; "))
+        };
+        Wait::up_to(TIMEOUT / 2).until("the expected connectivity", check).await
     }
 
     fn facts<'w>(&'w self, pod: &'w Pod) -> Facts<'w> {

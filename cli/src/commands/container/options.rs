@@ -318,7 +318,8 @@ mod tests {
 
     #[test]
     fn reads_env_files_as_editors_save_them() {
-        let path = std::env::temp_dir().join(format!("skiff-env-{}", std::process::id()));
+        let dir = skiff_test_support::temp_dir("env");
+        let path = dir.path().join("env");
         let read = |text: &str| {
             std::fs::write(&path, text).unwrap();
             lines_of(&path).map_err(|error| error.to_string())
@@ -326,7 +327,6 @@ mod tests {
         assert_eq!(read("\u{feff}A=1 \r\n  # x\r\n\r\nB=\"2\"").unwrap(), ["A=1", "B=\"2\""]);
         assert_eq!(read("my name=1").unwrap(), ["my name=1"]);
         assert!(read("A=1\n=2").unwrap_err().contains(":2: write NAME=VALUE"));
-        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]

@@ -58,8 +58,8 @@ fn server_urls() {
 
 #[test]
 fn tokens_come_from_fields_files_and_plugins() {
-    let dir = std::env::temp_dir().join(format!("skiff-kubeconfig-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).unwrap();
+    let root = skiff_test_support::temp_dir("kubeconfig");
+    let dir = root.path();
     std::fs::write(dir.join("token"), b"\xff\xfef\0\r\0\n\0").unwrap();
     let check = |user: Value, expect: &str| {
         let one = only(json!({"server": "here"}), user, &dir.join("k"));
@@ -83,5 +83,4 @@ fn tokens_come_from_fields_files_and_plugins() {
     check(plugin("exit 3"), "user.exec: sh failed (exit status: 3)");
     check(plugin("echo secret"), "sh did not print an ExecCredential of v");
     check(json!({"exec": {"apiVersion": "v", "command": "./gone", "installHint": "get it"}}), "not installed\nget it");
-    std::fs::remove_dir_all(dir).unwrap();
 }
