@@ -396,3 +396,13 @@ def test_health_reports_findings_certificates_backups_and_versions(cluster, dash
     expect(findings).to_contain_text("Faulta1: it could not be queried")
     cluster["a1"].start()
     cluster.wait_for_nodes()
+
+
+def test_health_shows_a_failing_task(bench):
+    cluster = Cluster(bench, agents=0, server_flags=["--backup-interval=1s", "--backup-dir=/proc/none"])
+    wait_until("the task fails", lambda: "task backups" in cluster["s1"].skiff("status", check=False).stdout)
+
+    with Dashboard(bench, cluster.kubeconfig) as dashboard:
+        dashboard.go("health")
+        findings = dashboard.page.get_by_role("group", name="Findings")
+        expect(findings).to_contain_text(re.compile("(Warning|Fault)s1: server task backups .*/proc/none"))
