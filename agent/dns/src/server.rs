@@ -201,8 +201,8 @@ async fn serve_tcp(listener: Arc<TcpListener>, shared: Arc<Shared>) -> TaskResul
             () = shared.drain_started() => return Ok(()),
             accepted = listener.accept() => accepted,
         };
-        match tasks::report(accepted.context("accepting a DNS connection")) {
-            Some((stream, from)) => {
+        match accepted {
+            Ok((stream, from)) => {
                 // Close the connection immediately if the client is at its limit.
                 let Some(share) = shared.connection_limiter.try_acquire(from.ip()) else { continue };
                 let shared = shared.clone();
@@ -211,7 +211,10 @@ async fn serve_tcp(listener: Arc<TcpListener>, shared: Arc<Shared>) -> TaskResul
                     drop((permit, share));
                 });
             }
-            None => tokio::time::sleep(Duration::from_millis(50)).await,
+            Err(error) => {
+                tasks::report_item_error(&format!("accepting a DNS connection: {error}"));
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
         }
     }
 }

@@ -284,7 +284,6 @@ async fn accept_loop(
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                tasks::report_success();
                 // Acquired after `accept`, so that idle listeners hold no slots.
                 let Some(permit) = shared_state.limiter.acquire().await else { return Ok(()) };
                 let (shared, handler, from) = (shared_state.clone(), handler.clone(), from.ip().to_canonical());
@@ -296,7 +295,7 @@ async fn accept_loop(
                 });
             }
             Err(error) => {
-                tasks::report_error(&format!("accepting a client connection: {error}"));
+                tasks::report_item_error(&format!("accepting a client connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }

@@ -58,7 +58,8 @@ impl Listener {
         let authorizer = Arc::new(Authorizer::new(self.link.clone(), self.node.clone()));
 
         loop {
-            let Some((tcp, from)) = tasks::report(listener.accept().await.context("accepting a connection")) else {
+            let report = |error: &std::io::Error| tasks::report_item_error(&format!("accepting a connection: {error}"));
+            let Ok((tcp, from)) = listener.accept().await.inspect_err(report) else {
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };

@@ -41,7 +41,8 @@ pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, l
     let server = Arc::new(LayerServer { tls, store, link, sends: Semaphore::new(SENDS_MAX) });
     let mut open: Vec<(std::net::IpAddr, tokio::task::JoinHandle<()>)> = Vec::new();
     loop {
-        let Some((tcp, from)) = tasks::report(listener.accept().await.context("accepting a connection")) else {
+        let report = |error: &std::io::Error| tasks::report_item_error(&format!("accepting a connection: {error}"));
+        let Ok((tcp, from)) = listener.accept().await.inspect_err(report) else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
