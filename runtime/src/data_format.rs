@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn rejects_unknown_formats_without_changes() {
-        let dir = std::env::temp_dir().join(format!("skiff-format-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("format");
+        let dir = temp.path().join("dir");
         assert!(!check(&dir).unwrap() && !dir.exists());
         fs::create_dir(&dir).unwrap();
         // The leftover of a crash during an earlier attempt.
@@ -82,6 +83,5 @@ mod tests {
             assert!(error.contains(expect), "{error}");
             assert_eq!(fs::read_to_string(dir.join(FILE)).unwrap(), text);
         }
-        fs::remove_dir_all(dir).unwrap();
     }
 }

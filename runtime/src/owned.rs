@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn removes_only_abandoned_directories() {
-        let parent = std::env::temp_dir().join(format!("skiff-owned-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("owned");
+        let parent = temp.path().join("parent");
         fs::create_dir_all(parent.join("abandoned/deep")).unwrap();
         fs::write(parent.join("file"), "of an older version").unwrap();
         let clear = |path: &Path| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
@@ -118,6 +119,5 @@ mod tests {
         assert_eq!(names(), [two.path()]);
         assert!(two.try_exclusive().unwrap().is_some());
         drop(two);
-        fs::remove_dir_all(parent).unwrap();
     }
 }

@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn restricts_new_and_existing_paths() {
-        let base = std::env::temp_dir().join(format!("skiff-private-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("private");
+        let base = temp.path().join("base");
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
         let deep = base.join("a/b");
         dir(&deep).unwrap();
@@ -58,6 +59,5 @@ mod tests {
         write(&file, b"new").unwrap();
         assert_eq!((mode(&file), fs::read_to_string(&file).unwrap().as_str()), (0o600, "new"));
         assert!(dir(&file).is_err());
-        fs::remove_dir_all(base).unwrap();
     }
 }

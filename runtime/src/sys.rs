@@ -344,7 +344,8 @@ mod tests {
 
     #[test]
     fn paths_cannot_escape_the_root() {
-        let dir = std::env::temp_dir().join(format!("skiff-sys-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("sys");
+        let dir = temp.path().join("dir");
         fs::create_dir_all(dir.join("root/etc")).unwrap();
         symlink("/outside", dir.join("root/abs")).unwrap();
         symlink("../../../up", dir.join("root/etc/rel")).unwrap();
@@ -360,7 +361,6 @@ mod tests {
         check("/etc/rel", EntryKind::File, "up");
         check("../../etc/../y", EntryKind::Dir, "y");
         assert!(create_in_root(root.as_raw_fd(), Path::new("/loop/x"), EntryKind::Dir).is_err());
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

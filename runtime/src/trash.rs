@@ -116,7 +116,8 @@ mod tests {
     /// The executor has one thread, so nothing is deleted in the background before the first `await`.
     #[tokio::test]
     async fn backlog_is_bounded_and_leftovers_are_deleted() {
-        let dir = std::env::temp_dir().join(format!("skiff-trash-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("trash");
+        let dir = temp.path().join("dir");
         let (trash, tree) = (Trash::new(dir.join("trash")), dir.join("tree"));
         let waiting = || fs::read_dir(dir.join("trash")).unwrap().count();
         let discard = || {
@@ -135,6 +136,5 @@ mod tests {
         trash.discard(&tree).unwrap();
         fs::write(&tree, "a file").unwrap();
         assert_eq!(trash.discard(&tree).unwrap_err().kind(), io::ErrorKind::NotADirectory);
-        fs::remove_dir_all(dir).unwrap();
     }
 }

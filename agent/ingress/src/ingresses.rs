@@ -506,10 +506,10 @@ mod tests {
 
     #[test]
     fn hosts_do_not_multiply_with_shared_paths() {
-        let mut seed = 29_u32;
+        let mut random = skiff_test_support::Random::new(29);
         for _ in 0..3 {
-            seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            let (hosts, paths) = (1000 + (seed >> 21) as usize, 1000 + (seed & 1023) as usize);
+            let hosts = 1000 + random.index(2048);
+            let paths = 1000 + random.index(1024);
             let named = (0..hosts).map(|n| format!("h{n}.x Exact /own own"));
             let shared = (0..paths).map(|n| format!("{} Exact /{n} shared", ["-", "*.x"][n % 2]));
             let rules: Vec<_> = named.chain(shared).collect();

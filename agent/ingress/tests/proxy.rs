@@ -11,6 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
 use skiff_json::{Value, json};
+use skiff_test_support::soon;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -286,10 +287,6 @@ async fn accepts_proxy_protocol_only_from_trusted_peers() {
     stream.write_all(format!("{relayed}\r\n\r\n").as_bytes()).await.unwrap();
     let (mut asked, _) = tokio::time::timeout(Duration::from_secs(20), pod.accept()).await.unwrap().unwrap();
     assert!(head(&mut asked).await.unwrap().to_lowercase().contains("x-forwarded-for: 192.0.2.7\r\n"));
-}
-
-async fn soon<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), work).await.expect("it takes for ever")
 }
 
 /// Sends a request to a pod, and returns the client and pod sides.

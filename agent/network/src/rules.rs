@@ -626,11 +626,8 @@ mod tests {
     fn huge_services_give_bounded_rules() {
         use skiff_json::json;
         use skiff_routing::service_limits::EXTERNAL_ENTRIES_MAX;
-        let mut seed = 29_u32;
-        let mut size = || {
-            seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            [1, 20, 700, 1000][(seed >> 30) as usize]
-        };
+        let mut random = skiff_test_support::Random::new(29);
+        let mut size = || random.choose(&[1, 20, 700, 1000]);
         let addresses = |first: u32, count: u32| (0..count).map(move |n| IpAddr::V4((first + n).into()).to_string());
         for [count, named, given, ranges, pods] in
             std::iter::once([700; 5]).chain((0..8).map(|_| [0; 5].map(|_| size())))

@@ -242,11 +242,8 @@ mod tests {
 
     /// A deterministic pseudo-random generator.
     fn rng(seed: u64) -> impl FnMut(u64) -> u64 {
-        let mut state = seed.wrapping_mul(2).wrapping_add(1);
-        move |below| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) % below
-        }
+        let mut random = skiff_test_support::Random::new(seed);
+        move |end| random.below(end)
     }
 
     /// Generates an object from a small name space, so that Services collide on addresses and ports, slices change

@@ -157,11 +157,9 @@ fn blocks_and_ports_add_up_instead_of_multiplying() {
 
 #[test]
 fn huge_policies_stay_within_the_namespace_limit_and_fail_closed() {
-    let (mut seed, mut closed) = (29_u32, 0);
-    let mut size = || {
-        seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        [1, 3, 300, 1000][(seed >> 30) as usize]
-    };
+    let mut closed = 0;
+    let mut generator = skiff_test_support::Random::new(29);
+    let mut size = || generator.choose(&[1, 3, 300, 1000]);
     let random = (0..16).map(|n| sized(&n.to_string(), n % 2 == 0, [0; 4].map(|_| size())));
     let policies: Vec<_> = random.chain((16..22).map(|n| sized(&n.to_string(), false, [0, 300, 300, 0]))).collect();
     let (mut namespace, mut total) = (NamespaceEvaluator::new(policies.iter().collect()), Size::default());

@@ -33,14 +33,13 @@ mod tests {
 
     #[test]
     fn stores_last_revision_and_ignores_garbage() {
-        let dir = std::env::temp_dir().join(format!("skiff-reached-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
+        let temp = skiff_test_support::temp_dir("reached");
+        let dir = temp.path().to_owned();
         assert_eq!(read(&dir), 0);
         save(&dir, 7).unwrap();
         save(&dir, u64::MAX).unwrap();
         assert_eq!(read(&dir), u64::MAX);
         std::fs::write(file(&dir), "x").unwrap();
         assert_eq!(read(&dir), 0);
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

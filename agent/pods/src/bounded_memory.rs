@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_json::{Value, json};
+use skiff_test_support::Random;
 use skiff_volumes::KubeletDir;
 
 use crate::desired::DesiredState;
@@ -56,53 +57,52 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// A linear congruential generator.
-struct Random(u64);
-
-impl Random {
-    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        choices[(self.0 >> 33) as usize % choices.len()].clone()
-    }
-
-    /// Zero, a few or many items of one kind.
-    fn list(&mut self, kinds: &[&dyn Fn(usize) -> Value]) -> Vec<Value> {
-        (0..self.pick(&[0, 1, 26, 300])).map(self.pick(kinds)).collect()
-    }
+/// Zero, a few or many items of one kind.
+fn list(random: &mut Random, kinds: &[&dyn Fn(usize) -> Value]) -> Vec<Value> {
+    (0..random.choose(&[0, 1, 26, 300])).map(random.choose(kinds)).collect()
 }
 
 fn pod(random: &mut Random) -> Pod {
     let big = json!({"name": "big", "key": "key"});
-    let mut env = random.list(&[
-        &|n| json!({"name": format!("V{}", n + 1), "value": format!("ab$(V{n})$(V{n})")}),
-        &|_| json!({"name": "V0", "value": "a$(V0)$(V0)"}),
-        &|n| json!({"name": format!("V{n}"), "valueFrom": {"configMapKeyRef": big}}),
-        &|n| json!({"name": format!("V{n}"), "valueFrom": {"fieldRef": {"fieldPath": "metadata.annotations['a']"}}}),
-        &|n| json!({"name": format!("V{n}"), "value": "$($$é".repeat(500)}),
-    ]);
+    let mut env = list(
+        random,
+        &[
+            &|n| json!({"name": format!("V{}", n + 1), "value": format!("ab$(V{n})$(V{n})")}),
+            &|_| json!({"name": "V0", "value": "a$(V0)$(V0)"}),
+            &|n| json!({"name": format!("V{n}"), "valueFrom": {"configMapKeyRef": big}}),
+            &|n| json!({"name": format!("V{n}"), "valueFrom": {"fieldRef": {"fieldPath": "metadata.annotations['a']"}}}),
+            &|n| json!({"name": format!("V{n}"), "value": "$($$é".repeat(500)}),
+        ],
+    );
     env.extend([
         json!({"name": "BIG", "valueFrom": {"configMapKeyRef": big}}),
         json!({"name": "L", "value": "l".repeat(400_000)}),
     ]);
     let env_from =
-        random.list(&[&|n| json!({"prefix": format!("P{n}"), "configMapRef": {"name": "big"}}), &|_| json!({})]);
-    let args = random.list(&[&|_| json!("$(BIG)"), &|_| json!("$(L)".repeat(9)), &|_| json!("$(")]);
-    let mounts = random.list(&[
-        &|n| json!({"name": "v", "mountPath": format!("/{n}"), "subPathExpr": "$(BIG)"}),
-        &|n| json!({"name": "v", "mountPath": "/a".repeat(n + 1)}),
-    ]);
+        list(random, &[&|n| json!({"prefix": format!("P{n}"), "configMapRef": {"name": "big"}}), &|_| json!({})]);
+    let args = list(random, &[&|_| json!("$(BIG)"), &|_| json!("$(L)".repeat(9)), &|_| json!("$(")]);
+    let mounts = list(
+        random,
+        &[
+            &|n| json!({"name": "v", "mountPath": format!("/{n}"), "subPathExpr": "$(BIG)"}),
+            &|n| json!({"name": "v", "mountPath": "/a".repeat(n + 1)}),
+        ],
+    );
     let items = |n: usize| json!([{"path": n.to_string(), "fieldRef": {"fieldPath": "metadata.annotations"}}]);
-    let sources = random.list(&[
-        &|n| json!({"configMap": {"name": "big", "items": [{"key": "key", "path": n.to_string()}]}}),
-        &|n| json!({"downwardAPI": {"items": [{"path": n.to_string(), "fieldRef": {"fieldPath": "metadata.annotations['a']"}}]}}),
-        &|n| json!({"downwardAPI": {"items": if n == 0 { items(n) } else { json!([]) }}}),
-    ]);
-    let mut volumes = random.list(&[&|n| json!({"name": format!("v{n}"), "configMap": {"name": "big"}})]);
+    let sources = list(
+        random,
+        &[
+            &|n| json!({"configMap": {"name": "big", "items": [{"key": "key", "path": n.to_string()}]}}),
+            &|n| json!({"downwardAPI": {"items": [{"path": n.to_string(), "fieldRef": {"fieldPath": "metadata.annotations['a']"}}]}}),
+            &|n| json!({"downwardAPI": {"items": if n == 0 { items(n) } else { json!([]) }}}),
+        ],
+    );
+    let mut volumes = list(random, &[&|n| json!({"name": format!("v{n}"), "configMap": {"name": "big"}})]);
     volumes.push(json!({"name": "v", "projected": {"sources": sources}}));
-    let amount = random.pick(&["0", "1", "-1", "9223372036854775807", "1e100", "junk"]);
+    let amount = random.choose(&["0", "1", "-1", "9223372036854775807", "1e100", "junk"]);
     let container = json!({"name": "c", "command": ["sh"], "args": args, "env": env, "envFrom": env_from, "volumeMounts": mounts,
         "readinessProbe": {"exec": {"command": args}}, "resources": {"limits": {"cpu": amount, "memory": amount}}});
-    let spec = json!({"containers": [container], "volumes": volumes, "hostnameOverride": "é".repeat(random.pick(&[0, 32, 999]))});
+    let spec = json!({"containers": [container], "volumes": volumes, "hostnameOverride": "é".repeat(random.choose(&[0, 32, 999]))});
     skiff_json::from_value(
         json!({"metadata": {"namespace": "n", "annotations": {"a": "a".repeat(250_000)}}, "spec": spec}),
     )
@@ -151,7 +151,7 @@ fn odd_and_huge_specs_take_bounded_memory() {
     desired.config_maps.insert(("n".into(), "big".into()), Arc::new(map));
     let mut outcomes = [0; 2];
     for seed in 0..if std::env::var_os("SKIFF_LONG").is_some() { 5000 } else { 60 } {
-        let pod = pod(&mut Random(seed));
+        let pod = pod(&mut Random::new(seed));
         ALLOCATED.set((0, 0));
         outcomes[usize::from(translate(&pod, &desired))] += 1;
         let (_, peak) = ALLOCATED.get();

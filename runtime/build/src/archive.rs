@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn detects_archives_by_content() {
-        let dir = std::env::temp_dir().join(format!("skiff-archive-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("archive");
+        let dir = temp.path().join("dir");
         fs::create_dir_all(dir.join("into")).unwrap();
         let check = |bytes: &[u8], expect: bool| {
             fs::write(dir.join("file"), bytes).unwrap();
@@ -95,6 +96,5 @@ mod tests {
         check(b"\x1f\x8b no gzip", false);
         check(b"\xfd7zXZ\0 no xz", false);
         check(b"BZh no bzip2", false);
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -252,7 +252,8 @@ mod tests {
 
     #[test]
     fn invalidates_stale_entries() {
-        let dir = std::env::temp_dir().join(format!("skiff-cache-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("cache");
+        let dir = temp.path().join("dir");
         let (cache, store) =
             (Cache::open(&dir.join("cache")).unwrap(), ImageStore::open(&dir.join("images"), &[]).unwrap());
         let digest = skiff_runtime::image::Digest::of(b"x");
@@ -270,6 +271,5 @@ mod tests {
         assert_eq!(cache.get("other", &store), None);
         assert_eq!(cache.prune(Duration::from_secs(60)).unwrap(), [gone]);
         assert_eq!(cache.prune(Duration::ZERO).unwrap(), []);
-        fs::remove_dir_all(dir).unwrap();
     }
 }

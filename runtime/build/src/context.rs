@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn dockerfile_ignore_file_takes_precedence() {
-        let dir = std::env::temp_dir().join(format!("skiff-context-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temp = skiff_test_support::temp_dir("context");
+        let dir = temp.path().to_owned();
         for (name, text) in [("Dockerfile", "FROM a"), ("x.Dockerfile", "FROM b"), ("one", ""), ("two", "")] {
             fs::write(dir.join(name), text).unwrap();
         }
@@ -158,12 +158,12 @@ mod tests {
         assert!(why(&dir.join("none"), None).contains("open the context"));
         assert!(why(&dir.join("one"), None).contains("not a directory"));
         assert!(why(&dir, Some(&dir.join("none"))).contains("name another with -f"));
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn links_do_not_leave_the_context() {
-        let top = std::env::temp_dir().join(format!("skiff-context-links-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("context-links");
+        let top = temp.path().join("top");
         let dir = top.join("context");
         fs::create_dir_all(&dir).unwrap();
         fs::write(top.join("outside"), "FROM a").unwrap();
@@ -177,6 +177,5 @@ mod tests {
         assert_eq!(opens(&top.join("outside")), [false; 2]);
         assert_eq!(opens(Path::new("inside")), [true; 2]);
         assert!(BuildContext::open(&dir, Some(&dir.join("../outside")), &top).is_ok(), "-f may name any file");
-        fs::remove_dir_all(top).unwrap();
     }
 }

@@ -95,8 +95,8 @@ mod tests {
 
     #[test]
     fn detects_changed_file() {
-        let dir = std::env::temp_dir().join(format!("skiff-digests-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temp = skiff_test_support::temp_dir("digests");
+        let dir = temp.path().to_owned();
         let (path, store) = (dir.join("a"), dir.join("digests"));
         fs::write(&path, "a").unwrap();
         let read = |path: &Path| fs::metadata(path).unwrap();
@@ -118,6 +118,5 @@ mod tests {
         // Unused entries are dropped.
         DigestCache::open(&store).save().unwrap();
         assert_eq!(DigestCache::open(&store).get(&read(&old)), None);
-        fs::remove_dir_all(dir).unwrap();
     }
 }

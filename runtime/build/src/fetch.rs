@@ -138,8 +138,8 @@ mod tests {
                 let _ = stream.write_all(answer.as_bytes()).await;
             }
         });
-        let dir = std::env::temp_dir().join(format!("skiff-fetch-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temp = skiff_test_support::temp_dir("fetch");
+        let dir = temp.path().to_owned();
         let right = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(fetch(&format!("http://{address}/a.txt"), Some(right), &dir).await.unwrap(), "a.txt");
         let metadata = fs::metadata(dir.join("a.txt")).unwrap();
@@ -153,6 +153,5 @@ mod tests {
             let reason = fetch(&format!("http://{address}/{path}"), checksum, &dir).await.unwrap_err().message;
             assert!(reason.contains(expect), "{reason}");
         }
-        fs::remove_dir_all(dir).unwrap();
     }
 }

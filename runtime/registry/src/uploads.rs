@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn one_namespace_cannot_take_all_uploads() {
-        let dir = std::env::temp_dir().join(format!("skiff-upload-shares-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("upload-shares");
+        let dir = temp.path().join("dir");
         let (store, uploads) = (ImageStore::open(&dir, &[]).unwrap(), Uploads::default());
         let begin = |path: &str| {
             uploads.begin(&format!("{LOCAL_REGISTRY}/{path}"), store.upload().unwrap(), Instant::now()).ok()
@@ -199,6 +200,5 @@ mod tests {
         assert!(begin("b/web").is_some() && begin("web").is_some());
         uploads.end(&ids[0]);
         assert!(begin("a/web").is_some());
-        std::fs::remove_dir_all(dir).unwrap();
     }
 }

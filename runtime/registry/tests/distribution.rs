@@ -12,7 +12,6 @@ use skiff_registry::{Body, NameEntry, NameStore, PendingBlobs, Registry, Reposit
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::{Digest, ImageName};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
@@ -37,18 +36,12 @@ impl NameStore for MemoryNames {
 }
 
 struct TestRegistry {
-    dir: PathBuf,
+    dir: skiff_test_support::TempDir,
     store: ImageStore,
     names: MemoryNames,
     held: PendingBlobs,
     registry: Registry<MemoryNames>,
     upload: String,
-}
-
-impl Drop for TestRegistry {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
-    }
 }
 
 /// A received response.
@@ -63,8 +56,8 @@ type Row<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, &'a str);
 
 impl TestRegistry {
     fn new(name: &str) -> TestRegistry {
-        let dir = std::env::temp_dir().join(format!("skiff-distribution-{name}-{}", std::process::id()));
-        let store = ImageStore::open(&dir, &[]).unwrap();
+        let dir = skiff_test_support::temp_dir(name);
+        let store = ImageStore::open(dir.path(), &[]).unwrap();
         let (names, held) = (MemoryNames::default(), PendingBlobs::default());
         let registry = Registry::new(store.clone(), names.clone(), held.clone());
         TestRegistry { dir, store, names, held, registry, upload: String::new() }
@@ -245,9 +238,9 @@ async fn resumes_interrupted_upload() {
 async fn removes_abandoned_uploads() {
     let mut world = TestRegistry::new("half");
     let files = |world: &TestRegistry| {
-        let own = std::fs::read_dir(world.dir.join("tmp")).unwrap().flatten();
+        let own = std::fs::read_dir(world.dir.path().join("tmp")).unwrap().flatten();
         let under_way: usize = own.map(|dir| std::fs::read_dir(dir.path()).unwrap().count()).sum();
-        (under_way, std::fs::read_dir(world.dir.join("blobs/sha256")).unwrap().count())
+        (under_way, std::fs::read_dir(world.dir.path().join("blobs/sha256")).unwrap().count())
     };
     world.check("POST /v2/a/blobs/uploads/", NONE, "", "202").await;
     world.check("PATCH {upload}", NONE, "half", "202").await;

@@ -454,7 +454,8 @@ mod tests {
 
     #[test]
     fn resize_replaces_previous_limits() {
-        let dir = std::env::temp_dir().join(format!("skiff-cgroup-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("cgroup");
+        let dir = temp.path().join("dir");
         let files = [
             ("", &["cpu.weight", "cpu.max", "memory.max", "memory.high", "memory.oom.group", "memory.swap.max"][..]),
             ("cpu", &["cpu.shares", "cpu.cfs_period_us", "cpu.cfs_quota_us"]),

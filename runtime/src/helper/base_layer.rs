@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn has_only_the_mount_points_in_use() {
-        let layers = std::env::temp_dir().join(format!("skiff-base-layer-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("base-layer");
+        let layers = temp.path().join("layers");
         let mount =
             |source: &str, target: &str| Mount { source: source.into(), target: target.into(), ..Mount::default() };
         let token = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -61,6 +62,5 @@ mod tests {
         check(&[mount("/proc/version", "/etc/hosts"), mount("/proc", token)], [true; 3]);
         check(&[mount("/proc/version", "/etc/hostname")], [true, false, false]);
         check(&[mount("/proc", "/etc/hosts"), mount("/proc/version", token)], [false; 3]);
-        fs::remove_dir_all(layers).unwrap();
     }
 }

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn lines_parts_and_rotation() {
-        let dir = std::env::temp_dir().join(format!("skiff-log-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("log");
+        let dir = temp.path().join("dir");
         let path = dir.join("0.log");
         let spec = LogSpec { path: path.clone(), max_bytes: 200, max_files: 2 };
         let mut log = Log::open(&spec).unwrap();
@@ -149,6 +150,5 @@ mod tests {
         assert_eq!(parts, ["stdout P ", "stdout P "]);
         log.drain(Stream::Stdout, &mut b"again\n".to_vec(), false).unwrap();
         assert!(!dir.join("0.log.2").exists());
-        fs::remove_dir_all(dir).unwrap();
     }
 }

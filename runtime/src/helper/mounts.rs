@@ -425,7 +425,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn mount_point_is_resolved_once() {
-        let dir = std::env::temp_dir().join(format!("skiff-mounts-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("mounts");
+        let dir = temp.path().join("dir");
         for name in ["root/a/m", "root/decoy/m", "source"] {
             fs::create_dir_all(dir.join(name)).unwrap();
         }
@@ -453,7 +454,6 @@ mod tests {
             }
         };
         let result = std::thread::spawn(work).join();
-        fs::remove_dir_all(dir).unwrap();
         assert!(result.is_ok());
     }
 

@@ -146,9 +146,9 @@ mod tests {
 
     #[test]
     fn ranges_are_exclusive() {
-        let ranges = std::env::temp_dir().join(format!("skiff-ranges-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("ranges");
+        let ranges = temp.path().join("ranges");
         let taken = ["a", "a", "a", "b"].map(|pod| reserve_range(&ranges, pod));
-        fs::remove_file(ranges).unwrap();
         let mut roots = taken.map(|taken| taken.unwrap().0);
         roots.sort_unstable();
         assert!(roots[0] >= FIRST_ID && roots.windows(2).all(|two| two[0] + IDS <= two[1]), "{roots:?}");

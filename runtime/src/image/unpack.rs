@@ -364,7 +364,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn confines_layers_and_converts_whiteouts() {
-        let dir = std::env::temp_dir().join(format!("skiff-unpack-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("unpack");
+        let dir = temp.path().join("dir");
         let target = dir.join("layer");
         fs::create_dir_all(&target).unwrap();
         let tar = tar_of(&[
@@ -387,13 +388,13 @@ mod tests {
         let whiteout = fs::symlink_metadata(target.join("etc/gone")).unwrap();
         assert!(whiteout.file_type().is_char_device() && whiteout.rdev() == 0);
         assert_eq!(fs::read_to_string(target.join("twice")).unwrap(), "two");
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     #[ignore = "needs root"]
     fn rejects_malicious_names() {
-        let dir = std::env::temp_dir().join(format!("skiff-hostile-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("hostile");
+        let dir = temp.path().join("dir");
         let target = dir.join("layer");
         fs::create_dir_all(dir.join("beside")).unwrap();
         let check = |entries: &[(&str, EntryType, &str)], fits: bool| {
@@ -411,7 +412,6 @@ mod tests {
         check(&[("l", EntryType::Symlink, ".."), ("l/.wh.beside", EntryType::Regular, "")], true);
         check(&[("h", EntryType::Link, "../beside")], false);
         check(&[("l", EntryType::Symlink, "/"), ("h", EntryType::Link, "l/../../beside")], false);
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
@@ -437,8 +437,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn a_file_capability_with_a_line_feed_is_kept() {
-        let dir = std::env::temp_dir().join(format!("skiff-xattr-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temp = skiff_test_support::temp_dir("xattr");
+        let dir = temp.path().to_owned();
         // CAP_DAC_OVERRIDE and CAP_FOWNER.
         let value = [[1, 0, 0, 2], [0x0a, 0, 0, 0], [0; 4], [0; 4], [0; 4]].concat();
         let mut builder = tar::Builder::new(Vec::new());
@@ -446,7 +446,6 @@ mod tests {
         let files = tar_of(&[("with", EntryType::Regular, "x"), ("without", EntryType::Regular, "x")]);
         unpack(&[&builder.get_ref()[..], &files[..]].concat()[..], &dir).unwrap();
         let stored = ["with", "without"].map(|name| sys::attribute(&dir.join(name), c"security.capability"));
-        fs::remove_dir_all(dir).unwrap();
         assert_eq!(stored, [Some(value), None]);
     }
 }

@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn uploads_blob_in_chunks() {
-        let dir = std::env::temp_dir().join(format!("skiff-upload-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("upload");
+        let dir = temp.path().join("dir");
         let store = ImageStore::open(&dir, &[]).unwrap();
         let left = || {
             fs::read_dir(dir.join("tmp"))
@@ -109,6 +110,5 @@ mod tests {
         drop(begin());
         assert_eq!(left(), 0, "unfinished uploads are removed");
         drop(store);
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -28,7 +28,8 @@ pub type Test = (&'static str, fn() -> Result<(), Failed>);
 pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<(), Failed> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    let dir = std::env::temp_dir().join(format!("skiff-runtime-{}-{number}", std::process::id()));
+    let temp = skiff_test_support::temp_dir("runtime");
+    let dir = temp.path().to_owned();
     let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let config = RuntimeConfig {
         state_dir: dir.join("state"),
@@ -43,7 +44,6 @@ pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> R
         test(&fixture).await
     });
     let swept = Runtime::sweep(&dir.join("state"));
-    let _ = std::fs::remove_dir_all(&dir);
     result?;
     swept.map_err(Failed::from)
 }

@@ -166,11 +166,12 @@ async fn backend_reconnects_after_ca_or_key_change() {
 async fn trusts_system_roots_when_policy_requests() {
     const FILE: &str = "SKIFF_TEST_AUTHORITIES";
     let Ok(file) = std::env::var(FILE) else {
-        let file = format!("{}/authorities-{}.pem", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+        let temp = skiff_test_support::temp_dir("roots");
+        let file = temp.path().join("authorities.pem");
         let mut again = std::process::Command::new(std::env::current_exe().unwrap());
         let output = again.arg("trusts_system_roots").env(FILE, &file).env("SSL_CERT_FILE", &file).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout);
-        return assert!(std::fs::remove_file(file).is_ok() && output.status.success(), "{said}");
+        return assert!(file.exists() && output.status.success(), "{said}");
     };
     let own = TestCa::new("own");
     std::fs::write(file, own.0.pem()).unwrap();

@@ -11,7 +11,7 @@ use skiff_netlink::netns;
 use skiff_network::encrypted::UDP_PORT;
 use skiff_network::{Network, Overlay, Peer, Protocol};
 
-use crate::nodes::{Node, config, of_families, pair, peer, pod, request, serve, sh, two_nodes, until};
+use crate::nodes::{Node, of_families, pair, peer, pod, request, serve, sh, two_nodes, until};
 use crate::{SERVICE, SERVICE6, service};
 
 const SECRET: &str = "attack-at-dawn";
@@ -76,8 +76,7 @@ async fn never_sends_plaintext_between_nodes() {
     let mut again = None;
     for _ in 0..600 {
         shout();
-        again =
-            netns::inside_file(&namespace, || Network::start(config("sealed", 1, Overlay::Wireguard)).ok()).unwrap();
+        again = netns::inside_file(&namespace, || Network::start(one.config.clone()).ok()).unwrap();
         if again.is_some() {
             break;
         }

@@ -9,7 +9,7 @@ use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_
 use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort};
 use skiff_network::{Network, Overlay, PodNetworkOptions, Protocol, ServiceState};
 
-use crate::nodes::{TestPod, config, of_families, pod, pod_with_options, request, serve, two_nodes};
+use crate::nodes::{TestPod, of_families, pod, pod_with_options, request, serve, two_nodes};
 use crate::{SERVICE, service};
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn affinity_survives_a_restart_and_expires() {
         |ip, first: u16| (0..16).map(|n| request(&client.namespace, (ip, first + n)).unwrap()).collect::<Vec<_>>();
     one.network.set_services(services(100)).await.unwrap();
     let mut chosen = round(SERVICE, 80);
-    let restart = || Network::start(config("expiry", 1, Overlay::Auto)).unwrap();
+    let restart = || Network::start(one.config.clone()).unwrap();
     let network = netns::inside_file(&one.namespace, restart).unwrap();
     network.set_services(services(1)).await.unwrap();
     assert_eq!(round(one.ip, 30_000), chosen);

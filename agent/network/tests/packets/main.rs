@@ -20,7 +20,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodes::{TestPod, config, of_families, open, path_of, pod, request, serve, two_nodes};
+use nodes::{TestPod, of_families, open, path_of, pod, request, serve, two_nodes};
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Route, Rt};
 use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort, ServiceState};
@@ -156,8 +156,7 @@ async fn restart_recovers_pods_and_rules() {
     one.network.set_services(service(&[a.ip], Protocol::Tcp, None, None)).await.unwrap();
     assert_eq!(request(&two.namespace, (one.ip, 8081)).unwrap(), format!("a {}", two.ip));
 
-    let again =
-        netns::inside_file(&one.namespace, || Network::start(config("restart", 1, Overlay::Auto)).unwrap()).unwrap();
+    let again = netns::inside_file(&one.namespace, || Network::start(one.config.clone()).unwrap()).unwrap();
     assert_eq!(
         again.pods().into_iter().map(|pod| (pod.uid, pod.ips[0])).collect::<Vec<_>>(),
         [("pod-a".to_owned(), a.ip)]

@@ -18,19 +18,9 @@ pub struct Node {
     pub namespace: File,
     pub network: Network,
     pub ip: IpAddr,
-    _state: StateDir,
-}
-
-struct StateDir(PathBuf);
-
-impl Drop for StateDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-fn state_dir(test: &str, node: u8) -> PathBuf {
-    std::env::temp_dir().join(format!("skiff-network-{}-{test}-{node}", std::process::id()))
+    /// Starts the node's network again.
+    pub config: Config,
+    _state: skiff_test_support::TempDir,
 }
 
 /// Addresses of node `n`, for `4` and `6` in `families`, in that order.
@@ -48,14 +38,14 @@ fn ranges(families: &str, n: u8) -> Vec<Ranges> {
 }
 
 /// With both families, IPv4 first.
-pub fn config(test: &str, n: u8, overlay: Overlay) -> Config {
+fn config(state_dir: PathBuf, n: u8, overlay: Overlay) -> Config {
     Config {
         node: format!("n{n}"),
         ranges: ranges("46", n),
         node_ips: node_ips("46", n),
         mtu: None,
         dns_ip: Some(IpAddr::from([10, 43, 0, 10])),
-        state_dir: state_dir(test, n),
+        state_dir,
         overlay,
         extra_cidrs: vec![],
         plugins: false,
@@ -84,13 +74,9 @@ pub fn sh(namespace: &File, line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Retries until the condition is true, without sleeping between attempts.
+/// Retries until the condition is true, and panics on a timeout.
 pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = std::time::Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    skiff_test_support::until_blocking(what, || Ok(condition())).unwrap();
 }
 
 /// Two nodes on one link, configured as each other's peers.
@@ -109,7 +95,12 @@ pub async fn of_families(test: &str, overlay: Overlay, machines: &str, pods: &st
     .unwrap();
     let mut nodes = Vec::new();
     for (n, namespace) in (1u8..).zip(spaces) {
-        let config = Config { node_ips: node_ips(machines, n), ranges: ranges(pods, n), ..config(test, n, overlay) };
+        let state = skiff_test_support::temp_dir(test);
+        let config = Config {
+            node_ips: node_ips(machines, n),
+            ranges: ranges(pods, n),
+            ..config(state.path().to_owned(), n, overlay)
+        };
         let first = config.ranges[0].pods;
         let ip = config.node_ips.iter().copied().find(|ip| first.is_of_family(*ip)).or(first.nth(1)).unwrap();
         let network = netns::inside_file(&namespace, || {
@@ -120,10 +111,10 @@ pub async fn of_families(test: &str, overlay: Overlay, machines: &str, pods: &st
             for ip in &config.node_ips {
                 rt.add_address(Address { index, ip: *ip, prefix: 24, scope: 0 }).unwrap();
             }
-            Network::start(config).unwrap()
+            Network::start(config.clone()).unwrap()
         })
         .unwrap();
-        nodes.push(Node { namespace, network, ip, _state: StateDir(state_dir(test, n)) });
+        nodes.push(Node { namespace, network, ip, config, _state: state });
     }
     for (n, node) in (1u8..).zip(&nodes) {
         if overlay == Overlay::Wireguard {

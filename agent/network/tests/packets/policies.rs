@@ -13,7 +13,7 @@ use skiff_network::policies::allowed::{AllowList, AllowRule, Peers, Ports, joine
 use skiff_network::policies::state::{Isolation, Member, Policies};
 use skiff_network::{Network, Overlay, Protocol};
 
-use crate::nodes::{TestPod, config, open, path_of, pod, request, serve, two_nodes};
+use crate::nodes::{TestPod, open, path_of, pod, request, serve, two_nodes};
 use crate::{SERVICE, service};
 
 /// Allowed traffic gets a response within a few milliseconds; dropped traffic gets none.
@@ -213,8 +213,7 @@ async fn denies_traffic_until_policies_are_known() {
     one.network.set_policies(policies(closed.clone(), &[])).await.unwrap();
     assert!(!tcp(&b.namespace, (a.ip, 80)));
 
-    let again =
-        netns::inside_file(&one.namespace, || Network::start(config("closed", 1, Overlay::Auto)).unwrap()).unwrap();
+    let again = netns::inside_file(&one.namespace, || Network::start(one.config.clone()).unwrap()).unwrap();
     assert!(!tcp(&b.namespace, (a.ip, 80)) && tcp(&a.namespace, (b.ip, 80)), "the existing policy stays in effect");
     let namespace = Arc::new(netns::create().unwrap());
     let ip = again.attach("pod-c", &path_of(&namespace), Default::default()).await.unwrap()[0];

@@ -8,7 +8,7 @@ use skiff_netlink::netns;
 use skiff_network::policies::state::Isolation;
 use skiff_network::{Network, Overlay, Protocol};
 
-use crate::nodes::{config, pod, request, serve, sh, two_nodes, until};
+use crate::nodes::{pod, request, serve, sh, two_nodes, until};
 use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service};
 
@@ -69,7 +69,7 @@ async fn tables_flushed_while_stopped_return_without_a_server() {
     one.network.set_services(service(&[web.ip], Protocol::Tcp, None, None)).await.unwrap();
     one.network.set_policies(policies(Isolation { ingress: allowed(&[]), egress: None }, &[])).await.unwrap();
     one.network.start_repairs(drop).unwrap();
-    let config = config("flushed", 1, Overlay::Auto);
+    let config = one.config.clone();
     until("the tables are saved", || config.state_dir.join("skiff.ip6.netlink").exists());
     drop(one.network);
     sh(&one.namespace, "nft flush ruleset");

@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn the_copy_is_the_volume_at_the_pause() {
-        let base = std::env::temp_dir().join(format!("skiff-volume-archive-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("volume-archive");
+        let base = temp.path().join("base");
         let (volume, archive) = (base.join("volume"), base.join("archive"));
         std::fs::create_dir_all(&volume).unwrap();
         let long = "n".repeat(200);
@@ -180,6 +181,5 @@ mod tests {
         let restored = unpack(&archive, &base.join("out")).unwrap();
         assert_eq!(sh(&restored, list), expected);
         assert_eq!(sh(&base, "cat host/key; grep -c secret archive || true"), "secret\n0\n");
-        std::fs::remove_dir_all(base).unwrap();
     }
 }

@@ -53,13 +53,13 @@ mod tests {
 
     #[test]
     fn a_shorter_record_replaces_a_longer_one() {
-        let dir = std::env::temp_dir().join(format!("skiff-record-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("record");
+        let dir = temp.path().join("dir");
         for length in [9000, 5000, 10, 0, 20] {
             let status = PodStatus { message: Some("x".repeat(length)), ..PodStatus::default() };
             let record = PodRecord { pod: Pod::default(), observed: ObservedPod::default(), status };
             record.save(&dir).unwrap();
             assert_eq!(PodRecord::load(&dir), Some(record));
         }
-        fs::remove_dir_all(dir).unwrap();
     }
 }

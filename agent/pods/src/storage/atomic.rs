@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn replaces_files_atomically() {
-        let dir = std::env::temp_dir().join(format!("skiff-atomic-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temp = skiff_test_support::temp_dir("atomic");
+        let dir = temp.path().to_owned();
         let files = |pairs: &[(&'static str, &'static str)]| -> Files<'static> {
             pairs
                 .iter()
@@ -168,16 +168,15 @@ mod tests {
         assert_eq!(fs::read_to_string(dir.join("e")).unwrap(), "4");
         assert!(!dir.join("d").exists());
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 4, "..data, its directory, a, e");
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn huge_file_is_not_fully_read() {
-        let path = std::env::temp_dir().join(format!("skiff-atomic-sparse-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("atomic-sparse");
+        let path = temp.path().join("path");
         fs::write(&path, "text").unwrap();
         assert!(has_content(&path, b"text"));
         fs::File::options().write(true).open(&path).unwrap().set_len(1 << 40).unwrap();
         assert!(!has_content(&path, b"text"));
-        fs::remove_file(path).unwrap();
     }
 }

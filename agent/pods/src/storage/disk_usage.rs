@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn counts_allocated_data_once() {
-        let dir = std::env::temp_dir().join(format!("skiff-usage-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+        let temp = skiff_test_support::temp_dir("usage");
+        let dir = temp.path().join("dir");
         fs::create_dir_all(dir.join("a")).unwrap();
         let empty = disk_usage(&dir);
         let check = |what: &str, least: u64, inodes: u64| {
@@ -90,6 +90,5 @@ mod tests {
         }
         fs::write(reach(&deep, Path::new("file")), vec![1; 1 << 20]).unwrap();
         check("a file nested deeper than the path length limit", 2 << 20, 34);
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -260,7 +260,8 @@ mod tests {
 
     #[test]
     fn a_missing_volume_is_recreated_only_on_request() {
-        let base = std::env::temp_dir().join(format!("skiff-local-volumes-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("local-volumes");
+        let base = temp.path().join("base");
         let volumes = LocalVolumes::new(&base.join("volumes"));
         fs::create_dir_all(base.join("volumes/older")).unwrap();
         volumes.record_existing().unwrap();
@@ -282,6 +283,5 @@ mod tests {
         fs::rename(base.join("volumes/new"), base.join("moved")).unwrap();
         fs::create_dir(base.join("volumes/new")).unwrap();
         assert_eq!(volumes.missing().unwrap(), ["new", "older"]);
-        fs::remove_dir_all(base).unwrap();
     }
 }

@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn creates_mount_points_only_inside_volume() {
-        let dir = std::env::temp_dir().join(format!("skiff-mount-points-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("mount-points");
+        let dir = temp.path().join("dir");
         let volume = dir.join("volume");
         fs::create_dir_all(volume.join("..data/own")).unwrap();
         std::os::unix::fs::symlink("..data/own", volume.join("own")).unwrap();
@@ -106,6 +107,5 @@ mod tests {
         check("..data/out/escaped", EntryKind::File, Some("escaped"));
         assert!(!volume.join("own/b").exists());
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing beside the volume");
-        fs::remove_dir_all(dir).unwrap();
     }
 }

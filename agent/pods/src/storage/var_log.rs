@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn moves_old_logs_and_removes_only_its_own() {
-        let dir = std::env::temp_dir().join(format!("skiff-var-log-{}", std::process::id()));
+        let temp = skiff_test_support::temp_dir("var-log");
+        let dir = temp.path().join("dir");
         let (var_log, own) = (VarLog::Host(dir.join("log")), dir.join("logs/shop_web_uid"));
         var_log.create().unwrap();
         fs::create_dir_all(own.join("main")).unwrap();
@@ -169,7 +170,6 @@ mod tests {
         var_log.remove(&own, |dir| fs::remove_dir_all(dir)).unwrap();
         let count = |name: &str| fs::read_dir(dir.join(name)).unwrap().count();
         assert_eq!((count("logs"), count("log/pods"), count("log/containers"), foreign.is_symlink()), (0, 0, 1, true));
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

@@ -312,12 +312,6 @@ async fn wait(watcher: Option<&Watcher>) {
 mod tests {
     use super::*;
 
-    fn directory(name: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("skiff-logs-{name}-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     async fn text(mut receiver: mpsc::Receiver<io::Result<Bytes>>) -> String {
         let mut text = String::new();
         while let Some(chunk) = receiver.recv().await {
@@ -328,7 +322,8 @@ mod tests {
 
     #[tokio::test]
     async fn parts_of_a_log() {
-        let dir = directory("parts");
+        let temp = skiff_test_support::temp_dir("logs");
+        let dir = temp.path();
         let path = dir.join("0.log");
         fs::write(
             dir.join("0.log.1"),
@@ -351,13 +346,13 @@ mod tests {
         let stamped = "2026-01-01T00:00:02.000000000Z three\n2026-01-01T00:00:03.000000000Z \n";
         check(LogRange { timestamps: true, tail_lines: Some(3), ..all() }, stamped).await;
         check(LogRange { follow: true, tail_lines: Some(1), ..all() }, "\n").await;
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[tokio::test]
     async fn following_through_a_rotation() {
         use std::sync::atomic::{AtomicBool, Ordering};
-        let dir = directory("follow");
+        let temp = skiff_test_support::temp_dir("logs");
+        let dir = temp.path();
         let path = dir.join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
         fs::write(&path, line("a")).unwrap();
@@ -372,13 +367,13 @@ mod tests {
         assert_eq!(&receiver.recv().await.unwrap().unwrap()[..], b"b\n");
         is_live.store(false, Ordering::Relaxed);
         assert!(receiver.recv().await.is_none());
-        fs::remove_dir_all(dir).unwrap();
     }
 
     /// The reader is slower than the writer, so the log rotates several times between reads.
     #[tokio::test]
     async fn following_through_many_rotations() {
-        let dir = directory("many");
+        let temp = skiff_test_support::temp_dir("logs");
+        let dir = temp.path();
         let path = dir.join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
         fs::write(&path, line("a")).unwrap();
@@ -395,22 +390,22 @@ mod tests {
             fs::write(&path, line(text)).unwrap();
         }
         assert_eq!(text(receiver).await, "b\nc\nd\n");
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[tokio::test]
     async fn rejects_unterminated_oversized_entry() {
-        let dir = directory("endless");
+        let temp = skiff_test_support::temp_dir("logs");
+        let dir = temp.path();
         let path = dir.join("0.log");
         fs::write(&path, vec![b'x'; 2 * ENTRY_BYTES_MAX]).unwrap();
         let mut receiver = stream(path, LogRange::default(), || false);
         assert!(receiver.recv().await.unwrap().is_err());
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn messages() {
-        let dir = directory("messages");
+        let temp = skiff_test_support::temp_dir("logs");
+        let dir = temp.path();
         let (message, log) = (dir.join("m"), dir.join("l"));
         fs::write(&log, "2026-01-01T00:00:00.000000000Z stdout F boom\n").unwrap();
         assert_eq!(termination_message(&message, None), "");
@@ -422,6 +417,5 @@ mod tests {
         large.set_len(1 << 40).unwrap();
         std::os::unix::fs::FileExt::write_at(&large, b"end", (1 << 40) - 3).unwrap();
         assert!(termination_message(&message, None).ends_with("end"));
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -54,14 +54,7 @@ fn evicts_pod_over_storage_limit() -> Result<(), Failed> {
         equal(node.status("p").reason.as_deref(), Some("Evicted"))?;
         node.assert_event("Evicted", "Usage of EmptyDir volume \"data\" exceeds the limit \"1Mi\"")?;
         let volumes = node.dir.join("pods/uid-p/volumes");
-        let mut looks = 0;
-        while volumes.exists() {
-            looks += 1;
-            if looks > 1000 {
-                return Err("its files are still there".into());
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
+        skiff_test_support::until("the removal of its files", || async { Ok(!volumes.exists()) }).await?;
         Ok(())
     })
 }

@@ -120,7 +120,8 @@ pub type Test = (&'static str, fn() -> Result<(), Failed>);
 pub fn with(test: impl AsyncFnOnce(&mut Node) -> Result<(), Failed>) -> Result<(), Failed> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    let dir = std::env::temp_dir().join(format!("skiff-pods-{}-{number}", std::process::id()));
+    let temp = skiff_test_support::temp_dir("pods");
+    let dir = temp.path().to_owned();
     let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = executor.block_on(async {
         let mut node = Node::open(&dir, &format!("skiff-test-{}-{number}", std::process::id())).await?;
@@ -128,7 +129,6 @@ pub fn with(test: impl AsyncFnOnce(&mut Node) -> Result<(), Failed>) -> Result<(
     });
     drop(executor);
     let swept = Runtime::sweep(&dir.join("state"));
-    let _ = std::fs::remove_dir_all(&dir);
     result?;
     swept.map_err(Failed::from)
 }
@@ -277,14 +277,12 @@ impl Node {
 
     /// Waits until a running container's log equals `expect`.
     pub async fn until_log(&self, name: &str, container: &str, expect: &str) -> Result<(), Failed> {
-        let started = std::time::Instant::now();
-        loop {
-            let log = self.log(name, container, false).await?;
-            if log == expect || started.elapsed().as_secs() > 30 {
-                return equal(log.as_str(), expect);
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
+        let matches = || async {
+            let log = self.log(name, container, false).await;
+            anyhow::ensure!(log.as_ref().is_ok_and(|log| log == expect), "it is {log:?}");
+            Ok(true)
+        };
+        Ok(skiff_test_support::until(&format!("the log {expect:?}"), matches).await?)
     }
 
     /// A container's log so far.
@@ -331,9 +329,10 @@ fn merge(target: &mut Value, change: Value) {
     }
 }
 
-/// One image store, shared by all tests in this process.
+/// One image store, shared by all tests in this process. `main` removes it.
 pub fn image_dir() -> PathBuf {
-    std::env::temp_dir().join(format!("skiff-pods-{}-images", std::process::id()))
+    static DIR: std::sync::OnceLock<PathBuf> = std::sync::OnceLock::new();
+    DIR.get_or_init(|| skiff_test_support::temp_dir("images").keep()).clone()
 }
 
 /// Builds the test image once.

@@ -83,14 +83,8 @@ fn everything_at_once() -> Result<(), Failed> {
             desired.config_maps.insert(("default".into(), "cm".into()), Arc::new(skiff_json::from_value(map).unwrap()));
         });
         let file = node.dir.join("pods/uid-all/volumes/cm/color");
-        let mut looks = 0;
-        while std::fs::read_to_string(&file)? != "red" {
-            looks += 1;
-            if looks > 1000 {
-                return Err("the volume did not follow its ConfigMap".into());
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
+        let is_updated = || async { Ok(std::fs::read_to_string(&file)? == "red") };
+        skiff_test_support::until("the volume to follow its ConfigMap", is_updated).await?;
         node.apply("all", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 1}, "spec": status_spec(node, "all")}));
         node.until("all is gone", |news| news.gone.contains(&"all".to_owned())).await?;
         node.assert_event("Killing", "Stopping container main")?;

@@ -4,25 +4,17 @@ use super::*;
 use nix::sys::stat::{Mode, SFlag, mknod};
 use std::os::unix::fs::{chown, symlink};
 
-struct Upper(PathBuf);
+struct Upper(skiff_test_support::TempDir);
 
 impl Upper {
     fn new(name: &str) -> Upper {
-        let dir = std::env::temp_dir().join(format!("skiff-layer-{name}-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
-        Upper(dir)
+        Upper(skiff_test_support::temp_dir(name))
     }
 
     fn tar(&self, newest: Option<i64>) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        LayerDiff { upper: &self.0, below: &|path| path == Path::new("old"), newest }.write(&mut out)?;
+        LayerDiff { upper: self.0.path(), below: &|path| path == Path::new("old"), newest }.write(&mut out)?;
         Ok(out)
-    }
-}
-
-impl Drop for Upper {
-    fn drop(&mut self) {
-        fs::remove_dir_all(&self.0).unwrap();
     }
 }
 
@@ -30,7 +22,7 @@ impl Drop for Upper {
 #[ignore = "needs root"]
 fn diff_includes_all_changes() {
     let upper = Upper::new("all");
-    let at = |name: &str| upper.0.join(name);
+    let at = |name: &str| upper.0.path().join(name);
     for dir in ["old", "new"] {
         fs::create_dir(at(dir)).unwrap();
         xattrs::write(&at(dir), "trusted.overlay.opaque", b"y").unwrap();
@@ -81,14 +73,14 @@ fn tar_is_reproducible() {
     let (one, other) = (Upper::new("one"), Upper::new("other"));
     for (upper, names) in [(&one, ["a", "b", "c"]), (&other, ["c", "a", "b"])] {
         for name in names {
-            fs::create_dir(upper.0.join(name)).unwrap();
-            fs::write(upper.0.join(name).join("f"), name).unwrap();
+            fs::create_dir(upper.0.path().join(name)).unwrap();
+            fs::write(upper.0.path().join(name).join("f"), name).unwrap();
         }
     }
     let epoch = Some(1_000_000_000);
     assert_eq!(one.tar(epoch).unwrap(), other.tar(epoch).unwrap());
     // The files now have the times that the layer records.
-    assert_eq!(fs::metadata(one.0.join("a/f")).unwrap().mtime(), 1_000_000_000);
-    fs::write(one.0.join(".wh.x"), "").unwrap();
+    assert_eq!(fs::metadata(one.0.path().join("a/f")).unwrap().mtime(), 1_000_000_000);
+    fs::write(one.0.path().join(".wh.x"), "").unwrap();
     assert!(one.tar(epoch).unwrap_err().to_string().contains("rename the file"));
 }

@@ -10,7 +10,8 @@ use std::os::unix::fs::{MetadataExt, symlink};
 #[test]
 #[ignore = "needs root"]
 fn copies_files_into_image() {
-    let dir = std::env::temp_dir().join(format!("skiff-place-{}", std::process::id()));
+    let temp = skiff_test_support::temp_dir("place");
+    let dir = temp.path().join("dir");
     let (from, image) = (dir.join("from"), dir.join("image"));
     for path in [from.join("d/e"), image.join("etc"), image.join("run/there")] {
         fs::create_dir_all(path).unwrap();
@@ -60,5 +61,4 @@ fn copies_files_into_image() {
     fs::write(from.join("a"), "b").unwrap();
     let target = CopyTarget { root: &into, path: "/late", owner: None, mode: None };
     assert!(place(&tree, &chosen, &target).unwrap_err().message.contains("changed while"));
-    fs::remove_dir_all(dir).unwrap();
 }

@@ -4,14 +4,14 @@ use super::*;
 use std::os::unix::fs::symlink;
 
 /// A temporary directory with these files. A name with `->` is a symlink, and a trailing slash marks a directory.
-struct Files(PathBuf);
+struct Files(skiff_test_support::TempDir);
 
 impl Files {
     fn new(name: &str, names: &[&str]) -> Files {
-        let dir = std::env::temp_dir().join(format!("skiff-tree-{name}-{}", std::process::id()));
+        let dir = skiff_test_support::temp_dir(name);
         for name in names {
             let (name, link) = name.split_once("->").map_or((*name, None), |(name, link)| (name, Some(link)));
-            let path = dir.join("context").join(name);
+            let path = dir.path().join("context").join(name);
             fs::create_dir_all(if name.ends_with('/') { &path } else { path.parent().unwrap() }).unwrap();
             match link {
                 Some(link) => symlink(link, path).unwrap(),
@@ -19,13 +19,13 @@ impl Files {
                 None => fs::write(path, name).unwrap(),
             }
         }
-        fs::write(dir.join("secret"), "outside").unwrap();
+        fs::write(dir.path().join("secret"), "outside").unwrap();
         Files(dir)
     }
 
     /// `name: entry entry` for each source.
     fn find(&self, ignore: &str, text: &str, filter: &Filter<'_>) -> std::result::Result<Vec<String>, String> {
-        let root = File::open(self.0.join("context")).unwrap().into();
+        let root = File::open(self.0.path().join("context")).unwrap().into();
         let ignore = DockerIgnore::read("i", ignore).unwrap();
         let found = SourceTree { root: &root, ignore: &ignore, digests: Some(&DigestCache::default()) }
             .find(text, filter)
@@ -35,12 +35,6 @@ impl Files {
             format!("{}{}:{entries}", source.parents.join("").display(), source.name.display())
         };
         Ok(found.into_iter().map(line).collect())
-    }
-}
-
-impl Drop for Files {
-    fn drop(&mut self) {
-        fs::remove_dir_all(&self.0).unwrap();
     }
 }
 
@@ -119,7 +113,7 @@ fn nothing_leaves_the_context() {
     assert_eq!(files.find("", "circle", &Filter::default()).unwrap(), ["circle: c"]);
     let deep = Filter { exclude: None, parents: true };
     assert_eq!(files.find("", "circle/**/a", &deep).unwrap(), Vec::<String>::new());
-    let pipe = files.0.join("context/pipe");
+    let pipe = files.0.path().join("context/pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     // A FIFO is copied as a FIFO, without reading from it.
     assert_eq!(files.find("", "pipe", &Filter::default()).unwrap(), ["pipe: "]);

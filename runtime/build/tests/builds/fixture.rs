@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use libtest_mimic::Failed;
 use skiff_build::{BuildEvent, BuildOptions, Builder, Error, build};
@@ -37,9 +36,8 @@ pub struct BuildOutput {
 
 /// Runs a test against a fresh builder.
 pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<(), Failed> {
-    static NUMBER: AtomicUsize = AtomicUsize::new(0);
-    let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    let dir = std::env::temp_dir().join(format!("skiff-build-{}-{number}", std::process::id()));
+    let temp = skiff_test_support::temp_dir("build");
+    let dir = temp.path().to_owned();
     fs::create_dir_all(dir.join("context"))?;
     fs::copy(BUSYBOX, dir.join("context/busybox"))?;
     let executor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -48,7 +46,7 @@ pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> R
         test(&fixture).await
     });
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    fs::remove_dir_all(&dir)?;
+    temp.close()?;
     result?;
     ensure_that("nothing is mounted", !mounts.contains(&*dir.to_string_lossy()))
 }
