@@ -243,11 +243,11 @@ class Machine:
     def skiff(self, *arguments, **options):
         return self.run(self.binary or BINARY, *arguments, **options)
 
-    def spawn(self, *command):
+    def spawn(self, *command, stdin=subprocess.DEVNULL):
         """Starts a process that logs to the machine's log and ends with the machine."""
         with open(self.dir / "log", "a") as log:
             child = subprocess.Popen(
-                self._inside("setsid", *command), stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=ENVIRONMENT
+                self._inside("setsid", *command), stdin=stdin, stdout=log, stderr=log, env=ENVIRONMENT
             )
         self._children.append(child)
         return child
