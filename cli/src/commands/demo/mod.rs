@@ -6,6 +6,7 @@
 //! measurements, and the exit code reports whether all checks passed.
 
 pub mod client;
+mod cpu_weight;
 mod guide;
 mod report;
 mod steps;
@@ -109,6 +110,9 @@ fn save_logs(dir: &std::path::Path) {
 }
 
 async fn run_steps(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport) -> anyhow::Result<()> {
+    let _weight = cpu_weight::raise(cluster.host.instance())
+        .inspect_err(|error| tell!("warning: requests may time out on a busy machine: {error:#}"));
+
     let world = DemoClient::new(cluster);
     guide.announce("Deploying a web server. Its three pods spread over the three nodes.").await;
     steps::deploy(&world, report).await?;

@@ -170,7 +170,8 @@ pub async fn lose_node(world: &DemoClient<'_>, report: &mut DemoReport) -> anyho
     let web = world.ready_web().await?;
     let web: Vec<_> = web.iter().filter(|p| on_lost_node(p)).filter_map(|p| p["metadata"]["name"].as_str()).collect();
     report.check("pods of web ran on the node", !web.is_empty(), web.len().to_string());
-    let processes = web.into_iter().chain(["keeper"]).map(|name| (name.to_owned(), processes_of(name))).collect();
+    let processes =
+        web.into_iter().chain(["keeper"]).map(|name| (name.to_owned(), processes_of(world, name))).collect();
     let (from, lost) = (now_ms(), Instant::now());
     host.kill(LOST_NODE, Signal::SIGKILL)?;
     host.cut(LOST_NODE, Direction::Both)?;
@@ -204,7 +205,10 @@ pub async fn fence(world: &DemoClient<'_>, report: &mut DemoReport, lost: &LostN
     step("a fenced StatefulSet: the lost node freezes its pod, then another node starts it");
     let twice = AtomicBool::new(false);
     let moved = || async {
-        twice.fetch_or(processes_of(QUEUE).into_iter().filter(|pid| !is_frozen(*pid)).count() > 1, Ordering::Relaxed);
+        twice.fetch_or(
+            processes_of(world, QUEUE).into_iter().filter(|pid| !is_frozen(*pid)).count() > 1,
+            Ordering::Relaxed,
+        );
         let pod = world.pod(QUEUE).await?;
         Ok(is_ready(&pod) && !on_lost_node(&pod))
     };
@@ -223,12 +227,13 @@ pub async fn restore_node(world: &DemoClient<'_>, report: &mut DemoReport, lost:
     host.restart(LOST_NODE)?;
     let settled = || async {
         let pods = world.pods("app%3Dweb").await?;
-        let is_moved_pod_gone = processes_of(QUEUE).len() == 1;
+        let is_moved_pod_gone = processes_of(world, QUEUE).len() == 1;
         Ok(pods.len() == 6 && pods.iter().all(is_ready) && is_ready(&world.pod("keeper").await?) && is_moved_pod_gone)
     };
     world.until("the replacement pods and the frozen pod are gone", TIMEOUT, settled).await?;
     report.time("node back, replacement pods removed, frozen pod killed", back.elapsed(), None);
-    let kept = lost.processes.iter().filter(|(name, before)| !before.is_empty() && processes_of(name) == *before);
+    let kept =
+        lost.processes.iter().filter(|(name, before)| !before.is_empty() && processes_of(world, name) == *before);
     report.exactly("its other pods that were not restarted", kept.count() as u64, lost.processes.len() as u64);
     Ok(())
 }
@@ -239,8 +244,9 @@ fn is_frozen(pid: i32) -> bool {
     read("status").contains("State:\tD") || ["do_freezer_trap", "get_signal"].contains(&read("wchan").as_str())
 }
 
-/// Returns the host PIDs of the containers of pods with this name.
-fn processes_of(pod: &str) -> Vec<i32> {
+/// Returns the host PIDs of the containers of this cluster's pods with this name.
+fn processes_of(world: &DemoClient<'_>, pod: &str) -> Vec<i32> {
+    let cgroup = world.cluster.host.cgroup("");
     let needle = format!("POD_NAME={pod}\0");
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()));
@@ -249,14 +255,16 @@ fn processes_of(pod: &str) -> Vec<i32> {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         String::from_utf8_lossy(&environ).contains(&needle) && String::from_utf8_lossy(&command).contains("\0web\0")
     };
-    pids.filter(is_its).collect()
+    let is_ours =
+        |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|text| text.contains(&cgroup));
+    pids.filter(is_its).filter(is_ours).collect()
 }
 
 pub async fn kill_container(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("kill -9 of a container's process");
     let pods = world.ready_web().await?;
     let name = pods.first().and_then(|p| p["metadata"]["name"].as_str()).unwrap_or_default().to_owned();
-    let pid = processes_of(&name)
+    let pid = processes_of(world, &name)
         .first()
         .copied()
         .ok_or_else(|| anyhow::anyhow!("no process of the pod {name} is visible"))?;
