@@ -9,6 +9,7 @@ import uuid
 import pytest
 
 from bench import BINARY, IMAGE, SUSPECTED, Cluster, conditions, wait_until
+from systemd_machine import SystemdMachine
 
 ADMISSION = "admissionregistration.k8s.io/v1"
 # Every planted secret contains this word.
@@ -132,28 +133,31 @@ def test_bundle_replaces_no_file_and_leaves_no_partial_one(bench):
     assert machine.sh("ls -A /run/full; cat /run/full/taken").stdout == "taken\nmine\n"
 
 
-def create_unbindable_pod(cluster, name, message):
-    """No node fits the pod until the policy that rejects its binding is in force."""
+def create_unbindable_pod(cluster, name, webhook_name):
+    """No node fits the pod until a webhook that is down rejects all bindings."""
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods/binding"]}
-    validation = {"expression": f"request.name != '{name}'", "message": message}
-    policy = {"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]}
-    binding = {"policyName": name, "validationActions": ["Deny"]}
+    webhook = {
+        "name": webhook_name,
+        "rules": [rule],
+        "clientConfig": {"service": {"name": "absent", "namespace": "default"}},
+        "sideEffects": "None",
+        "admissionReviewVersions": ["v1"],
+    }
     cluster.apply(
-        named("ValidatingAdmissionPolicy", name, ADMISSION, spec=policy),
-        named("ValidatingAdmissionPolicyBinding", name, ADMISSION, spec=binding),
+        named("ValidatingWebhookConfiguration", name, ADMISSION, webhooks=[webhook]),
         pod(name, nodeSelector={"open": "yes"}),
     )
 
     request = ("create", "--raw", f"/api/v1/namespaces/default/pods/{name}/binding?dryRun=All", "-f", "-")
     body = json.dumps(named("Binding", name, target={"kind": "Node", "name": "s1"}))
-    wait_until("the policy applies", lambda: message in cluster.kubectl(*request, input=body, check=False).stderr)
+    wait_until("it applies", lambda: webhook_name in cluster.kubectl(*request, input=body, check=False).stderr)
     cluster.kubectl("label", "node", "s1", "open=yes")
 
 
 @pytest.mark.long
 def test_bundle_explains_five_faults(bench):
     cluster = Cluster(bench, agents=1)
-    create_unbindable_pod(cluster, "unbound", "change freeze")
+    create_unbindable_pod(cluster, "unbound", "freeze.policy.example")
     volume = {"name": "data", "csi": {"driver": "absent.example"}}
     cluster.apply(
         named("CSIDriver", "absent.example", "storage.k8s.io/v1", spec={"volumeLifecycleModes": ["Ephemeral"]}),
@@ -165,7 +169,7 @@ def test_bundle_explains_five_faults(bench):
         "unpulled": "refused",
         "unmounted": "absent.example",
         "unready": ":81: connect: connection refused",
-        "unbound": "change freeze",
+        "unbound": "freeze.policy.example",
     }
     for name, cause in causes.items():
         wait_for_event(cluster, name, cause)
@@ -210,6 +214,21 @@ def test_bundle_is_useful_while_servers_are_lost_one_by_one(bench):
     assert files["local/agent.log"] and json.loads(files["local/agent.json"])["tasks"]
     assert "the cluster and its other machines: " in files["index.txt"]
     wait_until("status shows a task", lambda: "a1: agent task " in cluster["a1"].skiff("status", check=False).stdout)
+
+
+@pytest.mark.long
+def test_bundle_of_an_installed_server_has_its_journal(bench):
+    server = bench.boot("s1", SystemdMachine)
+    server.skiff("install", "server", "--data-dir=/srv/data", f"--s3-secret-key={CANARY}", "--backup-retention=17")
+    running = bundle(server)
+    assert "this server is ready" in running["machines/s1/server.log"]
+
+    server.sh("systemctl stop skiff-server")
+    stopped = bundle(server)
+    assert "this server is ready" in stopped["local/journal.log"]
+
+    for files in (running, stopped):
+        assert "backup-retention" in files["local/service.json"] and CANARY not in str(files)
 
 
 @pytest.mark.long

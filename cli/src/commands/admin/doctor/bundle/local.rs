@@ -16,11 +16,13 @@ use std::time::Duration;
 const LOG_BYTES_MAX: u64 = 4 << 20;
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub async fn collect_service(settings: &Settings, unit: &Unit, archive: &mut Archive) -> anyhow::Result<()> {
-    let service = json!({
+pub fn describe_service(settings: &Settings, unit: &Unit) -> Value {
+    json!({
         "name": settings.name(), "role": settings.role, "unitState": unit.state, "settings": public_settings(settings),
-    });
-    archive.add_json("local/service.json", service)?;
+    })
+}
+
+pub async fn collect_logs(settings: &Settings, archive: &mut Archive) -> anyhow::Result<()> {
     add_log(archive, "local/journal.log", journal(settings.role.unit()).await)?;
 
     if settings.runs_pods() {

@@ -63,10 +63,13 @@ async fn collect(args: &ClusterArgs, data_dir: Option<&Path>) -> anyhow::Result<
 
     let is_incomplete = |name: &str| incomplete.as_ref().is_none_or(|names| names.contains(name));
     match installed {
-        Ok(Some((settings, unit))) if is_incomplete(&settings.name()) => {
-            local::collect_service(&settings, &unit, &mut archive).await?;
+        Ok(Some((settings, unit))) => {
+            archive.add_json("local/service.json", local::describe_service(&settings, &unit))?;
+            if is_incomplete(&settings.name()) {
+                local::collect_logs(&settings, &mut archive).await?;
+            }
         }
-        Ok(_) => {}
+        Ok(None) => {}
         Err(error) => archive.note_missing(&format!("this machine's service: {error:#}")),
     }
     local::collect_cluster(&args.local_cluster_dir(), is_incomplete, &mut archive)?;
