@@ -1,8 +1,7 @@
 //! Panic isolation for controllers and long-running tasks.
 //!
 //! [`catch_panic`] and [`catch_panic_async`] wrap the work on one key, so the caller can requeue it and continue with
-//! the others. [`forever`] restarts a long-running task with backoff. Every panic is logged with its subject and
-//! counted.
+//! the others. Every panic is logged with its subject and counted.
 
 use crate::metrics::{family, labels};
 use futures_util::FutureExt as _;
@@ -11,12 +10,6 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
-
-/// Initial restart delay after a panic. It doubles each time the task runs for less than [`STEADY`].
-const RESTART_DELAY_MIN: Duration = Duration::from_millis(100);
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
-const STEADY: Duration = Duration::from_secs(60);
 
 /// Panic counts by task. Names are constants, never user input.
 static PANICS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
@@ -69,22 +62,6 @@ pub async fn catch_panic_async<T>(
     AssertUnwindSafe(work).catch_unwind().await.map_err(|panic| record_panic(task, &about.to_string(), panic))
 }
 
-/// Runs the task from `make` until it returns, and restarts it after a panic.
-pub async fn forever<F: Future<Output = ()>>(task: &'static str, mut make: impl FnMut() -> F) {
-    let mut wait = RESTART_DELAY_MIN;
-    loop {
-        let started = Instant::now();
-        if catch_panic_async(task, &"the task itself; restarting it", make()).await.is_ok() {
-            return;
-        }
-        if started.elapsed() > STEADY {
-            wait = RESTART_DELAY_MIN;
-        }
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(RESTART_DELAY_MAX);
-    }
-}
-
 /// Renders the panic counts in the Prometheus text format.
 pub fn metrics() -> String {
     let panics = PANICS.lock().unwrap_or_else(|e| e.into_inner());
@@ -98,16 +75,9 @@ mod tests {
 
     #[tokio::test]
     async fn panic_is_isolated_and_counted() {
-        let mut runs = 0;
-        forever("test-task", || {
-            runs += 1;
-            let run = runs;
-            async move { assert!(run > 2, "not yet") }
-        })
-        .await;
-        assert_eq!(runs, 3);
+        assert!(catch_panic_async::<()>("test-task", &"a key", async { panic!("four") }).await.is_err());
         assert!(catch_panic("test-task", &"a key", || { panic!("five") }).is_err_and(|p: Panicked| p.0 == "five"));
         assert_eq!(catch_panic("test-task", &"a key", || 5).unwrap(), 5);
-        assert!(metrics().contains("skiff_panics_total{task=\"test-task\"} 3\n"), "{}", metrics());
+        assert!(metrics().contains("skiff_panics_total{task=\"test-task\"} 2\n"), "{}", metrics());
     }
 }
