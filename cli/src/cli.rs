@@ -91,6 +91,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
     let root = command();
     let arguments = shared::move_leading_flags(std::env::args_os().collect());
     let arguments = crate::config_file::complete(&root, arguments)?;
+    skiff_daemon::debug::set_arguments(&arguments);
     let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
     crate::secrets::clear_secrets_from_env();

@@ -60,7 +60,7 @@ pub async fn run(mut candidate: Candidate, begin: impl Fn(&Tasks<LeaderContext>,
 
         let mut clock = ClockSteps::subscribe();
         let liveness = Arc::new(watch::Sender::new(Arc::new(Liveness::default())));
-        let tasks = Tasks::new(candidate.context(term, &liveness));
+        let tasks = Tasks::within(api.store().stop_token(), candidate.context(term, &liveness));
         let name = candidate.name.clone();
         begin(&tasks, liveness);
         tasks.spawn("leader-lease", move |leading| publish_leader_lease(name.clone(), leading));

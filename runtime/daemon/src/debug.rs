@@ -3,8 +3,10 @@
 use crate::tasks::{self, TaskStatus};
 use crate::{log, process};
 use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::process::Stdio;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 pub use crate::redact::redact;
@@ -16,6 +18,8 @@ pub const PATH: &str = "/skiff/admin/debug";
 const LOG_BYTES_MAX: u64 = 4 << 20;
 const JOURNAL_LINES: &str = "10000";
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+static ARGUMENTS: OnceLock<Vec<OsString>> = OnceLock::new();
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -56,6 +60,11 @@ pub struct MachineReport {
     pub error: Option<String>,
 }
 
+/// Records the command line with the flags from the configuration file, for reports.
+pub fn set_arguments(arguments: &[OsString]) {
+    ARGUMENTS.get_or_init(|| arguments.to_vec());
+}
+
 /// Applies `request` to this process, and reports its state.
 pub async fn handle(process: &str, request: &DebugRequest) -> ProcessReport {
     let mut report =
@@ -74,7 +83,8 @@ pub async fn handle(process: &str, request: &DebugRequest) -> ProcessReport {
     }
 
     if request.with_log {
-        let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
+        let arguments = ARGUMENTS.get_or_init(|| std::env::args_os().collect());
+        let arguments = arguments.iter().map(|argument| argument.to_string_lossy().into_owned());
         report.arguments = crate::redact::redact_arguments(arguments);
         report.log = read_log().await;
     }

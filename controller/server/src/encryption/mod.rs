@@ -183,6 +183,9 @@ impl KeySyncTask {
 
     /// Commits a transaction and waits until this server has applied it.
     async fn write(&self, txn: Txn) -> anyhow::Result<()> {
+        // A joining server would not learn the outcome of a write that reaches it inside a snapshot.
+        self.shared.store.barrier().await?;
+
         let done = self.shared.store.txn(txn).await?;
         self.shared.store.wait_for(done.revision).await?;
         Ok(())

@@ -60,7 +60,12 @@ struct Group {
 impl<C: Clone + Send + 'static> Tasks<C> {
     /// Creates a group that runs until [`shutdown`](Self::shutdown), or until its last handle is dropped.
     pub fn new(context: C) -> Tasks<C> {
-        let cancel = CancellationToken::new();
+        Tasks::within(&CancellationToken::new(), context)
+    }
+
+    /// Like [`new`](Self::new), and the group also stops when `parent` is cancelled.
+    pub fn within(parent: &CancellationToken, context: C) -> Tasks<C> {
+        let cancel = parent.child_token();
         let guard = cancel.clone().drop_guard();
         let group = Group { cancel, tracker: TaskTracker::new(), _cancel_on_drop: Some(guard) };
         Tasks { context, subject: String::new(), group: Arc::new(group) }
@@ -141,6 +146,9 @@ async fn supervise(record: Arc<Record>, mut start: Start) {
             record.succeed();
             return;
         };
+
+        // If the cause is that the group is stopping, the task is dropped here, and logs nothing.
+        tokio::task::yield_now().await;
         record.fail(error, None);
 
         if started.elapsed() > STEADY {

@@ -72,6 +72,8 @@ async fn report(shared: &ServerState) -> anyhow::Result<()> {
     let stance = skiff_identity::trust_fingerprint(&shared.authority.bundle(), &shared.own.pair().certificate);
     let key = format!("{REPORTS}{:x}", shared.store.id());
     if read(&shared.objects, &key).await?.as_deref() != Some(stance.as_bytes()) {
+        // A joining server would not learn the outcome of a write that reaches it inside a snapshot.
+        shared.store.barrier().await?;
         shared.store.txn(Txn::of(Op::put(key, stance))).await?;
     }
     Ok(())
