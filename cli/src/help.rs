@@ -3,13 +3,14 @@
 use clap::Command;
 
 /// The headings of `skiff --help`, each with its commands.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Getting started", &["up", "down", "demo", "dashboard"]),
     ("Workloads", &["apply", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
     ("Images and standalone containers", &["build", "image", "container", "run", "ps", "stop", "rm"]),
     ("Troubleshooting", &["status", "doctor", "log-level", "timeline", "explain", "drill", "policy"]),
     ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),
-    ("Cluster administration", &["upgrade", "member", "rebalance", "gateway", "backup", "recover", "start-empty"]),
+    ("Cluster administration", &["upgrade", "member", "drain", "rebalance", "gateway"]),
+    ("Data", &["volume", "backup", "recover", "start-empty"]),
     ("Credentials and keys", &["token", "kubeconfig", "ca", "token-key", "secrets-encrypt"]),
     ("Other", &["store", "completion", "help"]),
 ];

@@ -37,7 +37,7 @@ def build_image(directory):
         pytest.skip("needs Debian's package postgresql")
 
     programs = [INSTALLATION / "bin/postgres", INSTALLATION / "bin/initdb", "/usr/bin/flock"]
-    modules = [INSTALLATION / "lib/plpgsql.so", INSTALLATION / "lib/dict_snowball.so"]
+    modules = [INSTALLATION / f"lib/{name}.so" for name in ("plpgsql", "dict_snowball", "amcheck")]
     libraries = set(re.findall(r"(/\S+) \(0x", run("ldd", *programs).stdout))
     shared = [f"/usr/share/postgresql/{INSTALLATION.name}", "/usr/share/zoneinfo/UTC"]
 

@@ -85,7 +85,7 @@ def test_routine_work_logs_each_stop_and_deletion_once_and_no_warning(cluster):
 
     assert len(lines(a1, "pod=shop/web-", "stopping the container: the pod was deleted")) == 4
     assert len(lines(a1, "pod=shop/db", "stopping the container: the pod was deleted")) == 1
-    assert len(lines(a1, "shop/data", "deleted the volume's data")) == 1
+    assert len(lines(a1, "shop/data", "moved the volume's data to the trash")) == 1
     for machine in cluster.machines:
         assert lines(machine, " WARN ") + lines(machine, " ERROR ") == []
 

@@ -21,6 +21,7 @@ pub fn config(agent: &Agent, capacity: NodeCapacity) -> PodsConfig {
     PodsConfig {
         root_dir: options.data_dir.join("agent/pods"),
         volumes_dir: options.data_dir.join("agent/volumes"),
+        trash_retention: options.settings.volume_trash_retention,
         seccomp_dir: options.data_dir.join("agent/seccomp"),
         user_ranges: "/run/skiff-user-ranges".into(),
         cdi_dirs: options.settings.cdi_spec_dir.clone(),

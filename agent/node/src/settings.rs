@@ -3,6 +3,7 @@
 use skiff_pods::ContainerDefaults;
 use skiff_types::quantity::Quantity;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 #[derive(clap::Args, Clone, Debug, PartialEq)]
 pub struct NodeSettings {
@@ -35,6 +36,14 @@ pub struct NodeSettings {
     /// Use the RuntimeDefault seccomp profile for containers that specify none [default: Unconfined]
     #[arg(long)]
     seccomp_default: bool,
+    /// How long this node keeps the data of a deleted or moved local-path volume, if it has the space
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    pub volume_trash_retention: Duration,
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let parsed = if text == "0" { Some(jiff::SignedDuration::ZERO) } else { text.parse().ok() };
+    parsed.and_then(|duration| duration.try_into().ok()).ok_or("expected a duration such as 72h, 30m or 0")
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {

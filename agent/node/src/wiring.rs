@@ -110,7 +110,7 @@ fn spawn_pod_tasks(
     let agent = *tasks.context();
     let Agent { options, link, .. } = agent;
     let reports = Arc::new(Mutex::new(reports));
-    let admin = admin::routes(&options.data_dir, pods.streams().clone(), agent.dataplane.clone(), link.clone());
+    let admin = admin::routes(&options.data_dir, pods, agent.dataplane.clone(), link.clone());
     let api = tasks.with(kubelet_api(agent, pods, settings));
 
     tasks.spawn("pod-reports", move |agent| agent.statics.forward_reports(reports.clone()));

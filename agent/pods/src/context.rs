@@ -35,6 +35,8 @@ pub struct PodsConfig {
     pub root_dir: PathBuf,
     /// One directory per persistent volume.
     pub volumes_dir: PathBuf,
+    /// How long the data of a deleted or moved volume is kept.
+    pub trash_retention: std::time::Duration,
     /// Directory of `Localhost` seccomp profiles.
     pub seccomp_dir: PathBuf,
     /// File that allocates ID ranges to pods with `hostUsers: false`, shared by all nodes on a machine.

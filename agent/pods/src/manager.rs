@@ -30,13 +30,16 @@ use crate::spec::critical::is_static;
 use crate::spec::translate::{PodPaths, identity};
 use crate::steps::mounts;
 use crate::storage::local_volumes::LocalVolumes;
+use crate::storage::moves::VolumeMoves;
 use crate::storage::reclaim;
+use crate::storage::trash;
 use crate::streams::directory::PodDirectory;
 
 /// Handle to the node's pod manager. Dropping it leaves the pods running.
 pub struct PodManager {
     ctx: Arc<Context>,
     directory: PodDirectory,
+    moves: Arc<VolumeMoves>,
     /// Cancelled on drop.
     _tasks: Tasks<Arc<Context>>,
 }
@@ -93,7 +96,17 @@ impl PodManager {
         watchers.spawn("volume-reclaim", |(ctx, pods)| reclaim::run(ctx, pods));
         watchers.spawn("eviction", |(ctx, pods)| monitor::run(ctx, pods));
         watchers.spawn("limit-events", |(ctx, pods)| limit_events::run(ctx, pods));
-        Ok(PodManager { ctx, directory, _tasks: tasks })
+
+        let moves = Arc::new(VolumeMoves::new(ctx.clone()));
+        tasks.spawn("volume-trash", trash::run);
+        tasks.with(moves.clone()).spawn("abandoned-moves", async |moves| {
+            Ok(tokio::task::spawn_blocking(move || moves.remove_abandoned()).await??)
+        });
+        Ok(PodManager { ctx, directory, moves, _tasks: tasks })
+    }
+
+    pub fn volume_moves(&self) -> Arc<VolumeMoves> {
+        self.moves.clone()
     }
 
     /// Terminates all pods for node shutdown, with one period for regular pods and one for critical pods. Returns how

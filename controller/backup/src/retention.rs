@@ -20,6 +20,13 @@ pub struct Inventory {
     pub copies: BTreeMap<String, bool>,
 }
 
+impl Inventory {
+    /// The PersistentVolumes that the backup has, and whether each copy is consistent.
+    pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.copies.iter().filter_map(|(item, is_consistent)| Some((item.strip_prefix("volume ")?, *is_consistent)))
+    }
+}
+
 /// Inventories by the backup's file name.
 pub type Inventories = BTreeMap<String, Inventory>;
 /// The held backups by file name, with the items for which each is held.

@@ -35,6 +35,8 @@ pub struct ServerStatus {
     pub files: Vec<Stored>,
     /// The locations of expired backups that retention holds, and the last copies that they have.
     pub held: BTreeMap<String, String>,
+    /// The time of the newest consistent copy of each PersistentVolume in the folder.
+    pub good_copies: BTreeMap<String, Timestamp>,
 }
 
 impl ServerStatus {
@@ -65,6 +67,10 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    pub fn last_good_copy(&self, volume: &str) -> Option<Timestamp> {
+        self.servers.iter().filter_map(|server| server.good_copies.get(volume)).max().copied()
+    }
+
     pub fn problem(&self) -> Option<String> {
         let problems: Vec<_> = self.servers.iter().filter_map(|server| server.problem(self.now)).collect();
         (!problems.is_empty()).then(|| problems.join("; "))

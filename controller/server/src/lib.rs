@@ -28,6 +28,7 @@ pub mod settings;
 mod startup;
 mod state;
 mod timeline;
+pub mod volumes;
 
 pub use admin::upgrade;
 pub use credentials::token_keys;

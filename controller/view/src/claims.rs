@@ -13,6 +13,7 @@ use skiff_api::fencing::{has_one_writer, only_node, runs_once};
 use skiff_api::object::Key;
 use skiff_api::quantity::Quantity;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_types::volume_moves::{Move, Phase};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -70,6 +71,11 @@ pub fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
 
 /// The node terms from which a volume is accessible. One must match. None means all nodes.
 pub fn node_terms(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
+    // Its pods wait until the move has decided which node has the data.
+    if Move::of(volume).is_some_and(|moving| moving.phase == Phase::Stopping) {
+        return Some(Vec::new());
+    }
+
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     let mut terms = affinity.map(|required| required.node_selector_terms.clone());
     for key in ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"] {

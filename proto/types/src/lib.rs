@@ -19,4 +19,5 @@ pub mod quantity;
 pub mod read;
 pub mod suspicion;
 pub mod taints;
+pub mod volume_moves;
 pub mod yaml;

@@ -2,7 +2,7 @@
 //!
 //! A volume specifies its node but never a path. Each node chooses the base directory, and no API value can escape it.
 
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use skiff_json::{Value, json};
 
 /// The name of both the provisioner and the volume driver.
@@ -25,7 +25,7 @@ pub fn class() -> Value {
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
         "metadata": {"name": CLASS, "annotations": {
             "storageclass.kubernetes.io/is-default-class": "true",
-            "kubernetes.io/description": "Directories on the node where a claim's first pod runs. Their sizes are enforced where the node has project quotas. They do not move.",
+            "kubernetes.io/description": "Directories on the node where a claim's first pod runs. Their sizes are enforced where the node has project quotas. `skiff volume move` moves them.",
         }},
         "provisioner": DRIVER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
     })
@@ -52,10 +52,20 @@ impl<'a> LocalVolume<'a> {
     pub fn of(volume: &'a PersistentVolume) -> Option<LocalVolume<'a>> {
         let source = volume.spec.as_ref()?.csi.as_ref().filter(|source| source.driver == DRIVER)?;
         let directory = source.volume_handle.as_str();
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        let is_name = !directory.is_empty() && !directory.starts_with('.') && directory.chars().all(is_plain);
-        Some(LocalVolume { node: source.volume_attributes.as_ref()?.get(NODE)?, directory }).filter(|_| is_name)
+        Some(LocalVolume { node: source.volume_attributes.as_ref()?.get(NODE)?, directory })
+            .filter(|_| is_directory_name(directory))
     }
+}
+
+/// Whether a name stays within a node's volume directory, and is none of the hidden ones there.
+pub fn is_directory_name(name: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    !name.is_empty() && !name.starts_with('.') && name.chars().all(is_plain)
+}
+
+/// The label by which volumes select a node.
+pub fn hostname_of(node: &Node) -> Option<&str> {
+    node.metadata.labels.as_ref()?.get(HOSTNAME).map(String::as_str)
 }
 
 /// Whether a volume has the annotation [`USED`].

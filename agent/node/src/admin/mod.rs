@@ -2,6 +2,7 @@
 
 mod upgrade;
 pub mod volume_archive;
+mod volume_moves;
 mod volumes;
 
 use crate::dataplane::DataPlane;
@@ -13,13 +14,17 @@ use bytes::Bytes;
 use http::StatusCode;
 use skiff_client::cluster_id::SURVEY_PATH;
 use skiff_daemon::debug::{self, DebugRequest, ProcessReport};
-use skiff_pods::PodDirectory;
+use skiff_pods::PodManager;
 use std::path::Path;
 
-pub(crate) fn routes(data_dir: &Path, pods: PodDirectory, dataplane: DataPlane, link: Link) -> Router {
+pub(crate) fn routes(data_dir: &Path, pods: &PodManager, dataplane: DataPlane, link: Link) -> Router {
     let survey = get(async move || Json(link.describe_servers().await));
     let debug = post(handle_debug).with_state(dataplane.clone());
-    upgrade::router(dataplane).merge(volumes::routes(data_dir, pods)).route(SURVEY_PATH, survey).route("/debug", debug)
+    upgrade::router(dataplane)
+        .merge(volumes::routes(data_dir, pods.streams().clone()))
+        .merge(volume_moves::routes(pods.volume_moves()))
+        .route(SURVEY_PATH, survey)
+        .route("/debug", debug)
 }
 
 /// Applies a debug request to the agent and to the data plane process.

@@ -81,6 +81,11 @@ impl RunningPods {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(holder.uid.clone(), holder);
     }
 
+    /// Whether a pod with this claim may have processes.
+    pub fn uses(&self, claim: &Key) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().any(|holder| holder.claims.contains(claim))
+    }
+
     /// Records that a pod has no processes left.
     pub fn release(&self, pod: &Pod) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&identity(pod).uid);

@@ -18,6 +18,7 @@ use crate::pressure::signals::{Signal, SignalReadings};
 use crate::pressure::soft::ShortageTimers;
 use crate::pressure::thresholds::{Shortage, Thresholds};
 use crate::pressure::{ranking, usage};
+use crate::storage::trash;
 use crate::streams::directory::PodDirectory;
 
 /// Polling interval. Each poll reads a few small files.
@@ -195,6 +196,12 @@ impl PressureMonitor {
     async fn collect_garbage(&mut self, shortage: &Shortage, with_images: bool, now: u64) -> bool {
         // The files of a pod that was just evicted may still take up space.
         self.ctx.deps.runtime.trash().emptied().await;
+
+        let ctx = self.ctx.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || trash::release(&ctx.config, i64::MIN)).await {
+            tracing::warn!("cannot empty the trash of volumes before evicting pods: {error}");
+        }
+
         let signal = shortage.signal;
         let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
         let _ = tokio::task::spawn_blocking(move || gc::remove_logs(&ctx.config, &directory)).await;

@@ -9,6 +9,7 @@ use crate::context::Context;
 use crate::desired::DesiredState;
 use crate::life::exclusion::Conflict;
 use crate::storage::local_volumes::LocalVolumes;
+use crate::storage::move_record::{MoveRecord, State};
 use crate::storage::projection::fs_group;
 use crate::storage::volumes::claims;
 
@@ -25,8 +26,10 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
         return Ok(());
     };
 
+    let mut local_directories = Vec::new();
     for volume in volumes {
         let Some(local) = LocalVolume::of(volume).filter(|local| local.node == ctx.config.node_name) else { continue };
+        local_directories.push(local.directory);
         let directories = LocalVolumes::new(&ctx.config.volumes_dir);
         let name = local.directory.to_owned();
         let was_used = was_used(volume);
@@ -46,5 +49,29 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
     ctx.running.acquire(pod, state).map_err(|conflict| {
         let reason = if matches!(conflict, Conflict::SameName { .. }) { "PreviousPodRunning" } else { "FailedMount" };
         Blocked { reason, message: conflict.to_string() }
-    })
+    })?;
+
+    // A move writes its hold and then looks for running pods, so one of the two sees the other.
+    for directory in local_directories {
+        if let Err(error) = check_not_held(ctx, directory).await {
+            ctx.running.release(pod);
+            return Err(Blocked {
+                reason: "FailedMount",
+                message: format!("The volume {directory:?} is not available: {error}"),
+            });
+        }
+    }
+    Ok(())
+}
+
+async fn check_not_held(ctx: &Context, directory: &str) -> anyhow::Result<()> {
+    let volumes_dir = ctx.config.volumes_dir.clone();
+    let directory = directory.to_owned();
+    let record = tokio::task::spawn_blocking(move || MoveRecord::read(&volumes_dir, &directory)).await??;
+
+    anyhow::ensure!(
+        record.state != State::Held,
+        "it is moving to another node. If `skiff volume ls` shows no move, run `skiff volume move CLAIM --cancel`"
+    );
+    Ok(())
 }

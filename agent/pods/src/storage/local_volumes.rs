@@ -145,16 +145,15 @@ impl LocalVolumes {
         self.record(DISK, &self.dir)
     }
 
-    /// Deletes a volume's data. It waits for an unmounted disk, on which the data would otherwise stay forever.
-    pub(crate) fn delete(&self, name: &str) -> Result<(), LocalVolumeError> {
+    /// Forgets a volume after `remove` has taken its directory away. It waits for an unmounted disk, on which the data
+    /// would otherwise stay forever.
+    pub(crate) fn delete(&self, name: &str, remove: impl FnOnce() -> io::Result<()>) -> Result<(), LocalVolumeError> {
         if self.is_disk_unmounted()? {
             return Err(LocalVolumeError::DiskMissing(self.dir.clone()));
         }
 
-        match fs::remove_dir_all(self.dir.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(durable::remove(&self.records.join(name))?),
-        }
+        remove()?;
+        Ok(durable::remove(&self.records.join(name))?)
     }
 
     fn is_disk_unmounted(&self) -> io::Result<bool> {
@@ -277,7 +276,7 @@ mod tests {
         volumes.prepare("new", false, None).unwrap();
         volumes.accept_volume("first").unwrap();
         volumes.prepare("first", true, None).unwrap();
-        volumes.delete("elsewhere").unwrap();
+        volumes.delete("elsewhere", || Ok(())).unwrap();
         assert_eq!(volumes.missing().unwrap(), ["older"]);
 
         fs::rename(base.join("volumes/new"), base.join("moved")).unwrap();

@@ -2,6 +2,7 @@
 //! plane.
 
 use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +10,14 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::reads;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_types::local_volumes::LocalVolume;
+use skiff_types::volume_moves::MovedVolume;
 use skiff_volumes::log_if_slow;
 use tracing::Instrument as _;
 
-use crate::context::Context;
+use crate::context::{Context, PodsConfig};
 use crate::desired::Report;
 use crate::storage::local_volumes::LocalVolumes;
+use crate::storage::trash::VolumeTrash;
 use crate::streams::directory::PodDirectory;
 
 /// Retry delay for a volume that is still in use or could not be removed.
@@ -72,17 +74,35 @@ fn is_used(volume: &PersistentVolume, directory: &PodDirectory) -> bool {
     in_namespace.any(|(_, pod)| reads::of_pod(&skiff_json::json!(*pod.object)).contains(&claim))
 }
 
-async fn remove(ctx: &Context, volume: &PersistentVolume) -> anyhow::Result<()> {
-    let Some(local) = LocalVolume::of(volume) else { return Ok(()) };
-    let volumes = LocalVolumes::new(&ctx.config.volumes_dir);
-    let name = local.directory.to_owned();
+async fn remove(ctx: &Arc<Context>, volume: &PersistentVolume) -> anyhow::Result<()> {
+    let Some(volume) = MovedVolume::of(volume) else { return Ok(()) };
+    let ctx = ctx.clone();
 
-    let deleting = tokio::task::spawn_blocking(move || volumes.delete(&name));
-    let deleted = log_if_slow("the deletion of the volume's files", deleting).await?;
-    deleted.with_context(|| format!("cannot remove the data of the deleted volume {}", local.directory))?;
+    let deleting = tokio::task::spawn_blocking(move || {
+        let deleted =
+            LocalVolumes::new(&ctx.config.volumes_dir).delete(&volume.directory, || discard(&ctx.config, &volume));
+        deleted.with_context(|| format!("cannot remove the data of the deleted volume {}", volume.directory))
+    });
+    log_if_slow("the deletion of the volume's files", deleting).await?
+}
 
-    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-    let claim = claim.and_then(|claim| Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?)));
-    tracing::info!(claim, "deleted the volume's data: its PersistentVolume was deleted with the reclaim policy Delete");
+/// Moves the data to the trash, or deletes it if that is disabled or the disk has no room for one more directory.
+fn discard(config: &PodsConfig, volume: &MovedVolume) -> io::Result<()> {
+    let path = config.volumes_dir.join(&volume.directory);
+    let mut reason = "the trash is disabled".to_owned();
+
+    if !config.trash_retention.is_zero() {
+        match VolumeTrash::new(&config.volumes_dir).put(volume, "deleted") {
+            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                reason = error.to_string()
+            }
+            result => return result,
+        }
+    }
+
+    if path.try_exists()? {
+        std::fs::remove_dir_all(path)?;
+        tracing::info!(claim = %volume, volume = volume.name, "deleted the volume's data, and kept no copy: {reason}");
+    }
     Ok(())
 }

@@ -142,6 +142,7 @@ impl Node {
             insecure_registries: Vec::new(),
         })?;
         let config = PodsConfig {
+            trash_retention: Duration::ZERO,
             root_dir: dir.join("pods"),
             volumes_dir: dir.join("volumes"),
             seccomp_dir: dir.join("seccomp"),

@@ -4,6 +4,7 @@
 
 pub mod ca;
 pub mod doctor;
+mod drain;
 pub mod drill;
 pub mod gateway;
 pub mod image;
@@ -18,6 +19,7 @@ mod timeline;
 pub mod token;
 pub mod token_key;
 pub mod upgrade;
+mod volume;
 
 use super::shared::exit_code;
 use std::process::ExitCode;
@@ -41,6 +43,8 @@ pub enum Verb {
     Ca(ca::Options),
     Kubeconfig(kubeconfig::Options),
     Upgrade(upgrade::Options),
+    Drain(drain::Options),
+    Volume(volume::Options),
 }
 
 /// Runs a subcommand, and prints its error.
@@ -48,6 +52,8 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
     let result = match verb {
         Verb::Doctor(options) => doctor::run(options).await,
         Verb::LogLevel(options) => log_level::run(options).await,
+        Verb::Drain(options) => drain::run(options).await,
+        Verb::Volume(options) => volume::run(options).await,
         Verb::Drill(options) => drill::run(options).await,
         Verb::Timeline(options) => timeline::run(options).await,
         Verb::Rebalance(options) => rebalance::run(options).await,

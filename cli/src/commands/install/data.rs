@@ -39,8 +39,14 @@ impl Data {
         is_marked || self.dir == Path::new(DEFAULT_DATA_DIR) && dir.exists()
     }
 
+    /// Includes the volumes in the trash.
     pub fn volumes(&self) -> Vec<PathBuf> {
-        entries(&self.dir.join(USER_DIRS[0]))
+        let dir = self.dir.join(USER_DIRS[0]);
+        let mut volumes = entries(&dir);
+
+        volumes.retain(|path| !path.ends_with(".trash") && !path.ends_with(".incoming"));
+        volumes.extend(entries(&dir.join(".trash")));
+        volumes
     }
 
     pub fn backups(&self) -> Vec<PathBuf> {

@@ -7,6 +7,7 @@ use skiff_api::suspicion::SUSPECTED;
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
+use skiff_types::local_volumes::{hostname_of, location_spec};
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,6 +114,23 @@ impl WhatIf {
         object["status"]["conditions"] = json!([{"type": SUSPECTED, "status": "True"}]);
 
         let change = self.view.apply(&Resource::new("", "v1", "nodes"), &key, Some(object.to_string().as_bytes()))?;
+        self.notify_scheduler(&change);
+        Ok(())
+    }
+
+    /// Makes a `local-path` volume reachable from this node only.
+    pub fn move_volume(&mut self, name: &str, node: &str) -> anyhow::Result<()> {
+        let key = Key::new("", name);
+        let stored = self.view.persistent_volumes.get(&key).with_context(|| format!("there is no volume {name}"))?;
+        let hostname = self.view.nodes.get(&Key::new("", node)).and_then(|node| hostname_of(node)).unwrap_or(node);
+
+        let mut object = skiff_json::to_value(&**stored)?;
+        object["spec"]["nodeAffinity"] = location_spec(name, node, hostname)["nodeAffinity"].take();
+        let change = self.view.apply(
+            &Resource::new("", "v1", "persistentvolumes"),
+            &key,
+            Some(object.to_string().as_bytes()),
+        )?;
         self.notify_scheduler(&change);
         Ok(())
     }

@@ -1,10 +1,10 @@
-//! Routes the administration API under `/skiff/admin/`: backups, debugging, settings, upgrades and key rotation.
+//! Routes the administration API under `/skiff/admin/`: backups, debugging, settings, upgrades, volumes and key rotation.
 //!
 //! These requests hand out the cluster's keys or run code on every machine, so they need every permission, as the role
 //! `cluster-admin` has. A rule for non-resource URLs is not enough.
 
 mod debug;
-mod relay;
+pub mod relay;
 pub mod upgrade;
 
 use crate::ServerState;
@@ -53,6 +53,7 @@ async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Respo
         Some("settings") => settings::sync::handle(&shared).await,
         Some("token-keys") => token_keys::handle(shared, request).await,
         Some("upgrade") => upgrade::handle(shared, request).await,
+        Some("volumes") => crate::volumes::handle(&shared, request).await,
         _ => Err(Status::failure(404, "NotFound", "this server does not support the request; upgrade it")),
     }
 }

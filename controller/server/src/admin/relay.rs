@@ -8,7 +8,7 @@ use skiff_client::Api;
 use skiff_identity::Subject;
 
 /// Posts `body` to `path` on the server `name`, whose audit log records the request under `user`.
-pub(super) async fn to_server(
+pub(crate) async fn to_server(
     shared: &ServerState,
     name: &str,
     user: &str,

@@ -1,5 +1,6 @@
 //! Publishes this server's backup status in the store, as events and as metrics, and reads that of all servers.
 
+use super::index::Index;
 use crate::ServerState;
 use anyhow::Context as _;
 use jiff::Timestamp;
@@ -17,7 +18,20 @@ const KEYS: &str = "/skiff/backup/status/";
 fn own(shared: &ServerState) -> ServerStatus {
     let on_this_server = |file| Stored { server: Some(shared.options.name.clone()), ..file };
     let files = skiff_backup::list_folder(&shared.options.backup.dir).unwrap_or_default();
-    ServerStatus { files: files.into_iter().map(on_this_server).collect(), ..shared.backups.borrow().clone() }
+    let mut status =
+        ServerStatus { files: files.into_iter().map(on_this_server).collect(), ..shared.backups.borrow().clone() };
+
+    let index = Index::load(shared).inspect_err(|error| tracing::warn!("{error:#}")).unwrap_or_default();
+    for file in &status.files {
+        let Some(inventory) = index.folder.get(file.name()).filter(|inventory| inventory.bytes == file.bytes) else {
+            continue;
+        };
+        for (volume, _) in inventory.volumes().filter(|(_, is_consistent)| *is_consistent) {
+            let newest = status.good_copies.entry(volume.into()).or_default();
+            *newest = file.modified.max(*newest);
+        }
+    }
+    status
 }
 
 /// Shares each change of this server's status with the others. Without a quorum they keep the old one, which becomes

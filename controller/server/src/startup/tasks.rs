@@ -5,7 +5,7 @@ use crate::credentials::{ca, csr_signer, renew, revoked, token_keys};
 use crate::membership::{join, promotion};
 use crate::nodes::{embedded_agent, liveness, tunnel, welcome};
 use crate::state::Leader;
-use crate::{ServerState, acme, backup, encryption, images, manifests, scheduling, settings, timeline};
+use crate::{ServerState, acme, backup, encryption, images, manifests, scheduling, settings, timeline, volumes};
 use skiff_apiserver::ApiServer;
 use skiff_daemon::clock::when_trusted;
 use skiff_daemon::tasks::{TaskResult, Tasks};
@@ -53,6 +53,7 @@ fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("failure-detector", liveness::detect_failures);
     tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
     tasks.spawn("timeline", timeline::run);
+    tasks.spawn("volume-moves", volumes::run);
     tasks.spawn("csr-signer", |leader| when_trusted(csr_signer::run(leader)));
     tasks.spawn("acme", |leader| when_trusted(acme::run(leader)));
     tasks.spawn("csi", |leader| skiff_csi_controller::run(leader.leading, tunnel::dial(leader.server.calls.clone())));

@@ -313,7 +313,9 @@ pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
     let (spec, was, root) = (field(new, "spec"), field(old, "spec"), Path::new(""));
     // The secret for expansion may be added later, because older volumes could not have one.
     let expand_secret = ["csi", "controllerExpandSecretRef"];
+    let is_moved = skiff_types::volume_moves::is_switch(new, old);
     let is_same = |kind: &str| match (some(spec, kind), some(was, kind)) {
+        _ if kind == "csi" && is_moved => true,
         (Some(now), Some(before)) if kind == "csi" && meta::at(was, &expand_secret).is_none() => {
             meta::equal_except(now, before, &expand_secret[1..])
         }
@@ -326,7 +328,7 @@ pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
         ));
     }
     immutable(errs, spec, was, "volumeMode", &root);
-    if some(was, "nodeAffinity").is_some() {
+    if some(was, "nodeAffinity").is_some() && !is_moved {
         immutable(errs, spec, was, "nodeAffinity", &root);
     }
     if some(was, "volumeAttributesClassName").is_some() && some(spec, "volumeAttributesClassName").is_none() {

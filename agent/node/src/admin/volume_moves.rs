@@ -1,0 +1,79 @@
+//! Serves a node's part of `skiff volume`: sizes, the trash, and the steps and data streams of moves.
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use futures_util::TryStreamExt as _;
+use http::StatusCode;
+use skiff_pods::VolumeMoves;
+use skiff_types::volume_moves::{StepRequest, Survey};
+use std::io::{self, BufReader, BufWriter};
+use std::sync::Arc;
+use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+type Moves = State<Arc<VolumeMoves>>;
+/// The move's ID, the volume's directory, and whether this is the last pass.
+type Pass = Path<(u64, String, bool)>;
+type Response<T> = Result<T, (StatusCode, String)>;
+
+pub fn routes(moves: Arc<VolumeMoves>) -> Router {
+    Router::new()
+        .route("/volumes/survey", post(survey))
+        .route("/volumes/undelete", post(undelete))
+        .route("/moves", post(step))
+        .route("/moves/{id}/{directory}/{is_last}", get(send).post(receive))
+        .with_state(moves)
+}
+
+async fn survey(State(moves): Moves, Json(directories): Json<Vec<String>>) -> Response<Json<Survey>> {
+    on_thread(move || moves.survey(&directories)).await.map(Json)
+}
+
+async fn undelete(State(moves): Moves, Json(id): Json<String>) -> Response<Json<()>> {
+    on_thread(move || moves.undelete(&id)).await.map(Json)
+}
+
+async fn step(State(moves): Moves, Json(request): Json<StepRequest>) -> Response<Json<bool>> {
+    on_thread(move || moves.step(request)).await.map(Json)
+}
+
+async fn send(State(moves): Moves, Path((id, directory, is_last)): Pass) -> Response<Body> {
+    let write_pass = on_thread(move || moves.send(id, &directory, is_last)).await?;
+    let (reader, writer) = tokio::io::duplex(2 * BUFFER_BYTES);
+    let mut output = BufWriter::with_capacity(BUFFER_BYTES, SyncIoBridge::new(writer));
+
+    std::thread::spawn(move || {
+        if let Err(error) = write_pass(&mut output) {
+            tracing::info!(id, "stopped sending a volume: {error}");
+        }
+    });
+    Ok(Body::from_stream(ReaderStream::with_capacity(reader, BUFFER_BYTES)))
+}
+
+async fn receive(State(moves): Moves, Path((id, directory, is_last)): Pass, body: Body) -> Response<Json<()>> {
+    let stream = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, SyncIoBridge::new(stream));
+
+    on_thread(move || {
+        let received = moves.receive(id, &directory, is_last, &mut input);
+        received
+            .inspect_err(|error| tracing::info!(id, volume = directory, "stopped receiving a volume: {error:#}"))?;
+
+        // Closing the connection before the end of the request could lose the response.
+        io::copy(&mut input, &mut io::sink())?;
+        Ok(Json(()))
+    })
+    .await
+}
+
+/// Runs `work` outside the runtime's few blocking threads, which pods need.
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> Response<T> {
+    let (done, result) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || done.send(work()).is_ok());
+
+    let result = result.await.unwrap_or_else(|_| Err(anyhow::anyhow!("the agent panicked; see its log")));
+    result.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")))
+}

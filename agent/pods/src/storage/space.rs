@@ -1,0 +1,33 @@
+//! How much the disk of the `local-path` volumes can take before it reaches an eviction threshold.
+
+use std::io;
+
+use skiff_types::volume_moves::Amount;
+
+use crate::context::PodsConfig;
+use crate::pressure::signals::Signal;
+
+/// Keeps the margin on a large disk reasonable.
+const MARGIN_BYTES_MAX: u64 = 8 << 30;
+
+/// The free bytes and inodes above the highest threshold and a margin, which is a share of the disk.
+pub fn spare(config: &PodsConfig, margin_percent: u64) -> io::Result<Amount> {
+    let dir = if config.volumes_dir.try_exists()? { &config.volumes_dir } else { &config.root_dir };
+    let disk = nix::sys::statvfs::statvfs(dir)?;
+
+    let above = |signals: [Signal; 2], available: u64, capacity: u64| {
+        let thresholds = [&config.pressure.eviction_hard, &config.pressure.eviction_soft.thresholds];
+        let amounts = thresholds.iter().flat_map(|list| signals.map(|signal| list.threshold(signal, capacity)));
+        let margin = (capacity / 100 * margin_percent).min(MARGIN_BYTES_MAX);
+        available.saturating_sub(amounts.max().unwrap_or(0)).saturating_sub(margin)
+    };
+
+    let unit = disk.fragment_size();
+    let bytes = above([Signal::NodeFs, Signal::ImageFs], disk.blocks_available() * unit, disk.blocks() * unit);
+    let files = match disk.files() {
+        // The file system has no fixed number of inodes.
+        0 => u64::MAX,
+        capacity => above([Signal::NodeFsInodes, Signal::ImageFsInodes], disk.files_available(), capacity),
+    };
+    Ok(Amount { bytes, files })
+}

@@ -1,0 +1,145 @@
+//! `skiff volume ls`: the claims with their node, use and last backup, or the nodes' trash.
+
+use super::client;
+use crate::commands::shared::whatif::WhatIf;
+use crate::commands::shared::{ClusterArgs, JsonArgs};
+use futures_util::future::join_all;
+use indicatif::HumanBytes;
+use jiff::Timestamp;
+use skiff_backup::ClusterStatus;
+use skiff_client::Api;
+use skiff_json::json;
+use skiff_types::local_volumes::LocalVolume;
+use skiff_types::volume_moves::{Move, Phase, Survey, TrashEntry};
+use skiff_view::claims::volume_name;
+use skiff_view::{Key, View};
+use std::collections::BTreeMap;
+
+/// List the claims of all namespaces, or of one, with their node, use and last backup
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// List the deleted and moved volumes that nodes still keep
+    #[arg(long)]
+    trash: bool,
+    #[command(flatten)]
+    output: JsonArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row<'a> {
+    claim: String,
+    volume: Option<&'a str>,
+    /// Only of a `local-path` volume, as are the next two.
+    node: Option<&'a str>,
+    used_bytes: Option<u64>,
+    last_backup: Option<Timestamp>,
+    size: Option<&'a str>,
+    status: String,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let api = options.cluster.api()?;
+    let view = WhatIf::load(&api).await?.view;
+    let is_shown = |namespace: &str| options.cluster.namespace.as_ref().is_none_or(|shown| shown == namespace);
+
+    if options.trash {
+        let mut entries = client::trash(&api, &view).await;
+        entries.retain(|(_, entry)| is_shown(&entry.volume.namespace));
+        let as_json = |(node, entry): &(String, TrashEntry)| json!({"id": entry.id, "claim": entry.volume.to_string(), "node": node, "deleted": deleted(entry), "reason": entry.reason});
+        return options.output.print(&Vec::from_iter(entries.iter().map(as_json)), || trash_table(&entries));
+    }
+
+    let backups: ClusterStatus = skiff_json::from_value(api.get(skiff_server::backup::STATUS).await?)?;
+    let surveys = survey_nodes(&api, &view).await;
+    let moves: Vec<_> = view.persistent_volumes.values().filter_map(|volume| Move::of(volume)).collect();
+
+    let mut rows = Vec::new();
+    for (key, claim) in view.persistent_volume_claims.iter().filter(|(key, _)| is_shown(&key.namespace)) {
+        let volume = volume_name(claim);
+        let local = volume.and_then(|name| LocalVolume::of(view.persistent_volumes.get(&Key::new("", name))?));
+        let used = local.as_ref().and_then(|local| surveys.get(local.node)?.used.get(local.directory));
+        let moving = moves
+            .iter()
+            .filter(|moving| volume.is_some_and(|name| moving.includes(name)))
+            .max_by_key(|moving| moving.id);
+        let phase = claim.status.as_ref().and_then(|status| status.phase.clone());
+
+        rows.push(Row {
+            claim: key.to_string(),
+            volume,
+            node: local.map(|local| local.node),
+            used_bytes: used.map(|used| used.bytes),
+            last_backup: volume.and_then(|name| backups.last_good_copy(name)),
+            size: claim.status.as_ref().and_then(|status| Some(&*status.capacity.as_ref()?.get("storage")?.0)),
+            status: moving.and_then(describe).or(phase).unwrap_or_default(),
+        });
+    }
+
+    rows.sort_by(|a, b| a.claim.cmp(&b.claim));
+    options
+        .output
+        .print(&rows, || table(["CLAIM", "NODE", "SIZE", "USED", "LAST BACKUP", "STATUS"], rows.iter().map(cells)))
+}
+
+async fn survey_nodes<'v>(api: &Api, view: &'v View) -> BTreeMap<&'v str, Survey> {
+    let mut directories: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for local in view.persistent_volumes.values().filter_map(|volume| LocalVolume::of(volume)) {
+        directories.entry(local.node).or_default().push(local.directory);
+    }
+
+    let surveys = directories.into_iter().map(async |(node, directories)| {
+        let survey = client::survey(api, node, &directories).await;
+        Some((node, survey.inspect_err(|error| eprintln!("warning: cannot measure volumes: {error:#}")).ok()?))
+    });
+    join_all(surveys).await.into_iter().flatten().collect()
+}
+
+/// The state of a move that has work left.
+pub fn describe(Move { from, to, phase, error, .. }: &Move) -> Option<String> {
+    match phase {
+        Phase::Copying => Some(format!("copying to {to}")),
+        Phase::Stopping => Some(format!("stopping its pods, and copying the last changes to {to}")),
+        Phase::Switched => Some(format!("moved to {to}; removing the old copy from {from}")),
+        Phase::RollingBack => Some(format!("rolling back on {from}: {error}")),
+        Phase::RolledBack => Some(format!("not moved; removing the unused copy from {to}")),
+        Phase::Failed => None,
+    }
+}
+
+fn cells(row: &Row<'_>) -> [String; 6] {
+    let no_backup = if row.node.is_some() { "never" } else { "-" };
+    [
+        row.claim.clone(),
+        row.node.unwrap_or("-").into(),
+        row.size.unwrap_or("-").into(),
+        row.used_bytes.map_or("-".into(), |bytes| HumanBytes(bytes).to_string()),
+        row.last_backup.map_or(no_backup.into(), |time| format!("{time:.0}")),
+        row.status.clone(),
+    ]
+}
+
+fn deleted(entry: &TrashEntry) -> String {
+    format!("{:.0}", Timestamp::from_millisecond(entry.deleted_unix_ms).unwrap_or_default())
+}
+
+pub fn trash_table(entries: &[(String, TrashEntry)]) -> String {
+    let cells = |(node, entry): &(String, TrashEntry)| {
+        [entry.id.clone(), entry.volume.to_string(), node.clone(), deleted(entry), entry.reason.clone()]
+    };
+    table(["ID", "CLAIM", "NODE", "DELETED", "REASON"], entries.iter().map(cells))
+}
+
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let rows: Vec<_> = std::iter::once(header.map(String::from)).chain(rows).collect();
+    let widths: [usize; N] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].len().min(200)).max().unwrap_or(0));
+
+    let line = |row: &[String; N]| {
+        let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        cells.join("   ").trim_end().replace(char::is_control, " ") + "\n"
+    };
+    rows.iter().map(line).collect()
+}

@@ -1,0 +1,159 @@
+//! `skiff volume move`: stores a move and follows it. The leader carries it out, also if this command exits.
+
+use super::plan::{Group, Planner, names, pods_of};
+use super::{client, ls};
+use crate::commands::shared::whatif::WhatIf;
+use crate::commands::shared::{ClusterArgs, is_missing, print_text};
+use crate::progress::ProgressArgs;
+use anyhow::{Context as _, bail, ensure};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use skiff_client::Api;
+use skiff_json::json;
+use skiff_types::local_volumes::LocalVolume;
+use skiff_types::volume_moves::{Move, Phase};
+use skiff_view::claims::volume_name;
+use skiff_view::{Key, View};
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the command waits for the API to return, or for a node that the end of the move needs.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Move a local-path volume to another node, with the other volumes of its pods, which restart once
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// The claim: NAME or NAMESPACE/NAME
+    claim: String,
+    /// The node to move it to
+    #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
+    to: Option<String>,
+    /// Only check the move, and print its size and the expected downtime
+    #[arg(long)]
+    dry_run: bool,
+    /// Roll back the claim's move
+    #[arg(long, conflicts_with_all = ["to", "dry_run"])]
+    cancel: bool,
+    #[command(flatten)]
+    progress: ProgressArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let api = options.cluster.api()?;
+    let key = client::claim_key(&options.claim, &api.namespace)?;
+    let mut planner = Planner::load(&api).await?;
+    let view = &planner.cluster.view;
+
+    let claim = view
+        .persistent_volume_claims
+        .get(&key)
+        .with_context(|| format!("there is no claim {key}; see `skiff volume ls`"))?;
+    let volume =
+        volume_name(claim).with_context(|| format!("{key} has no volume yet; it gets one on its first pod's node"))?;
+    let group =
+        Group::around(view, volume).with_context(|| format!("only local-path volumes move, and {key} is not one"))?;
+
+    let Some(to) = options.to else {
+        let cancelled = client::call(&api, "cancel", json!(volume)).await?;
+        wait_for_end(&api, &cancelled, None, options.progress).await?;
+        return print_text(&format!("{key} stays on node {}\n", cancelled.from));
+    };
+    ensure!(view.nodes.get(&Key::new("", &to)).is_some(), "there is no node {to:?}; see `skiff get nodes`");
+
+    let earlier = active_moves(view).find(|moving| moving.includes(volume) && moving.to == to);
+    if let Some(earlier) = earlier.filter(|_| !options.dry_run) {
+        return follow(&api, &earlier, None, options.progress).await;
+    }
+    if group.from == to {
+        return print_text(&format!("{key} is on node {to} already\n"));
+    }
+
+    let plan = planner.plan(group, &[to]).await?;
+    let moving = plan.submit(&api, options.dry_run).await?;
+    print_text(&plan.to_string())?;
+    if options.dry_run {
+        return Ok(());
+    }
+    follow(&api, &moving, Some(plan.size.bytes), options.progress).await
+}
+
+pub fn active_moves(view: &View) -> impl Iterator<Item = Move> {
+    view.persistent_volumes.values().filter_map(|volume| Move::of(volume)).filter(|moving| moving.phase.is_active())
+}
+
+/// Waits until the volumes have moved and their pods are ready.
+pub async fn follow(api: &Api, moving: &Move, bytes: Option<u64>, progress: ProgressArgs) -> anyhow::Result<()> {
+    let claims = names(&moving.volumes);
+    let volume = wait_for_end(api, moving, bytes, progress).await?;
+    if LocalVolume::of(&volume).is_none_or(|local| local.node != moving.to) {
+        let reason = Move::of(&volume).map_or("the move was removed".into(), |stored| stored.error);
+        bail!("{claims} stays on node {}, with all its data: {reason}", moving.from);
+    }
+    print_text(&format!("moved {claims} to node {}\n", moving.to))?;
+
+    let step = progress.step("waiting for the pods");
+    let started = Instant::now();
+    loop {
+        sleep(2 * POLL_INTERVAL).await;
+        let view = WhatIf::load(api).await?.view;
+        let mut pods = moving.volumes.iter().flat_map(|volume| pods_of(&view, volume));
+        let Some(pod) = pods.find(|key| view.pods.get(key).is_some_and(|pod| !pod.is_ready())) else { return Ok(()) };
+
+        step.set_message(format!("waiting for the pod {pod}"));
+        let Key { namespace, name } = &pod;
+        ensure!(
+            started.elapsed() < READY_TIMEOUT,
+            "the pod {pod} is not ready; see `skiff describe pod {name} -n {namespace}`"
+        );
+    }
+}
+
+/// Returns the move's first volume once the move is no longer active.
+async fn wait_for_end(
+    api: &Api,
+    moving: &Move,
+    bytes: Option<u64>,
+    progress: ProgressArgs,
+) -> anyhow::Result<PersistentVolume> {
+    let claims = names(&moving.volumes);
+    let message = |moving: &Move| format!("{claims}: {}", ls::describe(moving).unwrap_or_default());
+    let step = progress.step(message(moving));
+    if let Some(bytes) = bytes {
+        step.bytes().set_length(bytes);
+    }
+
+    let path = format!("/api/v1/persistentvolumes/{}", moving.volumes[0].name);
+    let mut last_working = Instant::now();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let is_overdue = last_working.elapsed() > OUTAGE_MAX;
+        let volume = match timeout(REQUEST_TIMEOUT, api.get(&path)).await.unwrap_or_else(|late| Err(late.into())) {
+            Ok(volume) => skiff_json::from_value(volume)?,
+            Err(error) if is_missing(&error) => bail!("the volume of {claims} was deleted"),
+            Err(error) if is_overdue => return Err(error.context("the move continues; see `skiff volume ls`")),
+            Err(_) => continue,
+        };
+
+        let current = Move::of(&volume).filter(|current| current.id == moving.id && current.phase.is_active());
+        let Some(current) = current else { return Ok(volume) };
+        step.set_message(message(&current));
+        if !matches!(current.phase, Phase::Copying | Phase::Stopping) {
+            ensure!(
+                !is_overdue,
+                "{}. That waits for a node, and continues by itself; see `skiff doctor`",
+                message(&current)
+            );
+            continue;
+        }
+
+        last_working = Instant::now();
+        if let Ok(Ok(survey)) = timeout(REQUEST_TIMEOUT, client::survey(api, &moving.to, &[])).await {
+            let received = moving.volumes.iter().filter_map(|volume| survey.received.get(&volume.directory));
+            step.bytes().set_position(received.fold(0, |sum, bytes| bytes.saturating_add(sum)));
+        }
+    }
+}

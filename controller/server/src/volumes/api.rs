@@ -1,0 +1,169 @@
+//! Serves `POST` below [`PATH`]: `move` and `cancel`, and a node's `survey/NODE` and `undelete/NODE`.
+
+use super::{mover, node, stored};
+use crate::ServerState;
+use crate::admin::relay;
+use anyhow::{Context as _, bail, ensure};
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::response::{IntoResponse as _, Response};
+use http::{Method, Request, StatusCode};
+use serde::{Deserialize, Serialize};
+use skiff_api::status::Status;
+use skiff_json::{Value, json};
+use skiff_types::local_volumes::LocalVolume;
+use skiff_types::volume_moves::{Amount, Move, MovedVolume, Phase, Survey};
+use skiff_view::{Key, View};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const PATH: &str = "/skiff/admin/volumes";
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response is the stored [`Move`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MoveRequest {
+    /// PersistentVolumes of one node.
+    pub volumes: Vec<String>,
+    pub to: String,
+    pub dry_run: bool,
+}
+
+pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Result<Response, Status> {
+    let (head, body) = request.into_parts();
+    if head.method != Method::POST {
+        return Err(Status::no_such_resource());
+    }
+
+    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| Status::bad_request(error.to_string()))?;
+    let body: Value = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
+    let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
+
+    let response = match path.split('/').collect::<Vec<_>>()[..] {
+        ["", action @ ("survey" | "undelete"), node] => {
+            node::call(server, node, &format!("/volumes/{action}"), &body).await
+        }
+        ["", "move"] => start(server, body).await,
+        ["", "cancel"] => cancel(server, body.as_str().unwrap_or_default()).await,
+        _ => return Err(Status::no_such_resource()),
+    };
+    let response = response.map_err(|error| Status::failure(409, "Conflict", format!("{error:#}")))?;
+    Ok(Json(response).into_response())
+}
+
+async fn current_view(server: &ServerState) -> anyhow::Result<Arc<View>> {
+    server.store.barrier().await?;
+    Ok(server.view.read())
+}
+
+/// Checks everything that can be known beforehand, and stores the move for the leader.
+async fn start(server: &ServerState, body: Value) -> anyhow::Result<Value> {
+    let request: MoveRequest = skiff_json::from_value(body)?;
+    let view = current_view(server).await?;
+    let mut moving = describe(&view, &request.volumes, &request.to)?;
+    ensure!(moving.from != moving.to, "the volume is on node {} already", moving.to);
+    ensure!(view.nodes.get(&Key::new("", &moving.to)).is_some(), "there is no node {}", moving.to);
+    if let Some(other) = request.volumes.iter().find_map(|name| active_move(&view, name)) {
+        bail!("a move of {} to node {} has not ended; see `skiff volume ls`", other.volumes[0], other.to);
+    }
+
+    check_servers(server).await?;
+    check_nodes(server, &moving).await?;
+    mover::evict_pods(&server.client()?, &view, &moving, true).await?;
+
+    if !request.dry_run {
+        store_new(server, &mut moving).await?;
+    }
+    Ok(json!(moving))
+}
+
+fn describe(view: &View, names: &[String], to: &str) -> anyhow::Result<Move> {
+    let mut from = None;
+    let mut volumes = Vec::new();
+
+    for name in names {
+        let volume =
+            view.persistent_volumes.get(&Key::new("", name)).with_context(|| format!("there is no volume {name}"))?;
+        let local = LocalVolume::of(volume).with_context(|| format!("{name} is not a local-path volume"))?;
+        ensure!(*from.get_or_insert(local.node) == local.node, "the volumes are on different nodes");
+
+        let directories = view.persistent_volumes.values().filter_map(|other| LocalVolume::of(other));
+        let same =
+            directories.filter(|other| other.directory == local.directory && [local.node, to].contains(&other.node));
+        ensure!(same.count() == 1, "another PersistentVolume also has the directory {}", local.directory);
+
+        // A released volume still names its former claim, whose name may be in use again.
+        let is_released = volume.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Released"));
+        let described = MovedVolume::of(volume).context("the volume has no name")?;
+        volumes.push(if is_released { MovedVolume { claim: String::new(), ..described } } else { described });
+    }
+
+    let from = from.context("no volume is named")?.into();
+    Ok(Move { id: 0, from, to: to.into(), volumes, phase: Phase::Copying, error: String::new() })
+}
+
+fn active_move(view: &View, volume: &str) -> Option<Move> {
+    stored::moves(view).into_iter().find(|moving| moving.phase.is_active() && moving.includes(volume))
+}
+
+async fn store_new(server: &ServerState, moving: &mut Move) -> anyhow::Result<()> {
+    moving.id = server.store.revision();
+    stored::update(&server.client()?, &moving.volumes[0].name, |volume| {
+        let is_idle = Move::of(volume).is_none_or(|other| !other.phase.is_active());
+        let is_there = LocalVolume::of(volume).is_some_and(|local| local.node == moving.from);
+        ensure!(is_idle && is_there, "another move has started meanwhile; see `skiff volume ls`");
+        stored::with_state(json!({}), Some(moving))
+    })
+    .await
+}
+
+/// A leader of an older release would leave the move where it is, perhaps with the pods stopped.
+async fn check_servers(server: &ServerState) -> anyhow::Result<()> {
+    for member in server.store.members().iter().filter(|member| member.id != server.store.id()) {
+        let probe = relay::to_server(server, &member.name, "system:skiff-volumes", PATH, Body::empty());
+        if let Ok(Ok(response)) = tokio::time::timeout(SERVER_TIMEOUT, probe).await {
+            // This release rejects the empty body instead.
+            let is_older = response.status() == StatusCode::NOT_FOUND;
+            ensure!(!is_older, "server {} runs an older release; run `skiff upgrade`", member.name);
+        }
+    }
+    Ok(())
+}
+
+async fn check_nodes(server: &ServerState, moving: &Move) -> anyhow::Result<()> {
+    let directories: Vec<_> = moving.volumes.iter().map(|volume| &volume.directory).collect();
+    let source: Survey = node::call(server, &moving.from, "/volumes/survey", &directories).await?;
+    for volume in &moving.volumes {
+        if let Some(problem) = source.problems.get(&volume.directory) {
+            bail!("{volume} cannot move: {problem}");
+        }
+    }
+
+    let target: Survey = node::call(server, &moving.to, "/volumes/survey", &json!([])).await?;
+    let needed: Amount = source.used.into_values().sum();
+    ensure!(needed.fits_in(target.spare), "node {} has too little space; free some, or choose another node", moving.to);
+    Ok(())
+}
+
+/// Rolls back a volume's move. If none is stored, as after a restore of the cluster, it still ends the node's hold.
+async fn cancel(server: &ServerState, volume: &str) -> anyhow::Result<Value> {
+    let view = current_view(server).await?;
+    let cancelled = |moving| Move { phase: Phase::RollingBack, error: "the move was cancelled".into(), ..moving };
+
+    let Some(active) = active_move(&view, volume) else {
+        let mut moving = cancelled(describe(&view, &[volume.to_owned()], "")?);
+        store_new(server, &mut moving).await?;
+        return Ok(json!(moving));
+    };
+
+    stored::update(&server.client()?, &active.volumes[0].name, |volume| {
+        let undecided = Move::of(volume).filter(|moving| moving.id == active.id && moving.phase != Phase::Switched);
+        let undecided =
+            undecided.with_context(|| format!("the volume is on node {} already; move it back instead", active.to))?;
+        stored::with_state(json!({}), Some(&cancelled(undecided)))
+    })
+    .await?;
+    Ok(json!(cancelled(active)))
+}

@@ -1,0 +1,16 @@
+//! Moves of `local-path` volumes between nodes, and the routes of `skiff volume`.
+//!
+//! ```text
+//!   Copying -> Stopping -> Switched -> (no annotation)
+//!      \----------\-----> RollingBack -> RolledBack -> Failed
+//! ```
+
+mod api;
+mod mover;
+mod node;
+mod stored;
+mod task;
+
+pub(crate) use api::handle;
+pub use api::{MoveRequest, PATH};
+pub(crate) use task::run;

@@ -1,0 +1,262 @@
+//! Carries out one phase of a move, and stores the next. A phase can be repeated from its start at any time.
+
+use super::{node, stored};
+use crate::state::Leader;
+use anyhow::{Context as _, anyhow, ensure};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use skiff_apiserver::{Client, DeleteOptions, UserInfo};
+use skiff_daemon::tasks::TaskResult;
+use skiff_json::{Value, json};
+use skiff_reconcile::EventNote;
+use skiff_types::local_volumes::{LocalVolume, USED, hostname_of, location_spec};
+use skiff_types::volume_moves::{LAST_MOVE, Move, Phase, Step};
+use skiff_view::{Key, Resource, View};
+use std::time::{Duration, Instant};
+
+const COPY_ATTEMPTS: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Passes are repeated while the pods run, until one is this quick or no longer much quicker than the one before.
+const QUICK_PASS: Duration = Duration::from_secs(1);
+/// The time that pods have to exit, beyond their grace period.
+const EXIT_MARGIN: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Clone)]
+pub struct Mover {
+    leader: Leader,
+    client: Client,
+    pub moving: Move,
+}
+
+impl Mover {
+    pub fn new(leader: Leader, moving: Move) -> Mover {
+        let client = leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server");
+        Mover { client: client.fenced(leader.leading.term), leader, moving }
+    }
+
+    /// Before the switch, an error rolls the move back. Afterwards, and during a rollback, the phase is retried.
+    pub async fn run_phase(self) -> TaskResult {
+        let Move { from, to, phase, error, .. } = &self.moving;
+
+        let attempted = match phase {
+            Phase::Copying => self.copy_while_running().await,
+            Phase::Stopping => self.stop_and_switch().await,
+            Phase::Switched => return self.finish().await,
+            Phase::RollingBack => {
+                self.end_on(from, Step::Abort).await?;
+                self.record_event(true, "VolumeMoveFailed", format!("The volume stays on node {from}: {error}")).await;
+                return self.enter(Phase::RolledBack).await;
+            }
+            Phase::RolledBack => {
+                self.end_on(to, Step::Abort).await?;
+                return self.enter(Phase::Failed).await;
+            }
+            Phase::Failed => return Ok(()),
+        };
+
+        // If the switch was written although it returned an error, this conditional write fails.
+        let Err(error) = attempted else { return Ok(()) };
+        let next = Move { phase: Phase::RollingBack, error: format!("{error:#}"), ..self.moving.clone() };
+        self.store(Some(&next), |_| Ok(json!({}))).await
+    }
+
+    async fn copy_while_running(&self) -> TaskResult {
+        self.check_volumes()?;
+        self.record_event(false, "VolumeMoveStarted", format!("Copying the volume to node {}", self.moving.to)).await;
+
+        let mut attempt = 1;
+        while let Err(error) = self.copy_from_start().await {
+            if attempt == COPY_ATTEMPTS {
+                return Err(error);
+            }
+            tracing::info!("starting the copy again: {error:#}");
+            tokio::time::sleep(RETRY_DELAY).await;
+            attempt += 1;
+        }
+        self.enter(Phase::Stopping).await
+    }
+
+    async fn copy_from_start(&self) -> TaskResult {
+        self.step(&self.moving.from, Step::BeginSending).await?;
+        self.step(&self.moving.to, Step::BeginReceiving).await?;
+
+        let mut previous = Duration::MAX;
+        loop {
+            let started = Instant::now();
+            node::copy(&self.leader.server, &self.moving, false).await?;
+
+            let took = started.elapsed();
+            tracing::debug!(?took, "copied a pass while the pods run");
+            if took < QUICK_PASS || took > previous / 2 {
+                return Ok(());
+            }
+            previous = took;
+        }
+    }
+
+    async fn stop_and_switch(&self) -> TaskResult {
+        let from = &self.moving.from;
+        self.check_volumes()?;
+        self.step(from, Step::Hold).await?;
+
+        let view = self.leader.leading.view.read();
+        evict_pods(&self.client, &view, &self.moving, true).await?;
+        evict_pods(&self.client, &view, &self.moving, false).await?;
+
+        let started = Instant::now();
+        while !self.step(from, Step::Hold).await? {
+            let pods = stored::pods(&self.leader.leading.view.read(), &self.moving);
+            let grace_seconds = pods.values().filter_map(|pod| pod.deletion_grace_seconds).max().unwrap_or(0);
+            let limit = Duration::from_secs(grace_seconds.unsigned_abs()).saturating_add(EXIT_MARGIN);
+            ensure!(started.elapsed() < limit, "a pod on node {from} is still using the volume");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+
+        node::copy(&self.leader.server, &self.moving, true).await?;
+        self.check_volumes()?;
+        let next = Move { phase: Phase::Switched, ..self.moving.clone() };
+        self.store(Some(&next), |volume| self.switch_patch(volume)).await
+    }
+
+    async fn finish(&self) -> TaskResult {
+        let Move { from, to, volumes, .. } = &self.moving;
+        let view = self.leader.leading.view.read();
+
+        for other in volumes.iter().filter(|volume| node_of(&view, &volume.name) == Some(from)) {
+            stored::update(&self.client, &other.name, |volume| self.switch_patch(volume)).await?;
+        }
+        self.delete_misplaced_pods().await?;
+
+        // Without the target, the source's copy is the last one.
+        let has_target = view.nodes.get(&Key::new("", to)).is_some();
+        self.end_on(to, Step::Commit).await?;
+        self.end_on(from, if has_target { Step::Commit } else { Step::Abort }).await?;
+
+        self.record_event(false, "VolumeMoved", format!("Moved the volume from node {from} to node {to}")).await;
+        tracing::info!(from, to, "moved the volume");
+        self.store(None, |_| Ok(json!({}))).await
+    }
+
+    /// Deletes the pods that were bound to the source after its hold began. They never started.
+    async fn delete_misplaced_pods(&self) -> TaskResult {
+        let kind = skiff_api::kinds::by_resource("", "v1", "pods").context("pods are not served")?;
+        let pods = stored::pods(&self.leader.leading.view.read(), &self.moving);
+
+        for (key, pod) in pods {
+            if pod.node.as_deref() == Some(&self.moving.from)
+                && !pod.is_deleting()
+                && pod.identity.controller().is_some()
+            {
+                let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), ..Default::default() };
+                match self.client.delete(&kind, &key.namespace, &key.name, &options).await {
+                    Err(status) if !matches!(status.code, 404 | 409) => return Err(status.into()),
+                    _ => tracing::debug!(pod = %key, "deleted a pod whose volume has moved away"),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_volumes(&self) -> TaskResult {
+        let view = self.leader.leading.view.read();
+        let Move { from, to, volumes, .. } = &self.moving;
+        ensure!(view.nodes.get(&Key::new("", to)).is_some(), "node {to} was deleted");
+
+        for moved in volumes {
+            let volume = view.persistent_volumes.get(&Key::new("", &moved.name));
+            let volume = volume.filter(|volume| volume.metadata.deletion_timestamp.is_none());
+            let expected = LocalVolume { node: from, directory: &moved.directory };
+            ensure!(
+                volume.and_then(|volume| LocalVolume::of(volume)) == Some(expected),
+                "{moved} was deleted or moved"
+            );
+        }
+        Ok(())
+    }
+
+    fn switch_patch(&self, volume: &PersistentVolume) -> anyhow::Result<Value> {
+        let to = &self.moving.to;
+        let local = LocalVolume::of(volume).context("the volume was replaced")?;
+        let view = self.leader.leading.view.read();
+        let hostname = view.nodes.get(&Key::new("", to)).and_then(|node| hostname_of(node)).unwrap_or(to);
+
+        let annotations = json!({LAST_MOVE: self.moving.id.to_string(), USED: "true"});
+        Ok(json!({"metadata": {"annotations": annotations}, "spec": location_spec(local.directory, to, hostname)}))
+    }
+
+    async fn step(&self, node: &str, step: Step) -> anyhow::Result<bool> {
+        node::step(&self.leader.server, node, &self.moving, step).await
+    }
+
+    /// Ends the move on a node, unless that has left the cluster.
+    async fn end_on(&self, node: &str, step: Step) -> TaskResult {
+        if self.leader.leading.view.read().nodes.get(&Key::new("", node)).is_some() {
+            let ended = self.step(node, step).await;
+            ended.with_context(|| format!("the move ends when node {node} responds, or is deleted"))?;
+        }
+        Ok(())
+    }
+
+    async fn enter(&self, phase: Phase) -> TaskResult {
+        self.store(Some(&Move { phase, ..self.moving.clone() }), |_| Ok(json!({}))).await
+    }
+
+    /// Stores the next state with a patch, unless the stored state is no longer that of this phase.
+    async fn store(
+        &self,
+        next: Option<&Move>,
+        patch: impl Fn(&PersistentVolume) -> anyhow::Result<Value>,
+    ) -> TaskResult {
+        tracing::debug!(finished = ?self.moving.phase, next = ?next.map(|next| next.phase), "storing the move's state");
+        stored::update(&self.client, &self.moving.volumes[0].name, |volume| {
+            ensure!(Move::of(volume).as_ref() == Some(&self.moving), "the move has changed meanwhile");
+            stored::with_state(patch(volume)?, next)
+        })
+        .await
+    }
+
+    async fn record_event(&self, warning: bool, reason: &'static str, message: String) {
+        let resource = Resource::new("", "v1", "persistentvolumeclaims");
+        let view = self.leader.leading.view.read();
+
+        for volume in &self.moving.volumes {
+            let key = Key::new(&volume.namespace, &volume.claim);
+            let Some(claim) = view.identity_at(&resource, &key) else { continue };
+            let kind = "PersistentVolumeClaim".into();
+            let note = EventNote {
+                resource: resource.clone(),
+                kind,
+                key,
+                uid: claim.uid.clone(),
+                warning,
+                reason,
+                message: message.clone(),
+            };
+            self.leader.leading.events.record(&self.client, &note, "skiff-volumes").await;
+        }
+    }
+}
+
+fn node_of<'v>(view: &'v View, volume: &str) -> Option<&'v str> {
+    Some(LocalVolume::of(view.persistent_volumes.get(&Key::new("", volume))?)?.node)
+}
+
+/// Evicts the pods of a move's volumes, within their disruption budgets.
+pub async fn evict_pods(client: &Client, view: &View, moving: &Move, dry_run: bool) -> TaskResult {
+    for (key, pod) in stored::pods(view, moving).into_iter().filter(|(_, pod)| !pod.is_deleting()) {
+        ensure!(
+            pod.identity.controller().is_some(),
+            "the pod {key} has no controller that would start it again; delete it first, and create it after the move"
+        );
+
+        let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), dry_run, ..Default::default() };
+        match client.evict(&key.namespace, &key.name, &options).await {
+            Ok(()) if !dry_run => tracing::info!(pod = %key, "evicted the pod to move its volume"),
+            Err(status) if !matches!(status.code, 404 | 409) => {
+                return Err(anyhow!("the pod {key} cannot be stopped: {}", status.message));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! Calls a node's agent about its volumes. Data flows through this server, because nodes may not reach each other.
+
+use crate::ServerState;
+use crate::nodes::tunnel;
+use anyhow::{Context as _, anyhow, bail};
+use axum::body::{Body, to_bytes};
+use http::header::CONTENT_TYPE;
+use http::{Request, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use skiff_types::volume_moves::{Move, Step, StepRequest};
+use std::time::{Duration, Instant};
+
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const ERROR_BYTES_MAX: usize = 1000;
+/// A call can take hours, so it has no timeout. It fails once its node has sent no heartbeat for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub async fn call<T: DeserializeOwned>(
+    server: &ServerState,
+    node: &str,
+    path: &str,
+    body: &impl Serialize,
+) -> anyhow::Result<T> {
+    let request =
+        Request::post(path).header(CONTENT_TYPE, "application/json").body(skiff_json::to_vec(body)?.into())?;
+    let exchange = async {
+        let body = to_bytes(send(server, node, request).await?, RESPONSE_BYTES_MAX).await?;
+        skiff_json::from_slice(&body).with_context(|| format!("decoding the response of node {node}"))
+    };
+    while_alive(server, node, exchange).await
+}
+
+/// Takes a step for each volume of a move. Returns whether no pod on the node uses any of them.
+pub async fn step(server: &ServerState, node: &str, moving: &Move, step: Step) -> anyhow::Result<bool> {
+    let mut is_unused = true;
+    for volume in &moving.volumes {
+        let request = StepRequest { id: moving.id, volume: volume.clone(), step };
+        is_unused &= call::<bool>(server, node, "/moves", &request).await?;
+    }
+    Ok(is_unused)
+}
+
+/// Copies one pass of each volume. The target has verified and synced it when this returns.
+pub async fn copy(server: &ServerState, moving: &Move, is_last: bool) -> anyhow::Result<()> {
+    for volume in &moving.volumes {
+        let path = format!("/moves/{}/{}/{is_last}", moving.id, volume.directory);
+        let relay = async {
+            let pass = send(server, &moving.from, Request::get(&path).body(Body::empty())?).await?;
+            send(server, &moving.to, Request::post(&path).body(pass)?).await.map(drop)
+        };
+
+        let relayed = while_alive(server, &moving.from, while_alive(server, &moving.to, relay)).await;
+        relayed.with_context(|| format!("copying {volume} from {}", moving.from))?;
+    }
+    Ok(())
+}
+
+async fn send(server: &ServerState, node: &str, request: Request<Body>) -> anyhow::Result<Body> {
+    let response = tunnel::request(server, node, request).await.map_err(|status| anyhow!(status.message))?;
+
+    match response.status() {
+        StatusCode::OK => Ok(response.into_body()),
+        StatusCode::NOT_FOUND => bail!("node {node} runs an older release; run `skiff upgrade`"),
+        _ => {
+            let message = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?;
+            let message = String::from_utf8_lossy(&message[..message.len().min(ERROR_BYTES_MAX)]);
+            bail!("node {node}: {}", message.replace(char::is_control, " "))
+        }
+    }
+}
+
+async fn while_alive<T>(
+    server: &ServerState,
+    node: &str,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let started = Instant::now();
+    let mut work = std::pin::pin!(work);
+
+    loop {
+        if let Ok(result) = tokio::time::timeout(POLL_INTERVAL, &mut work).await {
+            return result;
+        }
+        if server.heartbeats.silence(node, Instant::now()).unwrap_or(started.elapsed()) > SILENCE_MAX {
+            bail!("node {node} sends no heartbeats");
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! Copies a directory tree that is in use to another machine, in passes.
+//!
+//! A [`Sender`] remembers a hash of every block that it has sent, so each later pass carries only the differences. A
+//! pass that runs while nothing writes to the tree makes the copy equal to it: content, owners, modes, modification
+//! times, extended attributes, hard links and special files. Blocks of zeros become holes. After each pass the
+//! [`Receiver`] reads back what it wrote, and compares its own digest of the tree with the sender's.
+//!
+//! Neither the tree nor the stream is trusted. Every path is resolved one name at a time, without following links.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+mod handle;
+mod receiver;
+mod scan;
+mod sender;
+mod stream;
+mod usage;
+
+pub use receiver::Receiver;
+pub use sender::Sender;
+pub use usage::{Usage, usage};
+
+#[cfg(test)]
+mod tests;

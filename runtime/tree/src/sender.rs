@@ -1,0 +1,62 @@
+//! The side of a copy that reads the tree.
+//!
+//! A write through a memory mapping updates the change time only if the page was clean. The sender therefore syncs the
+//! file system before a pass: any write after that leaves a new change time for the next pass to find.
+
+use crate::scan::{Indexed, scan};
+use crate::stream::{self, Change};
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The kernel sets the change time when a write starts, so a file that changed this recently may have one in flight.
+const WRITE_DURATION_MAX: Duration = Duration::from_secs(10);
+
+pub struct Sender {
+    root: PathBuf,
+    /// The number of the last pass and its index, if it succeeded.
+    last: Option<(u32, Indexed)>,
+    pub(crate) write_duration_max: Duration,
+}
+
+impl Sender {
+    pub fn new(root: &Path) -> Sender {
+        Sender { root: root.to_owned(), last: None, write_duration_max: WRITE_DURATION_MAX }
+    }
+
+    /// Writes one pass. `is_last` saves the work that only a further pass needs.
+    ///
+    /// An error is also written to the stream, and the next pass then sends everything again.
+    pub fn send(&mut self, is_last: bool, output: &mut dyn Write) -> io::Result<()> {
+        let (last_number, old) = self.last.take().unzip();
+        let number = last_number.map_or(0, |last| last + 1);
+        stream::write(output, b"", Change::Begin(number))?;
+
+        let settled_before = if is_last { Ok(UNIX_EPOCH) } else { self.settle() };
+        let scanned = settled_before.and_then(|settled_before| scan(&self.root, old, settled_before, output));
+        let end = match &scanned {
+            Ok(index) => Change::End(index.digest.to_be_bytes().into()),
+            Err(error) => Change::Fail(error.to_string()),
+        };
+        stream::write(output, b"", end)?;
+        output.flush()?;
+
+        self.last = Some((number, scanned?));
+        Ok(())
+    }
+
+    /// Returns the time before which change times can be relied on.
+    fn settle(&self) -> io::Result<SystemTime> {
+        let now = SystemTime::now();
+        let root = File::open(&self.root)?;
+
+        // Its pages are never clean.
+        if fstatfs(&root)?.filesystem_type() == TMPFS_MAGIC {
+            return Ok(UNIX_EPOCH);
+        }
+        nix::unistd::syncfs(&root)?;
+        Ok(now - self.write_duration_max)
+    }
+}
