@@ -172,6 +172,7 @@ impl Folder {
                 reject_mounts(&dir)?;
                 absent_is_ok(fs::remove_dir_all(&dir), &dir)?;
             }
+            remove_scheduled_backups(&self.dir.join(node).join("backups"), node)?;
             let _ = fs::remove_dir(self.dir.join(node));
             let log = self.dir.join(format!("{node}.log"));
             absent_is_ok(fs::remove_file(&log), &log)?;
@@ -184,6 +185,24 @@ impl Folder {
         }
         Ok(entries(&self.dir))
     }
+}
+
+/// A backup that a user has requested stays, as do those on another disk.
+fn remove_scheduled_backups(dir: &Path, server: &str) -> Result<()> {
+    if dir.is_symlink() || reject_mounts(dir).is_err() {
+        return Ok(());
+    }
+
+    for name in entries(dir) {
+        let is_scheduled = name.starts_with(&format!("scheduled-{server}-")) && name.ends_with("Z.tar.gz");
+        if is_scheduled || name == format!(".{server}.unfinished") {
+            absent_is_ok(fs::remove_file(dir.join(name)), dir)?;
+        }
+    }
+    if entries(dir).is_empty() {
+        absent_is_ok(fs::remove_dir(dir), dir)?;
+    }
+    Ok(())
 }
 
 /// Rebuilds the manifest of a cluster that `skiff up` or `skiff demo` of a release before 0.2 created.
@@ -293,5 +312,20 @@ mod tests {
         fs::create_dir(&dir).unwrap();
         Folder::claim(&dir).unwrap().remove().unwrap();
         fs::remove_dir(dir).unwrap();
+    }
+
+    #[test]
+    fn removal_takes_the_scheduled_backups_and_leaves_requested_ones() {
+        let root = temp_dir("backups");
+        let mut folder = Folder::claim(root.path()).unwrap();
+        folder.grow(2, 0).unwrap();
+        for (server, reason) in [("s1", "scheduled"), ("s2", "scheduled"), ("s2", "manual")] {
+            let dir = root.path().join(server).join("backups");
+            fs::create_dir_all(&dir).unwrap();
+            fs::write(dir.join(format!("{reason}-{server}-0000abcd-20260101T000000Z.tar.gz")), "").unwrap();
+        }
+
+        assert_eq!(folder.remove().unwrap(), ["s2"]);
+        assert_eq!(entries(&root.path().join("s2/backups")), ["manual-s2-0000abcd-20260101T000000Z.tar.gz"]);
     }
 }

@@ -258,7 +258,7 @@ impl ServerArgs {
         if advertise.is_ipv6() && listen.ip().is_unspecified() {
             listen.set_ip(IpAddr::from([0u16; 8]));
         }
-        self.node.pressure.config()?;
+        let pressure = self.node.pressure.config()?;
         taints::parse_all(&self.node.node_taint).map_err(anyhow::Error::msg).context("--node-taint")?;
         if self.no_agent && !(self.node.node_taint.is_empty() && self.node.node_label.is_empty()) {
             tracing::warn!("--node-taint and --node-label have no effect with --no-agent, because there is no Node");
@@ -272,7 +272,7 @@ impl ServerArgs {
         Ok(skiff_server::Options {
             name: machine_name::resolve(&self.data_dir, self.name, !self.no_agent)?,
             settings: cluster_settings(matches),
-            backup: self.backup.schedule(&self.data_dir)?,
+            backup: self.backup.schedule(&self.data_dir, Some(pressure).filter(|_| !self.no_agent))?,
             data_dir: self.data_dir,
             listen,
             advertise,

@@ -88,6 +88,35 @@ pub fn read(
     dir: &Path,
     wanted: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Backup> {
+    let mut input = Source { input, error: None };
+    let backup = read_archive(&mut input, identities, dir, wanted);
+
+    match input.error {
+        Some(error) if backup.is_err() => bail!("cannot read the backup, which may be intact: {error}; try again"),
+        _ => backup,
+    }
+}
+
+/// Keeps the first error of the disk or the network, which is no fault of the archive.
+struct Source<R> {
+    input: R,
+    error: Option<String>,
+}
+
+impl<R: Read> Read for Source<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.input.read(buffer).inspect_err(|error| {
+            self.error.get_or_insert_with(|| error.to_string());
+        })
+    }
+}
+
+fn read_archive(
+    input: impl Read,
+    identities: &Identities,
+    dir: &Path,
+    wanted: impl Fn(&str) -> bool,
+) -> anyhow::Result<Backup> {
     let mut input = BufReader::new(decrypt(input, identities)?);
     let is_gzip = input.fill_buf().map_err(damaged)?.starts_with(&[0x1f, 0x8b]);
     ensure!(is_gzip, "this is not a Skiff backup; use a file from `skiff backup create` or `skiff backup list`");

@@ -2,7 +2,6 @@
 
 use crate::Stored;
 use anyhow::Context as _;
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::aws::AmazonS3Builder;
 use object_store::buffered::BufWriter;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
@@ -21,6 +20,7 @@ pub struct BucketOptions {
     pub region: Option<String>,
     pub access_key: String,
     pub secret_key: String,
+    pub session_token: Option<String>,
 }
 
 /// A folder or an object in a bucket.
@@ -49,6 +49,9 @@ impl Bucket {
             .with_region(options.region.unwrap_or_else(|| "us-east-1".into()))
             .with_access_key_id(options.access_key.trim())
             .with_secret_access_key(options.secret_key.trim());
+        if let Some(token) = options.session_token.filter(|token| !token.trim().is_empty()) {
+            builder = builder.with_token(token.trim());
+        }
         if let Some(endpoint) = options.endpoint {
             let endpoint = if endpoint.contains("://") { endpoint } else { format!("https://{endpoint}") };
             let is_url =
@@ -104,10 +107,10 @@ impl Bucket {
         self.store()?.delete(&self.path.clone().join(name)).await.map_err(|error| self.failed("deleting from", error))
     }
 
-    /// Opens this object, and returns its size and its content.
+    /// Opens this object, and returns its size and its content. A download that breaks continues where it was.
     pub async fn open(&self) -> anyhow::Result<(u64, impl tokio::io::AsyncRead + Unpin + Send + use<>)> {
-        let object = self.store()?.get(&self.path).await.map_err(|error| self.failed("reading", error))?;
-        let size = object.meta.size;
-        Ok((size, tokio_util::io::StreamReader::new(object.into_stream().map_err(std::io::Error::other).boxed())))
+        let store = self.store()?;
+        let object = store.get(&self.path).await.map_err(|error| self.failed("reading", error))?;
+        Ok((object.meta.size, tokio_util::io::StreamReader::new(crate::download::resuming(store, object))))
     }
 }

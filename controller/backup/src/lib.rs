@@ -7,10 +7,12 @@
 
 mod archive;
 mod bucket;
+mod download;
 mod format;
 mod keys;
 mod retention;
 mod schedule;
+mod sparing;
 mod stored;
 
 pub use archive::{Backup, Writer, read};
@@ -19,4 +21,5 @@ pub use format::{BLOBS, Contents, FORMAT, Manifest, SERVER_FILES, SNAPSHOT, Summ
 pub use keys::{Identities, Recipient, encrypt, generate_identity};
 pub use retention::{Held, Inventories, Inventory, Protected};
 pub use schedule::{ClusterStatus, Schedule, ServerStatus};
+pub use sparing::{DiskThreshold, SparingFile};
 pub use stored::{NewFile, Series, Stored, list_folder};

@@ -1,6 +1,6 @@
 //! The settings of scheduled backups, and the status from which failed and overdue ones are reported.
 
-use crate::{Bucket, Contents, Recipient, Stored};
+use crate::{Bucket, Contents, DiskThreshold, Recipient, Stored};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -18,6 +18,8 @@ pub struct Schedule {
     /// Not empty if there is a bucket.
     pub recipients: Vec<Recipient>,
     pub bucket: Option<Bucket>,
+    /// `None` on a server without a node.
+    pub disk_threshold: Option<DiskThreshold>,
 }
 
 /// The state of one server's scheduled backups.
@@ -37,6 +39,8 @@ pub struct ServerStatus {
     pub held: BTreeMap<String, String>,
     /// The time of the newest consistent copy of each PersistentVolume in the folder.
     pub good_copies: BTreeMap<String, Timestamp>,
+    /// The PersistentVolumes whose copy is not of one moment, by the name of the backup.
+    pub torn: BTreeMap<String, Vec<String>>,
 }
 
 impl ServerStatus {
@@ -64,11 +68,38 @@ pub struct ClusterStatus {
     /// The responding server's time.
     pub now: Timestamp,
     pub servers: Vec<ServerStatus>,
+    /// The claim of each bound `local-path` volume, by PersistentVolume.
+    pub claims: BTreeMap<String, String>,
 }
 
 impl ClusterStatus {
     pub fn last_good_copy(&self, volume: &str) -> Option<Timestamp> {
         self.servers.iter().filter_map(|server| server.good_copies.get(volume)).max().copied()
+    }
+
+    /// One line for each claim, with the age of its newest good backup.
+    pub fn volume_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (volume, claim) in &self.claims {
+            let good = self.last_good_copy(volume);
+            let age = good.map(|time| SignedDuration::from_secs(self.now.duration_since(time).as_secs().max(0)));
+            let mut line =
+                age.map_or(format!("{claim} has no good backup"), |age| format!("{claim} was backed up {age:#} ago"));
+
+            let mut files = self.servers.iter().flat_map(|server| &server.files);
+            if files.any(|file| Some(file.modified) > good && self.torn_in(file).contains(volume)) {
+                line += "; its newest copy is not consistent, see the event BackupInconsistent";
+            }
+            lines.push(line);
+        }
+
+        lines.sort();
+        lines
+    }
+
+    /// The PersistentVolumes whose copy in a backup is not of one moment.
+    pub fn torn_in(&self, backup: &Stored) -> &[String] {
+        self.servers.iter().find_map(|server| server.torn.get(backup.name())).map_or(&[], Vec::as_slice)
     }
 
     pub fn problem(&self) -> Option<String> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
@@ -98,6 +98,10 @@ impl NewFile {
         let _ = std::fs::remove_file(&unfinished);
         let file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished);
         Ok(NewFile { file: file.with_context(|| format!("creating a file in {}", dir.display()))?, unfinished })
+    }
+
+    pub fn is_on_disk_of(&self, dir: &Path) -> bool {
+        matches!((self.file.metadata(), dir.metadata()), (Ok(file), Ok(dir)) if file.dev() == dir.dev())
     }
 
     pub fn finish(self, path: &Path) -> anyhow::Result<()> {

@@ -1,5 +1,8 @@
 //! The node's administration API, which servers call on behalf of cluster administrators.
 
+mod backup_hooks;
+mod backup_pause;
+mod spool;
 mod upgrade;
 pub mod volume_archive;
 mod volume_moves;
@@ -18,10 +21,11 @@ use skiff_pods::PodManager;
 use std::path::Path;
 
 pub(crate) fn routes(data_dir: &Path, pods: &PodManager, dataplane: DataPlane, link: Link) -> Router {
+    let backups = volumes::routes(data_dir, pods, link.clone());
     let survey = get(async move || Json(link.describe_servers().await));
     let debug = post(handle_debug).with_state(dataplane.clone());
     upgrade::router(dataplane)
-        .merge(volumes::routes(data_dir, pods.streams().clone()))
+        .merge(backups)
         .merge(volume_moves::routes(pods.volume_moves()))
         .route(SURVEY_PATH, survey)
         .route("/debug", debug)

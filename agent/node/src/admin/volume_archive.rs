@@ -7,11 +7,12 @@
 //! A pod can replace any path with a symbolic link at any time, so every file is opened relative to its directory and
 //! without following links.
 
+use super::spool::Spool;
 use anyhow::Context as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
-use std::io::{self, Read as _, Seek as _, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -28,44 +29,106 @@ const DEPTH_MAX: usize = 256;
 /// The inode and file type of each path.
 type Files = BTreeMap<PathBuf, (u64, u32)>;
 
-/// Writes the archive. `pause` is called between the passes, and the function that it returns after them. `scratch` is
-/// a directory for the second pass, so that the pause does not depend on the speed of `output`.
+/// Writes the archive. `pause` is called between the passes, and the function that it returns after them.
+///
+/// The second pass goes to a spool in `scratch`, so that the pause does not depend on the speed of `output`. If it
+/// needs more than `scratch_bytes`, it goes to `output` during the pause.
 pub fn pack<R: FnOnce() -> T, T>(
     volume: &Path,
     scratch: &Path,
+    scratch_bytes: impl FnOnce() -> io::Result<u64>,
     output: impl Write,
     pause: impl FnOnce() -> R,
 ) -> io::Result<T> {
     let since = jiff::Timestamp::now().as_second() - CHANGE_MARGIN_SECONDS;
     let root = open(volume)?;
-    let (mut tar, mut first) = (tar::Builder::new(output), Files::new());
+    let mut tar = tar::Builder::new(output);
+    let mut first = Files::new();
     walk(&root, Path::new(DATA), &mut |path, file, meta| {
         first.insert(path.to_owned(), identity(meta));
         append(&mut tar, path, file, meta)
     })?;
-    let changes = File::options().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(scratch)?;
-    let (mut second, mut kept) = (tar::Builder::new(io::BufWriter::new(changes)), BTreeSet::new());
+
+    // A reflink writes a file's dirty pages first, which would lengthen the pause.
+    nix::unistd::syncfs(File::open(volume)?)?;
+    let spool = Spool::create(scratch, scratch_bytes()?);
+
     let resume = pause();
-    let walked = walk(&root, Path::new(DATA), &mut |path, file, meta| {
-        let has_kept_parent = path == Path::new(DATA) || path.parent().is_some_and(|parent| kept.contains(parent));
-        let is_kept = has_kept_parent && first.get(path) == Some(&identity(meta));
-        if is_kept {
-            kept.insert(path.to_owned());
-        }
-        if is_kept && meta.ctime() < since { Ok(()) } else { append(&mut second, path, file, meta) }
-    });
+    let rest = second_pass(&root, &first, since, spool, &mut tar);
     let outcome = resume();
-    walked?;
-    let removed: Vec<_> =
-        first.keys().filter(|path| !kept.contains(*path)).map(|path| path.as_os_str().as_bytes()).collect();
-    let (removed, mut header) = (removed.join(&0), tar::Header::new_gnu());
-    header.set_size(removed.len() as u64);
-    tar.append_data(&mut header, REMOVED, &removed[..])?;
-    let mut changes = second.into_inner()?.into_inner()?;
-    changes.rewind()?;
-    io::copy(&mut changes, tar.get_mut())?;
+
+    if let Some((spool, changes)) = rest? {
+        append_removed(&mut tar, &first, &changes.kept)?;
+        for (path, meta, link_target, offset) in &changes.files {
+            append_entry(&mut tar, path, meta, link_target, || spool.read_from(*offset))?;
+        }
+    }
     tar.into_inner()?;
     Ok(outcome)
+}
+
+#[derive(Default)]
+struct Changes {
+    /// The paths of the first pass that are still the same inode.
+    kept: BTreeSet<PathBuf>,
+    /// The new and changed files, each with its link target and its offset in the spool.
+    files: Vec<(PathBuf, Metadata, PathBuf, u64)>,
+}
+
+/// Returns the changes if they are all in the spool, and otherwise appends them to the archive.
+fn second_pass(
+    root: &File,
+    first: &Files,
+    since: i64,
+    mut spool: io::Result<Spool>,
+    tar: &mut tar::Builder<impl Write>,
+) -> io::Result<Option<(Spool, Changes)>> {
+    let mut changes = Changes::default();
+    walk(root, Path::new(DATA), &mut |path, file, meta| {
+        let has_kept_parent = path == Path::new(DATA) || path.parent().is_some_and(|dir| changes.kept.contains(dir));
+        if has_kept_parent && first.get(path) == Some(&identity(meta)) {
+            changes.kept.insert(path.to_owned());
+            if meta.ctime() < since {
+                return Ok(());
+            }
+        }
+
+        let mut offset = 0;
+        if meta.is_file()
+            && let Ok(usable) = &mut spool
+        {
+            match usable.add(&File::open(through(file))?, meta.len()) {
+                Ok(added) => offset = added,
+                Err(error) => spool = Err(error),
+            }
+        }
+        changes.files.push((path.to_owned(), meta.clone(), link_target(file, meta)?, offset));
+        Ok(())
+    })?;
+
+    match spool {
+        Ok(spool) => return Ok(Some((spool, changes))),
+        Err(error) => tracing::debug!("sending a volume's changes during the pause, without a spool: {error}"),
+    }
+
+    // The pods may resume before this ends. A file that they then replace with another type could not be unpacked.
+    let changed: Files = changes.files.into_iter().map(|(path, meta, ..)| (path, identity(&meta))).collect();
+    append_removed(tar, first, &changes.kept)?;
+    walk(root, Path::new(DATA), &mut |path, file, meta| match changed.get(path) {
+        Some((_, file_type)) if *file_type == identity(meta).1 => append(tar, path, file, meta),
+        _ => Ok(()),
+    })?;
+    Ok(None)
+}
+
+fn append_removed(tar: &mut tar::Builder<impl Write>, first: &Files, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+    let removed: Vec<_> =
+        first.keys().filter(|path| !kept.contains(*path)).map(|path| path.as_os_str().as_bytes()).collect();
+    let removed = removed.join(&0);
+
+    let mut header = tar::Header::new_gnu();
+    header.set_size(removed.len() as u64);
+    tar.append_data(&mut header, REMOVED, &removed[..])
 }
 
 fn identity(meta: &Metadata) -> (u64, u32) {
@@ -101,17 +164,31 @@ fn walk(file: &File, path: &Path, visit: &mut Visit<'_>) -> io::Result<()> {
     })
 }
 
-/// Appends a directory, a regular file or a symbolic link. Sockets, pipes and devices hold no data.
+fn link_target(file: &File, meta: &Metadata) -> io::Result<PathBuf> {
+    Ok(if meta.is_symlink() { nix::fcntl::readlinkat(file, "")?.into() } else { PathBuf::new() })
+}
+
 fn append(tar: &mut tar::Builder<impl Write>, path: &Path, file: &File, meta: &Metadata) -> io::Result<()> {
+    append_entry(tar, path, meta, &link_target(file, meta)?, || File::open(through(file)))
+}
+
+/// Appends a directory, a regular file or a symbolic link. Sockets, pipes and devices hold no data.
+fn append_entry<R: Read>(
+    tar: &mut tar::Builder<impl Write>,
+    path: &Path,
+    meta: &Metadata,
+    link_target: &Path,
+    content: impl FnOnce() -> io::Result<R>,
+) -> io::Result<()> {
     let mut header = tar::Header::new_gnu();
     header.set_metadata(meta);
     if meta.is_symlink() {
-        tar.append_link(&mut header, path, nix::fcntl::readlinkat(file, "")?)
+        tar.append_link(&mut header, path, link_target)
     } else if meta.is_dir() {
         tar.append_data(&mut header, path, io::empty())
     } else if meta.is_file() {
         // The size may change while the file is read, and then the second pass copies it again.
-        tar.append_data(&mut header, path, File::open(through(file))?.chain(io::repeat(0)).take(meta.len()))
+        tar.append_data(&mut header, path, content()?.chain(io::repeat(0)).take(meta.len()))
     } else {
         Ok(())
     }
@@ -161,6 +238,12 @@ mod tests {
 
     #[test]
     fn the_copy_is_the_volume_at_the_pause() {
+        for scratch_bytes in [u64::MAX, 8192, 0] {
+            check_copy(scratch_bytes);
+        }
+    }
+
+    fn check_copy(scratch_bytes: u64) {
         let temp = skiff_test_support::temp_dir("volume-archive");
         let base = temp.path().join("base");
         let (volume, archive) = (base.join("volume"), base.join("archive"));
@@ -177,7 +260,7 @@ mod tests {
             sh(&volume, changes);
             || sh(&volume, list)
         };
-        let expected = pack(&volume, &base, File::create(&archive).unwrap(), pause).unwrap();
+        let expected = pack(&volume, &base, || Ok(scratch_bytes), File::create(&archive).unwrap(), pause).unwrap();
         let restored = unpack(&archive, &base.join("out")).unwrap();
         assert_eq!(sh(&restored, list), expected);
         assert_eq!(sh(&base, "cat host/key; grep -c secret archive || true"), "secret\n0\n");

@@ -57,6 +57,16 @@ impl PressureConfig {
 }
 
 impl PressureConfig {
+    /// The free bytes of a disk below which the node has disk pressure.
+    pub fn disk_threshold(&self, capacity: u64) -> u64 {
+        self.highest_threshold([Signal::NodeFs, Signal::ImageFs], capacity)
+    }
+
+    pub(crate) fn highest_threshold(&self, signals: [Signal; 2], capacity: u64) -> u64 {
+        let lists = [&self.eviction_hard, &self.eviction_soft.thresholds];
+        lists.iter().flat_map(|list| signals.map(|signal| list.threshold(signal, capacity))).max().unwrap_or(0)
+    }
+
     /// The allocatable resources: capacity minus reservations and hard eviction thresholds.
     pub fn allocatable(&self, capacity: NodeCapacity) -> NodeCapacity {
         let Reserved { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.reserved;

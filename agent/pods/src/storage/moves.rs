@@ -83,9 +83,14 @@ impl VolumeMoves {
         Ok(())
     }
 
+    /// The space on the volumes' disk that can be used without causing disk pressure.
+    pub fn spare(&self) -> io::Result<Amount> {
+        space::spare(&self.ctx.config, MARGIN_PERCENT)
+    }
+
     pub fn survey(&self, directories: &[String]) -> anyhow::Result<Survey> {
         self.volumes.check_disk()?;
-        let spare = space::spare(&self.ctx.config, MARGIN_PERCENT)?;
+        let spare = self.spare()?;
         let mut survey = Survey { spare, trash: self.trash.list()?, ..Survey::default() };
 
         for (directory, session) in lock(&self.sessions).iter() {
@@ -217,7 +222,7 @@ impl VolumeMoves {
             if session.is_ended.load(Ordering::Relaxed) {
                 return Err(io::Error::other("the move has ended"));
             }
-            let spare = space::spare(&self.ctx.config, MARGIN_PERCENT)?;
+            let spare = self.spare()?;
             if spare.bytes == 0 || spare.files == 0 {
                 return Err(io::Error::other("its disk is almost full"));
             }

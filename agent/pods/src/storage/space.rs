@@ -16,10 +16,8 @@ pub fn spare(config: &PodsConfig, margin_percent: u64) -> io::Result<Amount> {
     let disk = nix::sys::statvfs::statvfs(dir)?;
 
     let above = |signals: [Signal; 2], available: u64, capacity: u64| {
-        let thresholds = [&config.pressure.eviction_hard, &config.pressure.eviction_soft.thresholds];
-        let amounts = thresholds.iter().flat_map(|list| signals.map(|signal| list.threshold(signal, capacity)));
         let margin = (capacity / 100 * margin_percent).min(MARGIN_BYTES_MAX);
-        available.saturating_sub(amounts.max().unwrap_or(0)).saturating_sub(margin)
+        available.saturating_sub(config.pressure.highest_threshold(signals, capacity)).saturating_sub(margin)
     };
 
     let unit = disk.fragment_size();

@@ -1,11 +1,13 @@
 //! `skiff backup create` and `skiff backup keygen`.
 
+use crate::commands::service::data_location;
 use crate::commands::shared::ClusterArgs;
+use crate::commands::shared::backup_flags::disk_threshold;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::TryStreamExt as _;
 use http_body_util::BodyExt as _;
-use skiff_backup::{Identities, NewFile, Recipient, VolumeCopy, encrypt};
+use skiff_backup::{Identities, NewFile, Recipient, SparingFile, VolumeCopy, encrypt};
 use skiff_client::{Api, ApiError};
 use skiff_server::backup::{ARCHIVE, NOW};
 use std::io::{self, Read, Write};
@@ -21,7 +23,7 @@ pub struct CreateArgs {
     /// Include the images of the cluster's registry
     #[arg(long, requires = "file")]
     images: bool,
-    /// Include the local-path volumes of all nodes; their pods pause for at most 2 s
+    /// Include the local-path volumes of all nodes; their pods pause, by default for at most 2 s
     #[arg(long, requires = "file")]
     volumes: bool,
     /// Encrypt the file to this age public key (skiff backup keygen); repeatable
@@ -58,7 +60,14 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
     let input = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
     let backup = tokio::task::block_in_place(|| {
-        let mut file = io::BufWriter::with_capacity(NewFile::WRITE_BYTES, &new);
+        let threshold = disk_threshold(Default::default());
+        let is_on_node = new.is_on_disk_of(&data_location::or_installed(None).join("agent"));
+        let file: Box<dyn Write> = match is_on_node && (args.images || args.volumes) {
+            true => Box::new(SparingFile { file: &new, threshold: Some(&threshold) }),
+            false => Box::new(&new),
+        };
+
+        let mut file = io::BufWriter::with_capacity(NewFile::WRITE_BYTES, file);
         let backup = encrypt(&mut file, &args.recipient, |output| {
             // Reading the archive while it is written verifies it.
             let mut tee = Tee { input: step.bytes().wrap_read(input), output, error: None };
@@ -76,9 +85,13 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
         );
     }
     for volume in backup.summary.volumes.iter().filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
-        eprintln!("warning: {volume} changed too much to be copied in one pause; stop its pods for a consistent copy");
+        warn_torn(volume);
     }
     backup.summary.failure().map_or(Ok(()), |failure| bail!("{failure}"))
+}
+
+fn warn_torn(volume: impl std::fmt::Display) {
+    eprintln!("warning: the copy of {volume} is not consistent; see the event BackupInconsistent, or stop its pods");
 }
 
 async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
@@ -86,6 +99,9 @@ async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
     let taken = api.post(NOW, &skiff_json::Value::Null).await.map_err(explain)?;
     drop(step);
     tell!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());
+    for volume in taken["torn"].as_array().into_iter().flatten().filter_map(|volume| volume.as_str()) {
+        warn_torn(volume);
+    }
     taken["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))
 }
 

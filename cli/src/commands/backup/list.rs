@@ -52,7 +52,7 @@ async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     let status: ClusterStatus = skiff_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
     status.problem().inspect(|problem| eprintln!("warning: {problem}"));
     let held: BTreeMap<_, _> = status.servers.iter().flat_map(|server| server.held.clone()).collect();
-    let mut backups: Vec<_> = status.servers.into_iter().flat_map(|server| server.files).collect();
+    let mut backups: Vec<_> = status.servers.iter().flat_map(|server| server.files.clone()).collect();
     match api.get(BUCKET).await {
         Ok(objects) => backups.extend(skiff_json::from_value::<Vec<Stored>>(objects)?),
         Err(error) => eprintln!("warning: {error:#}"),
@@ -61,6 +61,12 @@ async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     for (location, items) in backups.iter().filter_map(|backup| held.get_key_value(&backup.location)) {
         eprintln!("note: {location} has expired, and is kept for the last good copy of {items}");
     }
+    for backup in &backups {
+        for volume in status.torn_in(backup) {
+            let volume = status.claims.get(volume).unwrap_or(volume);
+            eprintln!("warning: the copy of {volume} in {} is not consistent", backup.location);
+        }
+    }
     Ok(backups)
 }
 
@@ -68,6 +74,7 @@ async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
 pub struct BackupHealth {
     pub summary: String,
     pub problem: Option<String>,
+    pub volumes: Vec<String>,
 }
 
 /// `None` if the server's release has no backups, or the user may not see them.
@@ -76,5 +83,5 @@ pub async fn health(api: &Api) -> anyhow::Result<Option<BackupHealth>> {
         Err(error) if error.downcast_ref::<ApiError>().is_some_and(|e| matches!(e.code, 403 | 404)) => return Ok(None),
         status => skiff_json::from_value(status?)?,
     };
-    Ok(Some(BackupHealth { summary: status.summary(), problem: status.problem() }))
+    Ok(Some(BackupHealth { summary: status.summary(), problem: status.problem(), volumes: status.volume_lines() }))
 }

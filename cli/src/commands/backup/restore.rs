@@ -8,7 +8,7 @@ use crate::commands::service::data_location;
 use crate::missing_data;
 use crate::set_aside::{self, Move};
 use anyhow::{Context as _, ensure};
-use skiff_backup::{BLOBS, Backup, SERVER_FILES, SNAPSHOT, Volume};
+use skiff_backup::{BLOBS, Backup, SERVER_FILES, SNAPSHOT, Volume, VolumeCopy};
 use skiff_server::backup::restored::{Marker, next_revision};
 use std::path::{Path, PathBuf};
 
@@ -83,6 +83,9 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     let aside = set_aside::replace(data_dir, "before-restore", &moves)?;
     drop(step);
     accept_restored(data_dir, &restored, !args.volumes_only)?;
+    for volume in restored.iter().filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
+        eprintln!("warning: the copy of {volume} is not consistent; check its data, or restore an older backup");
+    }
     aside.iter().for_each(|aside| tell!("moved the existing data to {}", aside.display()));
     if args.volumes_only {
         restored.iter().for_each(|volume| tell!("restored the volume of {volume}"));

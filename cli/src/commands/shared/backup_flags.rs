@@ -2,9 +2,11 @@
 
 use anyhow::{Context as _, ensure};
 use jiff::SignedDuration;
-use skiff_backup::{Bucket, BucketOptions, Contents, Recipient, Schedule};
+use skiff_backup::{Bucket, BucketOptions, Contents, DiskThreshold, Recipient, Schedule};
 use skiff_identity::Redacted;
+use skiff_pods::PressureConfig;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 #[derive(clap::Args, Debug)]
 pub struct ScheduleArgs {
@@ -40,8 +42,13 @@ fn interval(text: &str) -> Result<SignedDuration, &'static str> {
     interval.and_then(|interval| interval.try_into().ok()).ok_or("expected 0, or a duration from 1s to 8784h")
 }
 
+pub fn disk_threshold(pressure: PressureConfig) -> DiskThreshold {
+    Arc::new(move |capacity| pressure.disk_threshold(capacity))
+}
+
 impl ScheduleArgs {
-    pub fn schedule(&self, data_dir: &Path) -> anyhow::Result<Schedule> {
+    /// `pressure` is that of the server's node, if it has one.
+    pub fn schedule(&self, data_dir: &Path, pressure: Option<PressureConfig>) -> anyhow::Result<Schedule> {
         if self.backup_s3.is_some() {
             ensure!(
                 !self.backup_recipient.is_empty(),
@@ -57,6 +64,7 @@ impl ScheduleArgs {
             retention: self.backup_retention.into(),
             dir: std::path::absolute(self.backup_dir.clone().unwrap_or_else(|| data_dir.join("backups")))?,
             contents: Contents { images: self.backup_images, volumes: self.backup_volumes },
+            disk_threshold: pressure.map(disk_threshold),
             recipients: self.backup_recipient.clone(),
             bucket: self.backup_s3.as_ref().map(|url| self.s3.bucket(url)).transpose()?,
         })
@@ -68,7 +76,7 @@ pub struct S3Args {
     /// URL of an S3-compatible service [default: Amazon S3]
     #[arg(long, env = "AWS_ENDPOINT_URL", value_name = "URL")]
     s3_endpoint: Option<String>,
-    /// Region of the bucket [default: us-east-1]
+    /// Region of the bucket [default: $AWS_DEFAULT_REGION, or us-east-1]
     #[arg(long, env = "AWS_REGION", value_name = "REGION")]
     s3_region: Option<String>,
     /// Access key for the bucket
@@ -77,6 +85,9 @@ pub struct S3Args {
     /// Secret key for the bucket; other users can see a command line, so prefer the variable or the configuration file
     #[arg(long, env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true, value_name = "KEY")]
     s3_secret_key: Option<Redacted>,
+    /// Session token of temporary credentials
+    #[arg(long, env = "AWS_SESSION_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    s3_session_token: Option<Redacted>,
 }
 
 impl S3Args {
@@ -85,7 +96,22 @@ impl S3Args {
         let (access_key, secret_key) = keys.with_context(|| {
             format!("{url} needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or --s3-access-key and --s3-secret-key")
         })?;
-        let (endpoint, region) = (self.s3_endpoint.clone(), self.s3_region.clone());
-        Bucket::new(url, BucketOptions { endpoint, region, access_key, secret_key })
+
+        let regions = [self.s3_region.clone(), std::env::var("AWS_DEFAULT_REGION").ok()];
+        let region = regions.into_iter().flatten().find(|region| !region.is_empty());
+
+        // A token in the environment belongs to the key there, not to one from a flag.
+        let is_from_env = |name, value: &String| std::env::var(name).is_ok_and(|set| set == *value);
+        let belongs = |token: &String| {
+            !is_from_env("AWS_SESSION_TOKEN", token)
+                || is_from_env("AWS_ACCESS_KEY_ID", &access_key)
+                || std::env::var_os("AWS_ACCESS_KEY_ID").is_none()
+        };
+        let session_token = self.s3_session_token.as_ref().map(|token| token.0.clone()).filter(belongs);
+
+        Bucket::new(
+            url,
+            BucketOptions { endpoint: self.s3_endpoint.clone(), region, access_key, secret_key, session_token },
+        )
     }
 }

@@ -92,6 +92,7 @@ impl LocalStatus {
         }
         let problem = self.backup.as_ref().and_then(|backup| backup.problem.as_ref());
         lines.extend(problem.map(|problem| format!("\nbackup: {problem}")));
+        lines.extend(self.backup.iter().flat_map(|backup| &backup.volumes).map(|line| format!("volume {line}")));
         if !self.failing_tasks.is_empty() {
             lines.push(String::new());
             lines.extend(self.failing_tasks.iter().map(ToString::to_string));

@@ -208,6 +208,7 @@ impl MachineStatus {
         }
         rows.extend(self.quorum.map(|has| ("Quorum", if has { "yes" } else { "lost" }.into())));
         rows.extend(self.backup.as_ref().map(|backup| ("Backup", backup.summary.clone())));
+        rows.extend(self.backup.iter().flat_map(|backup| &backup.volumes).map(|line| ("Volume", line.clone())));
         let recent = self.failing_tasks.iter().filter(|task| !task.persistent);
         rows.extend(recent.map(|task| ("Warning", task.to_string())));
         rows.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));

@@ -8,7 +8,7 @@ use axum::extract::Query;
 use axum::response::{IntoResponse as _, Response};
 use http::{Method, Request};
 use skiff_api::status::Status;
-use skiff_backup::Contents;
+use skiff_backup::{Contents, VolumeCopy};
 use skiff_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,10 @@ pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> 
                 shared.backups.send_modify(|_| ());
             }
             let (name, warning) = (path.file_name().unwrap_or_default().to_string_lossy(), summary.failure());
-            Ok(Json(json!({"name": name, "server": shared.options.name, "path": path, "warning": warning}))
+            let torn = summary.volumes.iter().filter(|volume| volume.copy == VolumeCopy::WhileInUse);
+            let torn: Vec<_> = torn.map(ToString::to_string).collect();
+            let server = &shared.options.name;
+            Ok(Json(json!({"name": name, "server": server, "path": path, "warning": warning, "torn": torn}))
                 .into_response())
         }
         (Method::GET, STATUS) => Ok(Json(status::of_cluster(&shared).await.map_err(failed)?).into_response()),

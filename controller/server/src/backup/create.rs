@@ -32,8 +32,10 @@ const MACHINE_FILES: [&str; 9] = [
 ];
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const REST_MAX: Duration = Duration::from_millis(200);
-/// A volume fails if its node sends nothing for this long.
+/// A volume fails if its node sends neither data nor heartbeats for this long.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a live node may send no data, as it does during hooks and a pause.
+const STALL_MAX: Duration = Duration::from_secs(1200);
 
 /// Runs `work` on a thread of the lowest priority, so that compression does not delay requests.
 pub(super) fn in_background<T: Send + 'static>(
@@ -181,10 +183,23 @@ fn copy_volume(
     archive: &mut Writer<impl Write>,
 ) -> anyhow::Result<VolumeCopy> {
     let body = match wait(request_volume(shared.clone(), volume.clone()))? {
-        Ok(body) => body.into_data_stream().map_err(io::Error::other).timeout(NODE_TIMEOUT),
+        Ok(body) => body.into_data_stream().map_err(io::Error::other),
         Err(error) => return Ok(VolumeCopy::Failed(format!("{error:#}"))),
     };
-    let body = Box::pin(body.map(|chunk| chunk.unwrap_or_else(|late| Err(late.into()))));
+
+    let mut last_chunk = Instant::now();
+    let checks = tokio::time::interval_at(tokio::time::Instant::now() + NODE_TIMEOUT, NODE_TIMEOUT);
+    let body = Box::pin(body.timeout_repeating(checks).filter_map(|chunk| {
+        let is_live = || {
+            shared.heartbeats.silence(&volume.node, Instant::now()).is_some_and(|silence| silence < NODE_TIMEOUT / 2)
+        };
+        if chunk.is_err() && last_chunk.elapsed() < STALL_MAX && is_live() {
+            return None;
+        }
+        last_chunk = Instant::now();
+        Some(chunk.unwrap_or_else(|late| Err(late.into())))
+    }));
+
     let tail = archive.add_stream(&volume.entry(), SyncIoBridge::new(StreamReader::new(body)))?.unwrap_or_default();
     // The agent ends the stream with its result.
     Ok(match skiff_json::from_slice(tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default()) {

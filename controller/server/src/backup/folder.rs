@@ -4,13 +4,10 @@ use super::create;
 use super::index::{Index, TURN};
 use crate::ServerState;
 use anyhow::Context as _;
-use skiff_backup::{NewFile, Schedule, Series, Summary, encrypt, list_folder};
-use std::io::{self, BufWriter, Write};
+use skiff_backup::{NewFile, Schedule, Series, SparingFile, Summary, encrypt, list_folder};
+use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
-
-/// A backup fails rather than leave less space than this, because a full disk pauses the store.
-const RESERVED_BYTES: u64 = 256 << 20;
 
 pub(super) fn series(shared: &ServerState, reason: &str) -> Series {
     Series::new(reason, &shared.options.name, shared.store.cluster_id())
@@ -27,7 +24,12 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
         }
         let name = unused_name(&series, schedule);
         let (path, new) = (schedule.dir.join(&name), NewFile::create(&schedule.dir, &shared.options.name)?);
-        let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile(&new));
+
+        // Objects alone are small, and are worth saving also on a node that has disk pressure.
+        let is_large = schedule.contents.images || schedule.contents.volumes;
+        let threshold =
+            schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&shared.options.data_dir));
+        let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold });
         let summary =
             encrypt(&mut output, &schedule.recipients, |output| create::write(&shared, schedule.contents, output));
         let summary = summary.and_then(|summary| Ok(output.flush().map(|()| summary)?))?;
@@ -66,23 +68,4 @@ fn expire(shared: &ServerState, series: &Series, latest: &str, summary: &Summary
         index.folder.remove(old.name());
     }
     index.save(shared)
-}
-
-/// A file that leaves [`RESERVED_BYTES`] free.
-struct SparingFile<'f>(&'f NewFile);
-
-impl Write for SparingFile<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let disk = nix::sys::statvfs::fstatvfs(self.0)?;
-        if disk.blocks_available().saturating_mul(disk.fragment_size()) < RESERVED_BYTES {
-            return Err(io::Error::other(
-                "the disk of the backup folder is almost full; free space, or set --backup-dir",
-            ));
-        }
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -9,6 +9,9 @@ use skiff_daemon::metrics::single;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
+use skiff_types::local_volumes::LocalVolume;
+use skiff_view::Key;
+use skiff_view::claims::volume_name;
 use std::sync::Arc;
 
 /// Followed by the member ID.
@@ -29,6 +32,17 @@ fn own(shared: &ServerState) -> ServerStatus {
         for (volume, _) in inventory.volumes().filter(|(_, is_consistent)| *is_consistent) {
             let newest = status.good_copies.entry(volume.into()).or_default();
             *newest = file.modified.max(*newest);
+        }
+    }
+
+    for (name, inventory) in index.folder.iter().chain(&index.bucket) {
+        let torn: Vec<_> = inventory
+            .volumes()
+            .filter(|(_, is_consistent)| !is_consistent)
+            .map(|(volume, _)| volume.to_owned())
+            .collect();
+        if !torn.is_empty() {
+            status.torn.insert(name.clone(), torn);
         }
     }
     status
@@ -66,7 +80,14 @@ pub(super) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterSt
     let status = |id| if id == shared.store.id() { Some(own(shared)) } else { published(id) };
     let mut servers: Vec<_> = shared.store.members().iter().filter_map(|member| status(member.id)).collect();
     servers.sort_by(|a, b| a.server.cmp(&b.server));
-    Ok(ClusterStatus { now: Timestamp::now(), servers })
+
+    let view = shared.view.read();
+    let claims = view.persistent_volume_claims.iter().filter_map(|(key, claim)| {
+        let volume = volume_name(claim)?;
+        LocalVolume::of(view.persistent_volumes.get(&Key::new("", volume))?)
+            .map(|_| (volume.to_owned(), key.to_string()))
+    });
+    Ok(ClusterStatus { now: Timestamp::now(), servers, claims: claims.collect() })
 }
 
 pub(crate) fn metrics(shared: &ServerState) -> String {

@@ -1,0 +1,93 @@
+//! Holds a volume still for the end of its backup: runs its pods' hooks, and freezes the pods between them.
+
+use super::backup_hooks;
+use skiff_pods::{Key, PodDirectory, PodSnapshot};
+use skiff_runtime::cgroup::Cgroup;
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+
+/// The pod annotation with the time after which the pod resumes, even if the copy is not done.
+const PAUSE_ANNOTATION: &str = "skiff.dev/backup-pause";
+/// Keeps pods within the default probe thresholds.
+const PAUSE_DEFAULT: Duration = Duration::from_secs(2);
+
+/// Held during a pause, so that one backup does not resume the pods of another.
+static PAUSE: Mutex<()> = Mutex::new(());
+
+/// Begins the pause, and returns the function that ends it. That returns the reasons why the copy is not of one moment.
+/// Both block.
+pub fn begin<'a>(runtime: &'a Handle, pods: &'a PodDirectory, claim: &'a Key) -> impl FnOnce() -> Vec<String> + 'a {
+    let turn = PAUSE.lock().unwrap_or_else(PoisonError::into_inner);
+    let paused = writers(pods, claim);
+    let mut problems = run_hooks(runtime, pods, &paused, "pre");
+
+    let limits = paused.iter().map(|(key, pod)| {
+        let limit = backup_hooks::duration(&pod.object, PAUSE_ANNOTATION);
+        let limit = limit.inspect_err(|error| tracing::warn!(pod = %format_args!("{}/{}", key.0, key.1), "{error}"));
+        limit.ok().flatten().unwrap_or(PAUSE_DEFAULT)
+    });
+    let limit = limits.min().unwrap_or(PAUSE_DEFAULT);
+    let thaw =
+        freeze(paused.iter().filter_map(|(_, pod)| Some(pod.sandbox.as_ref()?.cgroup().clone())).collect(), limit);
+
+    move || {
+        let _turn = turn;
+        if !thaw() {
+            problems.push(format!(
+                "it changed too much for a pause of {limit:?}; raise the pod's annotation {PAUSE_ANNOTATION}"
+            ));
+        }
+        if writers(pods, claim).iter().any(|(_, pod)| paused.iter().all(|(_, known)| known.uid != pod.uid)) {
+            problems.push("a pod started meanwhile".into());
+        }
+
+        // A pre hook that failed may still have taken a lock.
+        problems.extend(run_hooks(runtime, pods, &paused, "post"));
+        problems
+    }
+}
+
+/// The running pods that can write to a claim.
+fn writers(pods: &PodDirectory, claim: &Key) -> Vec<(Key, PodSnapshot)> {
+    let writes = |pod: &PodSnapshot| {
+        let mut volumes = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        volumes.any(|volume| skiff_pods::claim_of(&pod.object, volume) == Some((claim.clone(), false)))
+    };
+    pods.all().into_iter().filter(|(_, pod)| !pod.is_torn_down && pod.sandbox.is_some() && writes(pod)).collect()
+}
+
+/// Returns the failures.
+fn run_hooks(runtime: &Handle, pods: &PodDirectory, paused: &[(Key, PodSnapshot)], stage: &str) -> Vec<String> {
+    let hooks = paused.iter().map(async |((_, name), pod)| {
+        let error = backup_hooks::run(pods, &pod.object, stage).await.err()?;
+        Some(format!("the {stage} hook of the pod {name} failed: {error:#}"))
+    });
+    runtime.block_on(futures_util::future::join_all(hooks)).into_iter().flatten().collect()
+}
+
+/// Freezes cgroups for at most `limit`. The returned function thaws them, and returns whether they stayed frozen until
+/// then.
+fn freeze(cgroups: Vec<Cgroup>, limit: Duration) -> impl FnOnce() -> bool {
+    let deadline = Instant::now() + limit;
+    let is_freezing = !limit.is_zero() && cgroups.iter().all(|cgroup| cgroup.freeze(true).is_ok());
+    while is_freezing && !cgroups.iter().all(Cgroup::is_frozen) && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+
+    let is_frozen = is_freezing && Instant::now() < deadline;
+    let (done, wait) = mpsc::channel();
+    let timer = std::thread::spawn(move || {
+        let is_in_time = is_frozen && wait.recv_timeout(deadline.saturating_duration_since(Instant::now())).is_ok();
+        for error in cgroups.iter().filter_map(|cgroup| cgroup.freeze(false).err()) {
+            tracing::info!("cannot resume a pod after a backup; it may have exited: {error}");
+        }
+        is_in_time || cgroups.is_empty()
+    });
+
+    move || {
+        // This fails if the timer has run out, which its result shows.
+        done.send(()).unwrap_or_default();
+        timer.join().unwrap_or(false)
+    }
+}
