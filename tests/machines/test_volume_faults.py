@@ -26,7 +26,9 @@ PHASES = ["Copying", "Stopping", "Switched"]
 
 def run_tool(cluster, name, *arguments, **options):
     target = ["-h", cluster["s1"].address, "-p", PORT, "-U", "postgres"]
-    return cluster.bench.run(postgres.INSTALLATION / "bin" / name, *target, *arguments, **options)
+    return cluster.bench.run(
+        "env", "PGDATABASE=postgres", postgres.INSTALLATION / "bin" / name, *target, *arguments, **options
+    )
 
 
 @contextlib.contextmanager

@@ -174,6 +174,9 @@ pub struct TrashEntry {
 }
 
 impl TrashEntry {
+    /// The reason of an entry that has the last state of a deleted volume.
+    pub const DELETED: &str = "deleted";
+
     /// The name of the PersistentVolume and its directory after `skiff volume undelete`.
     pub fn restored_name(&self) -> String {
         format!("undeleted-{}", self.id)

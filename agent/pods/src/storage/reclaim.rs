@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::reads;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_types::volume_moves::MovedVolume;
+use skiff_types::volume_moves::{MovedVolume, TrashEntry};
 use skiff_volumes::log_if_slow;
 use tracing::Instrument as _;
 
@@ -92,7 +92,7 @@ fn discard(config: &PodsConfig, volume: &MovedVolume) -> io::Result<()> {
     let mut reason = "the trash is disabled".to_owned();
 
     if !config.trash_retention.is_zero() {
-        match VolumeTrash::new(&config.volumes_dir).put(volume, "deleted") {
+        match VolumeTrash::new(&config.volumes_dir).put(volume, TrashEntry::DELETED) {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 reason = error.to_string()
             }

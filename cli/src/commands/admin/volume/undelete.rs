@@ -20,7 +20,7 @@ pub struct Options {
     /// Give the new claim another name: NAME or NAMESPACE/NAME
     #[arg(long, value_name = "CLAIM")]
     name: Option<String>,
-    /// The copy from `skiff volume ls --trash`, if there are several
+    /// The copy from `skiff volume ls --trash`, if there are several, or if a move has left it
     #[arg(long)]
     id: Option<String>,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
     let mut entries = client::trash(&api, &view).await;
     entries.retain(|(_, entry)| Key::new(&entry.volume.namespace, &entry.volume.claim) == deleted);
-    entries.retain(|(_, entry)| options.id.as_ref().is_none_or(|id| *id == entry.id));
+    entries.retain(|(_, entry)| options.id.as_ref().map_or(entry.reason == TrashEntry::DELETED, |id| *id == entry.id));
     let (node, entry) = match &entries[..] {
         [only] => only,
         [] => bail!("the trash has no such copy of {deleted}; see `skiff volume ls --trash` and `skiff backup list`"),
