@@ -1,9 +1,10 @@
-"""PostgreSQL under pgbench is moved again and again, while a process or a machine dies at a random step.
+"""PostgreSQL under pgbench is moved again and again, while a process or a machine dies in each phase.
 
-SKIFF_MOVE_SEED and SKIFF_MOVE_ROUNDS vary the run. The machines share a page cache, so a power cut loses no write.
+SKIFF_MOVE_SEED varies the order and the moments. The machines share a page cache, so a power cut loses no write.
 """
 
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -22,6 +23,8 @@ pytestmark = pytest.mark.long
 
 PORT = 30432
 PHASES = ["Copying", "Stopping", "Switched"]
+# The victim, and whether it loses power or only its process.
+FAULTS = [("client", False), *itertools.product(["leader", "source", "target"], [False, True])]
 
 
 def run_tool(cluster, name, *arguments, **options):
@@ -58,16 +61,13 @@ def volume_state(cluster):
     return volume["spec"]["csi"]["volumeAttributes"]["node"], move
 
 
-def move_with_fault(cluster, generator):
+def move_with_fault(cluster, generator, phase, role, is_power_cut):
     source, earlier = volume_state(cluster)
     target = {"a1": "a2", "a2": "a1"}[source]
     leader = cluster.get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/skiff-leader")
     machines = {"client": "s1", "leader": leader["spec"]["holderIdentity"], "source": source, "target": target}
-    role = generator.choice(list(machines))
     victim = cluster[machines[role]]
-    is_power_cut = generator.random() < 0.5 and role != "client"
-    phase = generator.choice(PHASES)
-    delay = generator.random() * {"Copying": 1, "Stopping": 2.5, "Switched": 0}[phase]
+    delay = generator.random() * {"Copying": 1, "Stopping": 1.5, "Switched": 0}[phase]
 
     client = cluster["s1"].spawn(BINARY, "volume", "move", "db", "--to", target)
     deadline = time.monotonic() + 120
@@ -104,10 +104,12 @@ def test_no_commit_is_lost(bench):
     cluster.kubectl("create", "service", "nodeport", "db", "--tcp", "5432", "--node-port", PORT)
     wait_until("pgbench has its tables", lambda: run_tool(cluster, "pgbench", "--initialize"), 180)
 
+    rounds = list(itertools.product(PHASES, FAULTS))
+    generator.shuffle(rounds)
     outcomes = []
     with postgres.Writer(cluster.servers, PORT) as writer, pgbench(cluster):
-        for _ in range(int(os.environ.get("SKIFF_MOVE_ROUNDS", "20"))):
-            node, has_moved = move_with_fault(cluster, generator)
+        for phase, fault in rounds:
+            node, has_moved = move_with_fault(cluster, generator, phase, *fault)
             outcomes.append(has_moved)
             running_on(cluster, "db", node)
             cluster.wait_for_nodes()

@@ -1,6 +1,6 @@
 //! An unnamed file that holds the content of other files as it was when they were added.
 //!
-//! On XFS and Btrfs the kernel copies by reflink, which takes neither time nor space. It needs aligned offsets for that.
+//! On XFS and Btrfs a file is added by reflink, which takes no space. That needs aligned offsets.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom};

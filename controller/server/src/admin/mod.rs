@@ -1,4 +1,4 @@
-//! Routes the administration API under `/skiff/admin/`: backups, debugging, settings, upgrades, volumes and key rotation.
+//! Routes the administration API under `/skiff/admin/`, such as backups, upgrades and volumes.
 //!
 //! These requests hand out the cluster's keys or run code on every machine, so they need every permission, as the role
 //! `cluster-admin` has. A rule for non-resource URLs is not enough.
