@@ -3,6 +3,7 @@
 import gzip
 import itertools
 import json
+import os
 import shutil
 
 import pytest
@@ -249,7 +250,8 @@ def test_pods_of_one_name_take_turns_after_a_forced_deletion_and_a_restore(bench
         return [uid for uid, _ in itertools.groupby(log.read_text().split())]
 
     def writers():
-        return {pid for pid, words in s1.processes().items() if SLOW_WRITER in words}
+        # Containers, because a child of the shell has the same command line.
+        return {os.readlink(f"/proc/{pid}/ns/pid") for pid, words in s1.processes().items() if SLOW_WRITER in words}
 
     s1.skiff("backup", "create", bench.dir / "backup")
     cluster.kubectl("delete", "pod", "db-0", "--force", "--grace-period=0")
