@@ -197,6 +197,7 @@ def test_a_package_keeps_its_files(bench):
         for unit in *; do sed s,/usr/local/bin,/usr/bin, $unit >/usr/lib/systemd/system/$unit; done""")
     before = state(machine)
     machine.sh("skiff install server --data-dir /srv/skiff")
+    assert "s1" in machine.sh("skiff get nodes").stdout
     assert machine.sh("find /usr/local/bin /etc/systemd/system -type f -name 'skiff*'").stdout == ""
     assert "nothing was changed" in machine.sh("skiff install server").stdout
     machine.sh("skiff node-shutdown")

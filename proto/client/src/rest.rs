@@ -49,6 +49,8 @@ pub struct ConfigSource {
     /// Defaults to the files in `KUBECONFIG`, or else to the kubeconfig of the local cluster, this host's server or the
     /// user, in that order.
     pub file: Option<PathBuf>,
+    /// Used if none of those exists.
+    pub fallback: Option<PathBuf>,
     /// Defaults to the current context.
     pub context: Option<String>,
     /// Fail instead of running an exec plugin, which may prompt for a login.
@@ -71,7 +73,8 @@ impl ConfigSource {
         let users = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
         let mut own = own.into_iter().filter(|path| path.exists());
         let path = own.find(|path| !users.exists() || has_context(path));
-        Ok(vec![ConfigFile::read(&path.unwrap_or(users))?])
+        let fallback = self.fallback.clone().filter(|path| path.exists() && !users.exists());
+        Ok(vec![ConfigFile::read(&path.or(fallback).unwrap_or(users))?])
     }
 }
 

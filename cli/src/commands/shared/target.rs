@@ -1,5 +1,6 @@
 //! Cluster and namespace selection for CLI commands, and query string encoding.
 
+use crate::config_file;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skiff_client::{Api, ConfigSource};
 use std::ffi::OsString;
@@ -17,11 +18,18 @@ pub struct KubeconfigArgs {
     context: Option<String>,
 }
 
+/// The kubeconfig of a server that was installed with `--data-dir`. Only root can read the setting, or the kubeconfig.
+fn configured_kubeconfig() -> Option<PathBuf> {
+    let file = std::fs::read(config_file::DEFAULT_PATH).ok()?;
+    let (_, keys) = config_file::parse(&file).ok()?;
+    Some(PathBuf::from(keys.get("data-dir")?.as_str()?).join("server/admin.kubeconfig"))
+}
+
 impl KubeconfigArgs {
     /// As in kubectl, an empty value counts as unset.
     pub fn source(&self) -> ConfigSource {
         let context = self.context.clone().filter(|name| !name.is_empty());
-        ConfigSource { file: self.kubeconfig.clone(), context, no_plugins: false }
+        ConfigSource { file: self.kubeconfig.clone(), fallback: configured_kubeconfig(), context, no_plugins: false }
     }
 
     /// Returns `--kubeconfig` and `--context` for a child process.
