@@ -44,10 +44,10 @@ def pod_with(*claims, **spec):
     return pod
 
 
-def deploy(cluster, name, *more_claims, kind="StatefulSet", **spec):
+def deploy(cluster, name, *more_claims, **spec):
     """Starts a workload on a1 with a claim of its own name."""
     claims = [name, *more_claims]
-    cluster.apply(*map(claim, claims), workload(kind, name, pod_with(*claims, **spec)))
+    cluster.apply(*map(claim, claims), workload("StatefulSet", name, pod_with(*claims, **spec)))
     return running_on(cluster, name, "a1")
 
 
@@ -172,7 +172,10 @@ def test_a_move_is_rolled_back_after_its_pod_has_stopped(cluster, ending):
 
 def test_drain_empties_a_node(cluster):
     s1 = cluster["s1"]
-    deploy(cluster, "files", kind="Deployment")
+    pod = pod_with("files")
+    pod["volumes"].append({"name": "cache", "ephemeral": {"volumeClaimTemplate": {"spec": claim("cache")["spec"]}}})
+    cluster.apply(claim("files"), workload("Deployment", "files", pod))
+    running_on(cluster, "files", "a1")
     in_volume(cluster, "files", "echo kept >file")
     cluster.apply(workload("Deployment", "web", web_pod(prefer="a1")), workload("DaemonSet", "logs", web_pod()))
     uid = running_on(cluster, "web", "a1")

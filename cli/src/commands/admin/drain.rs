@@ -28,7 +28,7 @@ pub struct Options {
     /// Only print what would move, with sizes and the expected downtime
     #[arg(long)]
     dry_run: bool,
-    /// Also evict pods that have emptyDir volumes, whose data is lost
+    /// Also evict pods that have emptyDir or ephemeral volumes, whose data is lost
     #[arg(long)]
     delete_emptydir_data: bool,
     #[command(flatten)]
@@ -92,12 +92,13 @@ fn evictable(cluster: &WhatIf, options: &Options) -> anyhow::Result<Vec<(Key, Va
         }
 
         if !pod.is_deleting() {
-            let has_data =
-                meta::list_at(object, &["spec", "volumes"]).iter().any(|volume| volume["emptyDir"].is_object());
+            let has_data = meta::list_at(object, &["spec", "volumes"])
+                .iter()
+                .any(|volume| volume["emptyDir"].is_object() || volume["ephemeral"].is_object());
             ensure!(owner.is_some(), "the pod {key} has no controller that would start it elsewhere; delete it first");
             ensure!(
                 !has_data || options.delete_emptydir_data,
-                "the pod {key} would lose its emptyDir; add --delete-emptydir-data"
+                "the pod {key} would lose an emptyDir or ephemeral volume; add --delete-emptydir-data"
             );
         }
         pods.push((key.clone(), object.clone()));

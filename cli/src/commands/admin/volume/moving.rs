@@ -54,8 +54,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .with_context(|| format!("there is no claim {key}; see `skiff volume ls`"))?;
     let volume =
         volume_name(claim).with_context(|| format!("{key} has no volume yet; it gets one on its first pod's node"))?;
-    let group =
-        Group::around(view, volume).with_context(|| format!("only local-path volumes move, and {key} is not one"))?;
+    let group = Group::around(view, volume)
+        .with_context(|| format!("{key} cannot move: it is ephemeral, deleted, or not a local-path volume"))?;
 
     let Some(to) = options.to else {
         let cancelled = client::call(&api, "cancel", json!(volume)).await?;

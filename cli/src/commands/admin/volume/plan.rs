@@ -21,11 +21,13 @@ const FILES_PER_SECOND: u64 = 50_000;
 pub struct Group {
     pub from: String,
     pub volumes: Vec<MovedVolume>,
+    /// Volumes that are not copied, because they do not outlive the pods.
+    transient: Vec<MovedVolume>,
     pub pods: BTreeSet<Key>,
 }
 
 impl Group {
-    /// The group of a PersistentVolume, or `None` if that is not of `local-path`.
+    /// The group of a PersistentVolume, or `None` if that is transient or not of `local-path`.
     pub fn around(view: &View, name: &str) -> Option<Group> {
         let first = view.persistent_volumes.get(&Key::new("", name))?;
         let from = LocalVolume::of(first)?.node;
@@ -34,7 +36,7 @@ impl Group {
         let mut rest: Vec<_> =
             neighbours.filter_map(MovedVolume::of).map(|volume| (pods_of(view, &volume), volume)).collect();
 
-        let mut group = Group { from: from.into(), volumes: Vec::new(), pods: BTreeSet::new() };
+        let mut group = Group { from: from.into(), volumes: Vec::new(), transient: Vec::new(), pods: BTreeSet::new() };
         while let Some(next) =
             rest.iter().position(|(pods, volume)| volume.name == name || !pods.is_disjoint(&group.pods))
         {
@@ -42,8 +44,23 @@ impl Group {
             group.pods.extend(pods);
             group.volumes.push(volume);
         }
-        Some(group)
+
+        group.transient = group.volumes.extract_if(.., |volume| is_transient(view, volume)).collect();
+        group.volumes.iter().any(|volume| volume.name == name).then_some(group)
     }
+}
+
+/// Whether a volume is deleted anyway once its pods are gone: its claim is ephemeral, or has been deleted.
+fn is_transient(view: &View, volume: &MovedVolume) -> bool {
+    let spec = view.persistent_volumes.get(&Key::new("", &volume.name)).and_then(|volume| volume.spec.as_ref());
+    let spec = spec.filter(|spec| spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"));
+    let Some(claim_uid) = spec.and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref()) else { return false };
+
+    let claim = view.persistent_volume_claims.get(&Key::new(&volume.namespace, &volume.claim));
+    let claim = claim.map(|claim| &claim.metadata).filter(|claim| claim.uid.as_ref() == Some(claim_uid));
+    claim.is_none_or(|claim| {
+        claim.deletion_timestamp.is_some() || claim.owner_references.iter().flatten().any(|owner| owner.kind == "Pod")
+    })
 }
 
 /// The unfinished pods that use a volume, including those that wait to be scheduled.
@@ -137,7 +154,11 @@ impl Planner<'_> {
         ensure!(size.files <= spare.files, "too few inodes: {} are needed, and {} are spare", size.files, spare.files);
 
         group.pods.iter().try_for_each(|pod| self.cluster.unplace(pod))?;
-        group.volumes.iter().try_for_each(|volume| self.cluster.move_volume(&volume.name, to))?;
+        group
+            .volumes
+            .iter()
+            .chain(&group.transient)
+            .try_for_each(|volume| self.cluster.move_volume(&volume.name, to))?;
         for pod in &group.pods {
             let outlooks = self.cluster.outlooks(pod).unwrap_or_default();
             if let Some(outlook) = outlooks.iter().find(|outlook| outlook.node == to && outlook.score.is_none()) {
