@@ -25,7 +25,6 @@ use skiff_api::status::Status;
 use skiff_json::{Value, json};
 use skiff_store::{Revision, Term};
 use std::sync::Arc;
-use tracing::Instrument as _;
 
 /// An API client that acts as one user. Cheap to clone.
 #[derive(Clone)]
@@ -168,7 +167,7 @@ impl Client {
             reply
         };
         // Boxed because callers nest deeply, and each would otherwise hold the full future on its stack.
-        Box::pin(request.instrument(span))
+        request_log::in_span(span, Box::pin(request))
     }
 
     async fn reply(

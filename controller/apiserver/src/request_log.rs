@@ -4,10 +4,11 @@
 use crate::auth::user::UserInfo;
 use crate::call::Call;
 use crate::http::request::RequestInfo;
+use futures_util::future::BoxFuture;
 use skiff_api::meta;
 use skiff_json::Value;
 use tracing::field::{Empty, display};
-use tracing::{Level, Span};
+use tracing::{Instrument as _, Level, Span};
 
 /// The kinds whose deletion takes volumes or other objects with it.
 const HOLD_DATA: [(&str, &str); 5] = [
@@ -25,6 +26,11 @@ pub fn http_span<B>(request: &http::Request<B>) -> Span {
 /// The span of a request from the control plane itself, or from a node over its agent's stream.
 pub fn in_process_span(info: &RequestInfo, user: &UserInfo) -> Span {
     tracing::debug_span!("request", path = %info.uri(), user = user.name)
+}
+
+/// Adds nothing to a request while its span is disabled.
+pub fn in_span<'a, T: 'a>(span: Span, request: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+    if span.is_disabled() { request } else { Box::pin(request.instrument(span)) }
 }
 
 /// The rest of a proxy's path belongs to an application, which may put a token there.

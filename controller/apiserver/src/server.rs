@@ -65,7 +65,6 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::Instrument as _;
 
 /// Grace period for in-flight requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -273,8 +272,7 @@ impl ApiServer {
         address: &'a str,
     ) -> BoxFuture<'a, Response> {
         let span = request_log::http_span(&request);
-        let response = self.respond_to(request, certificate, address);
-        Box::pin(response.instrument(span))
+        request_log::in_span(span, Box::pin(self.respond_to(request, certificate, address)))
     }
 
     async fn respond_to(&self, request: Request<Body>, certificate: Option<&UserInfo>, address: &str) -> Response {
