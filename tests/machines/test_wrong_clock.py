@@ -86,7 +86,7 @@ def test_a_server_loses_and_starts_nothing(cluster, offset):
     boot_with_clock(cluster, server, offset)
     wait_until("the server's pod starts under the wrong clock", server.web_servers)
     if offset.endswith("d"):
-        wait_until("the other node is lost", lambda: re.search(r'WARN.*leader.*node="a1"', server.log()))
+        wait_until("the other node is lost", lambda: re.search(r'WARN.*failure-detector.*node="a1"', server.log()))
     set_clock(server, "+0")
 
     assert_works(cluster)
