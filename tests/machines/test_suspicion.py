@@ -263,9 +263,10 @@ def test_suspicion_survives_a_restart_of_the_leader(cluster):
     with cluster["a1"].partitioned():
         serving = wait_until("the spare serves", lambda: endpoint_nodes(cluster, "web") - {"a1"})
         pods = set(cluster.pods())
+        earlier_returns = cluster.events("NodeReturned")
         mark = len(cluster["s1"].log())
         cluster["s1"].restart()
         wait_until("the new leader suspects it", lambda: "stopped sending heartbeats" in cluster["s1"].log()[mark:])
 
-        assert not cluster.events("NodeReturned")
+        assert cluster.events("NodeReturned") == earlier_returns
         assert set(cluster.pods()) == pods and endpoint_nodes(cluster, "web") == serving
