@@ -29,7 +29,7 @@ def cluster(machines):
     machines.kubectl("uncordon", "a1")
     wait_until("the volumes are deleted", lambda: not machines.get("/api/v1/persistentvolumes")["items"])
     for machine in machines.machines:
-        machine.sh(f"rm -f {VOLUMES}/.filler")
+        machine.sh(f"rm -f {VOLUMES}/.filler; rm -rf {VOLUMES}/.trash/*/data/*")
 
 
 def claim(name):

@@ -8,11 +8,13 @@ use futures_util::TryStreamExt as _;
 use http::StatusCode;
 use skiff_pods::VolumeMoves;
 use skiff_types::volume_moves::{StepRequest, Survey};
-use std::io::{self, BufReader, BufWriter};
+use std::io::{self, BufReader, BufWriter, Read as _};
 use std::sync::Arc;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 const BUFFER_BYTES: usize = 256 << 10;
+/// How much of a rejected pass is still read, while the response travels to the server.
+const DRAIN_BYTES_MAX: u64 = 256 << 20;
 
 type Moves = State<Arc<VolumeMoves>>;
 /// The move's ID, the volume's directory, and whether this is the last pass.
@@ -59,12 +61,17 @@ async fn receive(State(moves): Moves, Path((id, directory, is_last)): Pass, body
 
     on_thread(move || {
         let received = moves.receive(id, &directory, is_last, &mut input);
-        received
-            .inspect_err(|error| tracing::info!(id, volume = directory, "stopped receiving a volume: {error:#}"))?;
+        if let Err(error) = &received {
+            tracing::info!(id, volume = directory, "stopped receiving a volume: {error:#}");
+        }
 
         // Closing the connection before the end of the request could lose the response.
-        io::copy(&mut input, &mut io::sink())?;
-        Ok(Json(()))
+        std::thread::spawn(move || {
+            if let Err(error) = io::copy(&mut input.take(DRAIN_BYTES_MAX), &mut io::sink()) {
+                tracing::debug!(id, "the server has closed the request: {error}");
+            }
+        });
+        received.map(Json)
     })
     .await
 }
