@@ -5,12 +5,17 @@ use anyhow::{Context as _, anyhow};
 use std::future::pending;
 use std::sync::Mutex;
 
+/// Each test has its own clock, but the process has one list of tasks. Reading that list expires the errors of all
+/// tasks by the reader's clock, so the tests run one at a time.
+static REGISTRY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 fn status(name: &str) -> Option<TaskStatus> {
     statuses().into_iter().find(|task| task.name == name)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_task_restarts_with_backoff_and_recovers() {
+    let _alone = REGISTRY.lock().await;
     let begun = Instant::now();
     let tasks = Tasks::new(Arc::new(Mutex::new(Vec::new())));
     tasks.spawn("restarts", move |starts| async move {
@@ -40,6 +45,7 @@ async fn a_failed_task_restarts_with_backoff_and_recovers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reported_error_stands_until_a_success() {
+    let _alone = REGISTRY.lock().await;
     let tasks = Tasks::new(());
     tasks.spawn("reports", |()| async {
         report_error(&"disk full");
@@ -58,6 +64,7 @@ async fn a_reported_error_stands_until_a_success() {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_that_cannot_restart_stays_failing() {
+    let _alone = REGISTRY.lock().await;
     let tasks = Tasks::new(());
     tasks.spawn_once("broken", async { Err(anyhow!("socket closed")) });
     tasks.spawn("done", |()| async { Ok(()) });
@@ -69,6 +76,7 @@ async fn a_task_that_cannot_restart_stays_failing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_stops_with_its_last_handle_or_its_token() {
+    let _alone = REGISTRY.lock().await;
     let stop = CancellationToken::new();
     Tasks::until(&stop, ()).spawn("until-token", |()| pending());
     let owned = Tasks::new(());
@@ -85,6 +93,7 @@ async fn a_group_stops_with_its_last_handle_or_its_token() {
 
 #[tokio::test(start_paused = true)]
 async fn an_item_error_counts_for_its_parent_task_and_expires() {
+    let _alone = REGISTRY.lock().await;
     let tasks = Tasks::new(());
     tasks.spawn("queue", |()| async {
         tokio::spawn(inherit(async { report_item_error(&"no quorum") })).await?;
