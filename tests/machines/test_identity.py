@@ -49,6 +49,10 @@ def test_a_renamed_machine_keeps_its_node_and_a_clone_is_rejected(bench):
     wait_until("the pod runs again", a1.web_servers)
     running = cluster.web_servers()
 
+    # The agent responds on other connections than the one that registers it. Until then, the clone could take the Node.
+    boot_id = (a1.dir / "boot_id").read_text().strip()
+    wait_until("a1 holds its Node", lambda: cluster.get("/api/v1/nodes/a1")["status"]["nodeInfo"]["bootID"] == boot_id)
+
     assert f"another machine, at {a1.address}" in fails(copy, *a1.arguments)
     assert cluster.events("DuplicateNode") and cluster.web_servers() == running
     assert cluster.wait_for_pods(2).keys() == pods.keys()
