@@ -15,7 +15,9 @@ SECRET = "hunter2"
 def cluster(module_bench):
     # A host whose disk is nearly full would be a true cause for warnings.
     flags = ["--image-gc-high-threshold=100", "--eviction-hard=memory.available<1Mi"]
-    cluster = Cluster(module_bench, agents=1, server_flags=flags, agent_flags=flags)
+    # So would a host that is too busy to run an agent for a second.
+    server_flags = [*flags, "--node-suspicion-timeout=30s"]
+    cluster = Cluster(module_bench, agents=1, server_flags=server_flags, agent_flags=flags)
     cluster.kubectl("cordon", "s1")
     return cluster
 

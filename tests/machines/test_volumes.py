@@ -16,7 +16,8 @@ FINGERPRINT = (
 
 @pytest.fixture(scope="module")
 def machines(module_bench):
-    cluster = Cluster(module_bench, agents=1)
+    # A busy host can delay heartbeats, and a suspected node takes neither pods nor volumes.
+    cluster = Cluster(module_bench, agents=1, server_flags=["--node-suspicion-timeout=30s"])
     for machine in cluster.machines:
         machine.sh(f"mkdir -p {VOLUMES}; mount -t tmpfs -o size=100M volumes {VOLUMES}")
     return cluster
@@ -192,6 +193,12 @@ def test_drain_empties_a_node(cluster):
         assert "node a1 is drained" in s1.skiff(*drain).stdout
     running_on(cluster, "files", "s1")
     assert in_volume(cluster, "files", "cat file") == "kept\n"
+
+    # A drain does not wait for the objects of pods that have exited.
+    wait_until(
+        "the exited pods are gone",
+        lambda: all(pod["status"]["phase"] not in ("Succeeded", "Failed") for pod in cluster.pods().values()),
+    )
     left = [pod for pod in cluster.pods().values() if pod["spec"].get("nodeName") == "a1"]
     assert [pod["metadata"]["labels"]["app"] for pod in left] == ["logs"]
 
