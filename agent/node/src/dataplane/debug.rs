@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 
 const PROCESS: &str = "data-plane";
 /// Shorter than a server's wait for the node, so that a hung process does not hide the agent's report.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT_WITH_LOG: Duration = Duration::from_secs(10);
 
 /// Sends `request` to the process of the agent directory `dir`. A failure is the report's `error`.

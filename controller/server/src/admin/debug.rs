@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long a machine has to respond: in the list of all machines, and to a request for it alone.
-const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const MACHINE_TIMEOUT: Duration = Duration::from_secs(60);
 const MACHINES_AT_ONCE: usize = 64;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
