@@ -32,6 +32,8 @@ const CLOSE: u32 = 255;
 const WINDOW_WAIT_MAX: Duration = Duration::from_millis(300);
 /// Maximum frame size of a forwarded port.
 const CHUNK_BYTES: usize = 32 << 10;
+/// The administration API carries whole volumes.
+const ADMIN_CHUNK_BYTES: usize = 128 << 10;
 
 /// Active streams, by call ID.
 type ActiveStreams = HashMap<String, CancellationToken>;
@@ -113,15 +115,15 @@ async fn serve_call(
         },
         Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &send, &mut incoming).await,
         Some(pb::call::Kind::Http(_)) => {
-            relay(connect(kubelet.routes()), &send, &mut incoming).await;
+            relay(connect(kubelet.routes()), CHUNK_BYTES, &send, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Admin(_)) => {
-            relay(connect(admin), &send, &mut incoming).await;
+            relay(connect(admin), ADMIN_CHUNK_BYTES, &send, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Driver(name)) => {
-            relay(mounts.connect(&name).await.map_err(anyhow::Error::msg)?, &send, &mut incoming).await;
+            relay(mounts.connect(&name).await.map_err(anyhow::Error::msg)?, CHUNK_BYTES, &send, &mut incoming).await;
             Ok(())
         }
         None => Err(StreamError::Failed("this agent does not support the call; upgrade it".into())),
@@ -300,18 +302,22 @@ async fn forward(
 ) -> Result<(), StreamError> {
     let port =
         u16::try_from(request.port).map_err(|_| StreamError::Failed(format!("{} is not a port", request.port)))?;
-    relay(pods.port_forward(&request.namespace, &request.pod, port).await?, send, incoming).await;
+    relay(pods.port_forward(&request.namespace, &request.pod, port).await?, CHUNK_BYTES, send, incoming).await;
     Ok(())
 }
 
 /// Copies bytes in both directions until one side closes.
-async fn relay<C>(connection: C, send: &mpsc::Sender<pb::Frame>, incoming: &mut Streaming<pb::Frame>)
-where
+async fn relay<C>(
+    connection: C,
+    chunk_bytes: usize,
+    send: &mpsc::Sender<pb::Frame>,
+    incoming: &mut Streaming<pb::Frame>,
+) where
     C: AsyncRead + AsyncWrite,
 {
     let (mut read, mut write) = tokio::io::split(connection);
     let down = async {
-        let mut buffer = vec![0; CHUNK_BYTES];
+        let mut buffer = vec![0; chunk_bytes];
         loop {
             match read.read(&mut buffer).await {
                 // Treat a reset as EOF. Reporting an error would make kubectl abort its other connections too.

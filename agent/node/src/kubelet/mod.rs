@@ -48,7 +48,7 @@ pub use listener::Listener;
 pub use usage::report as report_usage;
 
 /// Buffer size of the in-memory connection.
-const PIPE_BYTES: usize = 64 << 10;
+const PIPE_BYTES: usize = 256 << 10;
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// An error response.

@@ -15,7 +15,9 @@ use skiff_proto::fleet as pb;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
-const PIPE_BYTES: usize = 32 << 10;
+const PIPE_BYTES: usize = 256 << 10;
+/// Half of a stream's flow-control window.
+const FRAME_BYTES: usize = 128 << 10;
 
 pub fn dial(calls: Arc<Calls>) -> Dial {
     Arc::new(move |node, driver| {
@@ -59,7 +61,7 @@ async fn relay(CallStream { send, mut receive, cancel_handle: over }: CallStream
         }
     };
     let up = async {
-        let mut buffer = vec![0; PIPE_BYTES];
+        let mut buffer = vec![0; FRAME_BYTES];
         while let Ok(count @ 1..) = read.read(&mut buffer).await {
             let frame = pb::Frame { data: Bytes::copy_from_slice(&buffer[..count]), ..Default::default() };
             if send.send(frame).await.is_err() {
