@@ -58,6 +58,7 @@ pub use storage::disk_usage::DiskUsage;
 pub use storage::etc_files::ResolvConf;
 pub use storage::local_volumes::{LocalVolumeError, LocalVolumes};
 pub use storage::moves::VolumeMoves;
+pub use storage::restores::VolumeRestores;
 pub use storage::var_log::VarLog;
 pub use storage::volumes::claim as claim_of;
 pub use streams::directory::{ContainerSnapshot, PodDirectory, PodSnapshot};

@@ -32,6 +32,7 @@ use crate::steps::mounts;
 use crate::storage::local_volumes::LocalVolumes;
 use crate::storage::moves::VolumeMoves;
 use crate::storage::reclaim;
+use crate::storage::restores::VolumeRestores;
 use crate::storage::trash;
 use crate::streams::directory::PodDirectory;
 
@@ -99,10 +100,15 @@ impl PodManager {
 
         let moves = Arc::new(VolumeMoves::new(ctx.clone()));
         tasks.spawn("volume-trash", trash::run);
+        tasks.spawn("volume-restore-expiry", crate::storage::restores::run);
         tasks.with(moves.clone()).spawn("abandoned-moves", async |moves| {
             Ok(tokio::task::spawn_blocking(move || moves.remove_abandoned()).await??)
         });
         Ok(PodManager { ctx, directory, moves, _tasks: tasks })
+    }
+
+    pub fn volume_restores(&self) -> Arc<VolumeRestores> {
+        Arc::new(VolumeRestores::new(self.moves.ctx.clone()))
     }
 
     pub fn volume_moves(&self) -> Arc<VolumeMoves> {

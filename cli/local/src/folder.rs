@@ -199,6 +199,14 @@ fn remove_scheduled_backups(dir: &Path, server: &str) -> Result<()> {
             absent_is_ok(fs::remove_file(dir.join(name)), dir)?;
         }
     }
+
+    // The backups that a user has taken stay, and need the repositories.
+    let repositories = dir.join("repositories");
+    let are_own = entries(&repositories).iter().all(|owner| owner.starts_with(&format!("{server}-")));
+    if entries(dir) == ["repositories"] && are_own {
+        absent_is_ok(fs::remove_dir_all(repositories), dir)?;
+    }
+
     if entries(dir).is_empty() {
         absent_is_ok(fs::remove_dir(dir), dir)?;
     }

@@ -3,7 +3,7 @@
 //! Tar needs an entry's size in advance, so a stream is stored in parts, `NAME.part-000000` and so on. The checksum of
 //! gzip, which the reader always reaches, covers the whole archive.
 
-use crate::format::{FORMAT, Manifest, SERVER_FILES, Summary};
+use crate::format::{FORMAT, Manifest, PASSWORDS, SERVER_FILES, Summary};
 use crate::keys::{Identities, decrypt};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flate2::Compression;
@@ -88,8 +88,33 @@ pub fn read(
     dir: &Path,
     wanted: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Backup> {
+    let mut extract =
+        |name: &str, part: &mut dyn Read| if wanted(name) { append(part, &dir.join(name)) } else { Ok(()) };
+    read_source(input, identities, &mut extract)
+}
+
+/// Reads a whole backup, and writes one of its entries to `output`.
+pub fn read_entry(
+    input: impl Read,
+    identities: &Identities,
+    entry: &str,
+    output: &mut dyn Write,
+) -> anyhow::Result<()> {
+    let mut copy = |name: &str, part: &mut dyn Read| {
+        if name == entry {
+            io::copy(part, output)?;
+        }
+        Ok(())
+    };
+    read_source(input, identities, &mut copy).map(drop)
+}
+
+/// Receives each part of each entry, with the entry's name.
+type Visit<'a> = &'a mut dyn FnMut(&str, &mut dyn Read) -> anyhow::Result<()>;
+
+fn read_source(input: impl Read, identities: &Identities, visit: Visit) -> anyhow::Result<Backup> {
     let mut input = Source { input, error: None };
-    let backup = read_archive(&mut input, identities, dir, wanted);
+    let backup = read_archive(&mut input, identities, visit);
 
     match input.error {
         Some(error) if backup.is_err() => bail!("cannot read the backup, which may be intact: {error}; try again"),
@@ -111,12 +136,7 @@ impl<R: Read> Read for Source<R> {
     }
 }
 
-fn read_archive(
-    input: impl Read,
-    identities: &Identities,
-    dir: &Path,
-    wanted: impl Fn(&str) -> bool,
-) -> anyhow::Result<Backup> {
+fn read_archive(input: &mut dyn Read, identities: &Identities, visit: Visit) -> anyhow::Result<Backup> {
     let mut input = BufReader::new(decrypt(input, identities)?);
     let is_gzip = input.fill_buf().map_err(damaged)?.starts_with(&[0x1f, 0x8b]);
     ensure!(is_gzip, "this is not a Skiff backup; use a file from `skiff backup create` or `skiff backup list`");
@@ -137,8 +157,7 @@ fn read_archive(
             ERROR => {
                 bail!("the server could not finish the backup: {}", String::from_utf8_lossy(&document(&mut entry)?))
             }
-            file if wanted(file) => append(&mut entry, &dir.join(file))?,
-            _ => {}
+            file => visit(file, &mut entry)?,
         }
     }
     let mut rest = tar.into_inner();
@@ -175,11 +194,12 @@ fn file_of(entry: &str) -> anyhow::Result<&str> {
     if entry.is_empty() || !path.components().all(|part| matches!(part, Component::Normal(_))) {
         return Err(damaged(format!("it has an entry named {entry:?}")));
     }
-    // Users name their manifests.
-    Ok(entry.rsplit_once(PART).filter(|_| !path.starts_with(SERVER_FILES)).map_or(entry, |(file, _)| file))
+    // Users name their manifests and nodes.
+    let is_whole = path.starts_with(SERVER_FILES) || path.starts_with(PASSWORDS);
+    Ok(entry.rsplit_once(PART).filter(|_| !is_whole).map_or(entry, |(file, _)| file))
 }
 
-fn append(entry: &mut impl Read, path: &Path) -> anyhow::Result<()> {
+fn append(entry: &mut dyn Read, path: &Path) -> anyhow::Result<()> {
     let writing = || format!("writing {}", path.display());
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -263,7 +283,7 @@ mod tests {
             (&encrypted, &wrong, "another key"),
             (&encrypted[..encrypted.len() - 1], &right, "truncated or corrupt"),
             (&encrypted[..60], &right, "truncated or corrupt"),
-            (&archive(FORMAT + 1, Ok(Summary::default())), &none, "has format 2"),
+            (&archive(FORMAT + 1, Ok(Summary::default())), &none, "has format 3"),
             (&archive(FORMAT, Err(anyhow!("disk failed"))), &none, "disk failed"),
             (b"apiVersion: v1", &none, "not a Skiff backup"),
         ] {

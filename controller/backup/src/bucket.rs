@@ -1,17 +1,21 @@
 //! Backups in an S3-compatible bucket.
 
 use crate::Stored;
+use crate::retry::{OUTAGE_MAX, retrying};
 use anyhow::Context as _;
-use object_store::aws::AmazonS3Builder;
-use object_store::buffered::BufWriter;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::multipart::MultipartStore as _;
+use object_store::path::Path;
+use object_store::{ClientOptions, MultipartId, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 
 /// S3 allows 10,000 parts, of at least 5 MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
 const PARTS_MAX: u64 = 9000;
+/// Enough for one part or pack on a slow link. A longer download continues with a new request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How to reach a bucket. Credentials are always explicit: no instance metadata service is asked.
 #[derive(Clone, Default)]
@@ -28,7 +32,7 @@ pub struct BucketOptions {
 pub struct Bucket {
     builder: AmazonS3Builder,
     name: String,
-    path: object_store::path::Path,
+    pub(crate) path: Path,
 }
 
 impl Bucket {
@@ -40,7 +44,7 @@ impl Bucket {
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         anyhow::ensure!(name.chars().all(is_valid), "{name:?} is not a bucket name; give a host as the S3 endpoint");
         // A backup is encrypted and a request is signed, so plain HTTP reveals no secret.
-        let client = ClientOptions::new().with_allow_http(true).with_timeout(Duration::from_secs(3600));
+        let client = ClientOptions::new().with_allow_http(true).with_timeout(REQUEST_TIMEOUT);
         let mut builder = AmazonS3Builder::new()
             .with_client_options(client)
             .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
@@ -59,15 +63,19 @@ impl Bucket {
             anyhow::ensure!(is_url, "the S3 endpoint {endpoint:?} is not of the form https://HOST[:PORT]");
             builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
         }
-        Ok(Bucket { builder, name: name.into(), path: object_store::path::Path::parse(path)? })
+        Ok(Bucket { builder, name: name.into(), path: Path::parse(path)? })
     }
 
-    fn store(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    pub fn url(&self) -> String {
+        format!("s3://{}/{}", self.name, self.path).trim_end_matches('/').to_owned()
+    }
+
+    pub(crate) fn store(&self) -> anyhow::Result<Arc<AmazonS3>> {
         Ok(Arc::new(self.builder.clone().build()?))
     }
 
     /// Formats an error once, because each of `object_store`'s repeats its causes.
-    fn failed(&self, action: &str, error: impl std::fmt::Display) -> anyhow::Error {
+    pub(crate) fn failed(&self, action: &str, error: impl std::fmt::Display) -> anyhow::Error {
         let Bucket { name, path, .. } = self;
         anyhow::anyhow!("{action} s3://{name}/{path}: {error}; check the endpoint, the bucket and the credentials")
     }
@@ -83,24 +91,48 @@ impl Bucket {
         Ok(found.map_err(|error| self.failed("listing", error))?.objects.into_iter().map(stored).collect())
     }
 
-    /// Uploads a file into this folder. It appears there only when it is complete.
+    /// Uploads a file into this folder. It appears there only when it is complete. An upload that breaks continues with
+    /// the part that it was sending.
     pub async fn upload(&self, backup: &Stored) -> anyhow::Result<()> {
-        let mut file = tokio::fs::File::open(&backup.location).await?;
-        let part = PART_BYTES_MIN.max(backup.bytes / PARTS_MAX) as usize;
+        let store = self.store()?;
         let path = self.path.clone().join(backup.name());
-        let mut object = BufWriter::with_capacity(self.store()?, path, part).with_max_concurrency(1);
-        loop {
-            let mut chunk = Vec::with_capacity(1 << 20);
-            let sent = match (&mut file).take(1 << 20).read_to_end(&mut chunk).await {
-                Ok(0) => return object.shutdown().await.map_err(|error| self.failed("uploading to", error)),
-                Ok(_) => object.put(chunk.into()).await.map_err(|error| self.failed("uploading to", error)),
-                Err(error) => Err(error).with_context(|| format!("reading {}", backup.location)),
-            };
-            if sent.is_err() {
-                let _ = object.abort().await;
-                return sent;
-            }
+        let failed = |error| self.failed("uploading to", error);
+
+        if backup.bytes <= PART_BYTES_MIN {
+            let content =
+                tokio::fs::read(&backup.location).await.with_context(|| format!("reading {}", backup.location))?;
+            return store.put(&path, content.into()).await.map(drop).map_err(failed);
         }
+
+        let id = store.create_multipart(&path).await.map_err(failed)?;
+        let uploaded = self.upload_parts(&store, &path, &id, backup).await;
+        if uploaded.is_err() && store.abort_multipart(&path, &id).await.is_err() {
+            return uploaded.context("an unfinished upload remains in the bucket");
+        }
+        uploaded
+    }
+
+    async fn upload_parts(
+        &self,
+        store: &AmazonS3,
+        path: &Path,
+        id: &MultipartId,
+        backup: &Stored,
+    ) -> anyhow::Result<()> {
+        let failed = |error| self.failed("uploading to", error);
+        let reading = || format!("reading {}", backup.location);
+        let mut file = tokio::fs::File::open(&backup.location).await.with_context(reading)?;
+        let part_bytes = PART_BYTES_MIN.max(backup.bytes / PARTS_MAX);
+        let mut parts = Vec::new();
+
+        for number in 0..backup.bytes.div_ceil(part_bytes) as usize {
+            let mut part = Vec::with_capacity(part_bytes as usize);
+            (&mut file).take(part_bytes).read_to_end(&mut part).await.with_context(reading)?;
+            let part = PutPayload::from(part);
+            parts.push(retrying(OUTAGE_MAX, || store.put_part(path, id, number, part.clone())).await.map_err(failed)?);
+        }
+
+        retrying(OUTAGE_MAX, || store.complete_multipart(path, id, parts.clone())).await.map(drop).map_err(failed)
     }
 
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {

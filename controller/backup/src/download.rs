@@ -2,6 +2,7 @@
 //!
 //! `object_store` does that only a few times, and only within the first minutes of a request.
 
+use crate::retry::{OUTAGE_MAX, RETRY_DELAY};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
@@ -11,9 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// A download fails after this long without a byte.
-const OUTAGE_MAX: Duration = Duration::from_secs(300);
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 struct Download {
     store: Arc<dyn ObjectStore>,

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The version of the archive's layout. A reader rejects a higher one.
-pub const FORMAT: u32 = 1;
+/// The newest version of the archive's layout. A reader rejects a higher one.
+pub const FORMAT: u32 = 2;
 
 /// The store's snapshot.
 pub const SNAPSHOT: &str = "store.snapshot";
@@ -13,6 +13,8 @@ pub const SNAPSHOT: &str = "store.snapshot";
 pub const SERVER_FILES: &str = "server";
 /// The folder of the registry's blobs, which has the same path in `server/`.
 pub const BLOBS: &str = "images/blobs/sha256";
+/// The folder with the password of each repository, at the repository's path.
+pub const PASSWORDS: &str = "passwords";
 
 /// The optional parts of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -39,6 +41,18 @@ pub struct Manifest {
     pub contents: Contents,
 }
 
+impl Manifest {
+    /// The oldest format that holds a backup, so that older releases read all that they can.
+    pub fn format_for(is_incremental: bool) -> u32 {
+        if is_incremental { 2 } else { 1 }
+    }
+
+    /// Whether the volumes are in repositories. In other backups, only optional images can be.
+    pub fn is_incremental(&self) -> bool {
+        self.format >= Manifest::format_for(true)
+    }
+}
+
 /// The last entry. An archive without it is incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -50,6 +64,26 @@ pub struct Summary {
     pub missing_images: Vec<String>,
     /// Every `local-path` volume of the cluster.
     pub volumes: Vec<Volume>,
+    /// The backup folder or `s3://` URL that had the repositories.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<String>,
+    /// The registry's blobs, if they are in a repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_snapshot: Option<Snapshot>,
+    /// Whether the images were included by default, so that the backup succeeds without them.
+    #[serde(skip)]
+    pub are_images_optional: bool,
+}
+
+/// A tree in a restic repository.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The repository's path below `repositories`.
+    pub repository: String,
+    pub id: String,
+    /// What the tree takes on a disk.
+    pub bytes: u64,
+    pub files: u64,
 }
 
 impl Summary {
@@ -61,7 +95,8 @@ impl Summary {
         };
         let failed: Vec<_> = self.volumes.iter().filter_map(describe).collect();
 
-        let lists = [("volumes", &failed), ("images", &self.missing_images)];
+        let images = if self.are_images_optional { &Vec::new() } else { &self.missing_images };
+        let lists = [("volumes", &failed), ("images", images)];
         let lists = lists.iter().filter(|(_, names)| !names.is_empty());
         let parts: Vec<_> = lists.map(|(kind, names)| format!("these {kind}: {}", names.join("; "))).collect();
         (!parts.is_empty()).then(|| format!("the backup lacks {}", parts.join("; and ")))
@@ -80,6 +115,9 @@ pub struct Volume {
     /// Its name in the node's `agent/volumes`.
     pub directory: String,
     pub copy: VolumeCopy,
+    /// The copy, if it is in a repository and not in the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Snapshot>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

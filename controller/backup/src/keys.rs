@@ -11,15 +11,22 @@ const MAGIC: &[u8] = b"age-encryption.org/";
 
 /// A public key, `age1...`.
 #[derive(Clone)]
-pub struct Recipient(Arc<dyn age::Recipient + Send + Sync>);
+pub struct Recipient(Arc<dyn age::Recipient + Send + Sync>, String);
+
+impl Recipient {
+    pub fn as_str(&self) -> &str {
+        &self.1
+    }
+}
 
 impl std::str::FromStr for Recipient {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
-        let classic = text.parse::<age::x25519::Recipient>().map(|key| Recipient(Arc::new(key)));
-        let key = classic.or_else(|_| text.parse::<age::pq::Recipient>().map(|key| Recipient(Arc::new(key))));
+        let classic = text.parse::<age::x25519::Recipient>().map(|key| Recipient(Arc::new(key), text.into()));
+        let key =
+            classic.or_else(|_| text.parse::<age::pq::Recipient>().map(|key| Recipient(Arc::new(key), text.into())));
         key.map_err(|_| "expected an age public key, which starts with age1; `skiff backup keygen FILE` prints one")
     }
 }

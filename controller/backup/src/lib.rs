@@ -1,24 +1,31 @@
 //! Backup files and the places that keep them.
 //!
 //! A backup is a gzip-compressed tar archive, optionally inside age encryption. The server decides what goes into it,
-//! and the CLI restores it.
+//! and the CLI restores it. An incremental backup names snapshots in restic repositories, and has their passwords.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod archive;
 mod bucket;
+mod bucket_storage;
 mod download;
+mod folder_storage;
 mod format;
 mod keys;
+mod repositories;
+mod repository_files;
 mod retention;
+mod retry;
 mod schedule;
 mod sparing;
 mod stored;
 
-pub use archive::{Backup, Writer, read};
+pub use archive::{Backup, Writer, read, read_entry};
 pub use bucket::{Bucket, BucketOptions};
-pub use format::{BLOBS, Contents, FORMAT, Manifest, SERVER_FILES, SNAPSHOT, Summary, Volume, VolumeCopy};
+pub use format::{BLOBS, Contents, Manifest, PASSWORDS, SERVER_FILES, SNAPSHOT, Snapshot, Summary, Volume, VolumeCopy};
 pub use keys::{Identities, Recipient, encrypt, generate_identity};
+pub use repositories::{Place, REPOSITORIES};
+pub use repository_files::RepositoryFiles;
 pub use retention::{Held, Inventories, Inventory, Protected};
 pub use schedule::{ClusterStatus, Schedule, ServerStatus};
 pub use sparing::{DiskThreshold, SparingFile};

@@ -139,6 +139,7 @@ mod tests {
                 _ => VolumeCopy::NotRequested,
             };
             summary.volumes.push(Volume {
+                snapshot: None,
                 name: name.into(),
                 claim: None,
                 node: "n".into(),

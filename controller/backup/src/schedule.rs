@@ -14,7 +14,10 @@ pub struct Schedule {
     /// How many backups to keep.
     pub retention: usize,
     pub dir: PathBuf,
+    /// What goes into the file itself.
     pub contents: Contents,
+    /// What goes into repositories, in the bucket if there is one.
+    pub incremental: Contents,
     /// Not empty if there is a bucket.
     pub recipients: Vec<Recipient>,
     pub bucket: Option<Bucket>,

@@ -26,11 +26,14 @@ impl Write for SparingFile<'_> {
         let reserved = self.threshold.map_or(0, |threshold| threshold(capacity) + margin).max(RESERVED_BYTES_MIN);
 
         if disk.blocks_available().saturating_mul(disk.fragment_size()) < reserved {
-            return Err(io::Error::other(format!(
-                "the disk of the backup folder is almost full, and {} MiB must stay free; free space, or use another \
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                format!(
+                    "the disk of the backup folder is almost full, and {} MiB must stay free; free space, or use another \
                  disk (--backup-dir)",
-                reserved >> 20
-            )));
+                    reserved >> 20
+                ),
+            ));
         }
         self.file.write(bytes)
     }

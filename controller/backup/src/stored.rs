@@ -39,8 +39,13 @@ pub struct Series {
 
 impl Series {
     pub fn new(reason: &str, server: &str, cluster_id: u64) -> Series {
+        Series { prefix: format!("{reason}-{}-", Series::owner(server, cluster_id)) }
+    }
+
+    /// Names a server of a cluster in files and folders.
+    pub fn owner(server: &str, cluster_id: u64) -> String {
         let server = server.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.', "_");
-        Series { prefix: format!("{reason}-{server}-{:08x}-", cluster_id as u32) }
+        format!("{server}-{:08x}", cluster_id as u32)
     }
 
     pub fn name(&self, created: Timestamp, is_encrypted: bool) -> String {

@@ -53,7 +53,7 @@ pub use error::{Error, MemberCode, UnknownKey, WatchError};
 pub use group::membership::MemberChange;
 pub use offline::{
     Recovery, Reservation, RestoreOptions, SnapshotStatus, VerifyReport, recover, recover_at, reserve, restore,
-    restore_alone, snapshot_status, verify,
+    restore_alone, snapshot_range, snapshot_status, verify,
 };
 pub use peers::tls::{PeerPem, PeerTls};
 pub use serving::hub::{CatchUp, Feed, FeedBatch, PublishedEvents, RangeToken, Watcher};

@@ -20,4 +20,5 @@ pub mod read;
 pub mod suspicion;
 pub mod taints;
 pub mod volume_moves;
+pub mod volume_restores;
 pub mod yaml;

@@ -9,7 +9,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 /// boringtun logs an idle peer as an error.
-const DEFAULT_FILTER: &str = "info,boringtun=off";
+const DEFAULT_FILTER: &str = "info,boringtun=off,rustic_core=off";
 const RECENT_BYTES_MAX: usize = 512 << 10;
 
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();

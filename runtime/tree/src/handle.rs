@@ -1,5 +1,8 @@
 //! Handles to files that stay valid while a pod replaces their paths, for example with symbolic links.
 
+use crate::stream::Xattr;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstatat};
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io;
@@ -33,6 +36,23 @@ impl Handle {
         self.0.metadata()
     }
 
+    /// Describes a name in this directory, or this file itself if the name is empty.
+    pub fn stat(&self, name: &OsStr) -> io::Result<FileStat> {
+        Ok(fstatat(&self.0, name, AtFlags::AT_SYMLINK_NOFOLLOW | AtFlags::AT_EMPTY_PATH)?)
+    }
+
+    /// Opens a path below this directory. Returns `None` if it has disappeared, or is now behind a link.
+    pub fn descendant(&self, path: &Path) -> io::Result<Option<Handle>> {
+        let mut found = None;
+        for name in path {
+            found = found.as_ref().unwrap_or(self).child(name)?;
+            if found.is_none() {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
     pub fn link_target(&self) -> io::Result<OsString> {
         Ok(nix::fcntl::readlinkat(&self.0, "")?)
     }
@@ -44,7 +64,7 @@ impl Handle {
 
         match nix::fcntl::openat(&self.0, name, flags, nix::sys::stat::Mode::empty()) {
             Ok(fd) => Ok(Some(Handle(fd.into()))),
-            Err(nix::Error::ENOENT) => Ok(None),
+            Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
@@ -61,6 +81,16 @@ impl Handle {
         // A name that is removed and created again during the listing can appear twice.
         names.dedup();
         Ok(names)
+    }
+
+    pub fn xattrs(&self) -> io::Result<Vec<Xattr>> {
+        let mut xattrs = Vec::new();
+        for name in self.xattr_names()? {
+            if let Some(value) = xattr::get_deref(self.path(), &name)? {
+                xattrs.push(Xattr { name: name.into_encoded_bytes(), value });
+            }
+        }
+        Ok(xattrs)
     }
 
     /// The sorted names of the extended attributes.

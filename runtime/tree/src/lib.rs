@@ -5,19 +5,34 @@
 //! times, extended attributes, hard links and special files. Blocks of zeros become holes. After each pass the
 //! [`Receiver`] reads back what it wrote, and compares its own digest of the tree with the sender's.
 //!
+//! A backup reads the tree in two [`Pass`]es, the second while its writers are paused. A restore sends a whole tree
+//! with [`pack`] and [`unpack`].
+//!
 //! Neither the tree nor the stream is trusted. Every path is resolved one name at a time, without following links.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+mod apply;
+pub mod archive;
+mod content;
+mod entry;
 mod handle;
+mod packer;
+mod pass;
 mod receiver;
 mod scan;
 mod sender;
+mod spool;
 mod stream;
 mod usage;
 
+pub use content::{FileReader, ReadEarlier};
+pub use entry::{Entry, Extra, Stat, Time};
+pub use packer::{Packer, pack, piped, unpack};
+pub use pass::{Pass, Pause};
 pub use receiver::Receiver;
 pub use sender::Sender;
+pub use stream::Xattr;
 pub use usage::{Usage, usage};
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! is skipped only if its inode and change time are the same, and that time was already old when the file was read.
 
 use crate::handle::{Handle, at};
-use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType, Xattr};
+use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType};
 use nix::unistd::{Whence, lseek};
 use prost::Message as _;
 use std::collections::{BTreeMap, HashMap};
@@ -18,8 +18,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
 
 /// Bounds the memory of an index, to which each file adds about 200 bytes.
-const FILES_MAX: u64 = 5_000_000;
-static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+pub const FILES_MAX: u64 = 5_000_000;
+pub static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// The index of one file or directory.
 #[derive(Default)]
@@ -210,7 +210,7 @@ fn next_block_with_data(file: &File, offset: u64) -> io::Result<Option<u64>> {
 }
 
 /// Fills the rest with zeros if the file has shrunk. The next pass then finds it changed.
-fn read_padded(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+pub fn read_padded(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
     let mut filled = 0;
     while filled < buffer.len() {
         match file.read_at(&mut buffer[filled..], offset + filled as u64)? {
@@ -229,13 +229,6 @@ fn file_type(file: &Handle, metadata: &Metadata) -> io::Result<FileType> {
 }
 
 fn attributes(file: &Handle, metadata: &Metadata) -> io::Result<Attributes> {
-    let mut xattrs = Vec::new();
-    for name in file.xattr_names()? {
-        if let Some(value) = xattr::get_deref(file.path(), &name)? {
-            xattrs.push(Xattr { name: name.into_vec(), value });
-        }
-    }
-
     Ok(Attributes {
         // Those of a symbolic link have no meaning, and cannot be set.
         permissions: if metadata.is_symlink() { 0 } else { metadata.mode() & 0o7777 },
@@ -244,7 +237,7 @@ fn attributes(file: &Handle, metadata: &Metadata) -> io::Result<Attributes> {
         mtime_seconds: metadata.mtime(),
         mtime_nanoseconds: metadata.mtime_nsec(),
         size: if metadata.is_file() { metadata.len() } else { 0 },
-        xattrs,
+        xattrs: file.xattrs()?,
     })
 }
 

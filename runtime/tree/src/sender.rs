@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The kernel sets the change time when a write starts, so a file that changed this recently may have one in flight.
-const WRITE_DURATION_MAX: Duration = Duration::from_secs(10);
+pub const WRITE_DURATION_MAX: Duration = Duration::from_secs(10);
 
 pub struct Sender {
     root: PathBuf,
@@ -34,7 +34,7 @@ impl Sender {
         let number = last_number.map_or(0, |last| last + 1);
         stream::write(output, b"", Change::Begin(number))?;
 
-        let settled_before = if is_last { Ok(UNIX_EPOCH) } else { self.settle() };
+        let settled_before = if is_last { Ok(UNIX_EPOCH) } else { settle(&self.root, self.write_duration_max) };
         let scanned = settled_before.and_then(|settled_before| scan(&self.root, old, settled_before, output));
         let end = match &scanned {
             Ok(index) => Change::End(index.digest.to_be_bytes().into()),
@@ -46,17 +46,17 @@ impl Sender {
         self.last = Some((number, scanned?));
         Ok(())
     }
+}
 
-    /// Returns the time before which change times can be relied on.
-    fn settle(&self) -> io::Result<SystemTime> {
-        let now = SystemTime::now();
-        let root = File::open(&self.root)?;
+/// Returns the time before which change times can be relied on.
+pub fn settle(root: &Path, write_duration_max: Duration) -> io::Result<SystemTime> {
+    let now = SystemTime::now();
+    let root = File::open(root)?;
 
-        // Its pages are never clean.
-        if fstatfs(&root)?.filesystem_type() == TMPFS_MAGIC {
-            return Ok(UNIX_EPOCH);
-        }
-        nix::unistd::syncfs(&root)?;
-        Ok(now - self.write_duration_max)
+    // Its pages are never clean.
+    if fstatfs(&root)?.filesystem_type() == TMPFS_MAGIC {
+        return Ok(UNIX_EPOCH);
     }
+    nix::unistd::syncfs(&root)?;
+    Ok(now - write_duration_max)
 }

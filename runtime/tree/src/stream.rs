@@ -1,4 +1,6 @@
 //! The stream of one pass: records that each start with their length, as four bytes in big-endian order.
+//!
+//! Backup files store such records, so their tags and meanings must stay.
 
 use prost::Message as _;
 use std::io::{self, Read, Write};

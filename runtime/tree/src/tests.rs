@@ -1,15 +1,16 @@
 //! Copies of changing trees, compared with their originals by GNU tar.
 
 use crate::stream::{self, BLOCK_BYTES, Block, Change, FileType};
-use crate::{Receiver, Sender, usage};
+use crate::{Pass, Pause, Receiver, Sender, pack, piped, unpack, usage};
 use skiff_test_support::{Random, TempDir, temp_dir};
+use std::cell::RefCell;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -61,6 +62,15 @@ fn archive(dir: &Path) -> Vec<u8> {
     let output = std::process::Command::new("tar").args(options.split(' ')).current_dir(dir).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     output.stdout
+}
+
+/// Waits until a new change gets a later time than all so far. That clock can lag behind the real one.
+fn wait_for_tick() {
+    let now = || temp_dir("tick").path().metadata().unwrap().modified().unwrap();
+    let started = SystemTime::now();
+    while now() <= started {
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 /// Attempts a random change, and returns whether the tree allowed it.
@@ -161,6 +171,7 @@ fn a_write_to_a_mapped_page_that_was_dirty_is_found() {
         // SAFETY: the mapping has one writable byte, and is never removed.
         unsafe { page.cast::<u8>().write_volatile(value) };
         std::thread::sleep(copy.sender.write_duration_max * 2);
+        wait_for_tick();
         copy.pass();
         assert_eq!(fs::read(copy.target.join("mapped")).unwrap(), [value]);
     }
@@ -217,4 +228,69 @@ fn a_stream_cannot_reach_outside_the_tree() {
         assert!(copy.receive(&stream).is_err());
         assert!(archive(&copy.source) == before && !copy.target.join("linked").exists());
     }
+}
+
+/// Changes the tree before the pause and after it, and notes its state in between.
+struct Busy<'a> {
+    root: &'a Path,
+    spare_bytes: u64,
+    random: RefCell<Random>,
+    paused: RefCell<Vec<u8>>,
+}
+
+impl Busy<'_> {
+    fn change(&self) {
+        for _ in 0..25 {
+            mutate(self.root, &mut self.random.borrow_mut());
+        }
+    }
+}
+
+impl Pause for Busy<'_> {
+    fn scratch(&self) -> io::Result<(&Path, u64)> {
+        Ok((self.root.parent().unwrap(), self.spare_bytes))
+    }
+
+    fn begin(&self) -> Box<dyn FnOnce() -> bool + '_> {
+        self.change();
+        self.paused.replace(archive(self.root));
+        Box::new(|| {
+            self.change();
+            true
+        })
+    }
+}
+
+#[test]
+fn an_archive_has_the_tree_of_the_pause() {
+    for (seed, spare_bytes) in (0..18).zip([u64::MAX, 2 * BLOCK, 0].into_iter().cycle()) {
+        let copy = Copy::new();
+        let busy =
+            Busy { root: &copy.source, spare_bytes, random: Random::new(seed).into(), paused: Vec::new().into() };
+        busy.change();
+        fs::write(copy.source.join("n".repeat(200)), "a long name").unwrap();
+
+        wait_for_tick();
+        let first = Pass::list(&copy.source, SystemTime::now()).unwrap();
+        busy.change();
+        let mut tar = Vec::new();
+        assert!(crate::archive::write(&first, &busy, &mut tar).unwrap());
+
+        let send = |output: &mut dyn io::Write| pack(output, |packer| crate::archive::read(&mut &tar[..], packer));
+        piped(send, |input| unpack(input, &copy.target, &|| Ok(()))).unwrap();
+        assert!(archive(&copy.target) == *busy.paused.borrow(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_pass_does_not_follow_a_link_that_has_replaced_a_directory() {
+    let copy = Copy::new();
+    fs::create_dir(copy.source.join("dir")).unwrap();
+    fs::write(copy.source.join("dir/key"), "secret").unwrap();
+    let pass = Pass::list(&copy.source, SystemTime::now()).unwrap();
+
+    fs::rename(copy.source.join("dir"), &copy.target).unwrap();
+    std::os::unix::fs::symlink(&copy.target, copy.source.join("dir")).unwrap();
+    assert_eq!(io::read_to_string(pass.reader(2)).unwrap(), "\0".repeat(6));
+    assert!(pass.has_missed_files());
 }

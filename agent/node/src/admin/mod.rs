@@ -2,9 +2,7 @@
 
 mod backup_hooks;
 mod backup_pause;
-mod spool;
 mod upgrade;
-pub mod volume_archive;
 mod volume_moves;
 mod volumes;
 
@@ -26,7 +24,7 @@ pub(crate) fn routes(data_dir: &Path, pods: &PodManager, dataplane: DataPlane, l
     let debug = post(handle_debug).with_state(dataplane.clone());
     upgrade::router(dataplane)
         .merge(backups)
-        .merge(volume_moves::routes(pods.volume_moves()))
+        .merge(volume_moves::routes(pods.volume_moves(), pods.volume_restores()))
         .route(SURVEY_PATH, survey)
         .route("/debug", debug)
 }

@@ -1,4 +1,4 @@
-//! Serves a node's part of `skiff volume`: sizes, the trash, and the steps and data streams of moves.
+//! Serves a node's part of `skiff volume`: sizes, the trash, and the steps and data streams of moves and restores.
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -6,8 +6,9 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::TryStreamExt as _;
 use http::StatusCode;
-use skiff_pods::VolumeMoves;
+use skiff_pods::{VolumeMoves, VolumeRestores};
 use skiff_types::volume_moves::{StepRequest, Survey};
+use skiff_types::volume_restores::{RestoreRequest, RestoreStatus};
 use std::io::{self, BufReader, BufWriter, Read as _};
 use std::sync::Arc;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
@@ -17,17 +18,23 @@ const BUFFER_BYTES: usize = 256 << 10;
 const DRAIN_BYTES_MAX: u64 = 256 << 20;
 
 type Moves = State<Arc<VolumeMoves>>;
+type Restores = State<Arc<VolumeRestores>>;
 /// The move's ID, the volume's directory, and whether this is the last pass.
 type Pass = Path<(u64, String, bool)>;
-type Response<T> = Result<T, (StatusCode, String)>;
+pub(super) type Response<T> = Result<T, (StatusCode, String)>;
 
-pub fn routes(moves: Arc<VolumeMoves>) -> Router {
+pub fn routes(moves: Arc<VolumeMoves>, restores: Arc<VolumeRestores>) -> Router {
+    let restores = Router::new()
+        .route("/volumes/restore", post(restore))
+        .route("/restores/{copy}", post(upload))
+        .with_state(restores);
     Router::new()
         .route("/volumes/survey", post(survey))
         .route("/volumes/undelete", post(undelete))
         .route("/moves", post(step))
         .route("/moves/{id}/{directory}/{is_last}", get(send).post(receive))
         .with_state(moves)
+        .merge(restores)
 }
 
 async fn survey(State(moves): Moves, Json(directories): Json<Vec<String>>) -> Response<Json<Survey>> {
@@ -56,19 +63,35 @@ async fn send(State(moves): Moves, Path((id, directory, is_last)): Pass) -> Resp
 }
 
 async fn receive(State(moves): Moves, Path((id, directory, is_last)): Pass, body: Body) -> Response<Json<()>> {
+    read_body(directory, body, move |directory, input| moves.receive(id, directory, is_last, input)).await
+}
+
+async fn restore(State(restores): Restores, Json(request): Json<RestoreRequest>) -> Response<Json<RestoreStatus>> {
+    on_thread(move || restores.handle(&request)).await.map(Json)
+}
+
+async fn upload(State(restores): Restores, Path(copy): Path<String>, body: Body) -> Response<Json<()>> {
+    read_body(copy, body, move |copy, input| restores.upload(copy, input)).await
+}
+
+async fn read_body(
+    volume: String,
+    body: Body,
+    read: impl FnOnce(&str, &mut dyn io::Read) -> anyhow::Result<()> + Send + 'static,
+) -> Response<Json<()>> {
     let stream = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let mut input = BufReader::with_capacity(BUFFER_BYTES, SyncIoBridge::new(stream));
 
     on_thread(move || {
-        let received = moves.receive(id, &directory, is_last, &mut input);
+        let received = read(&volume, &mut input);
         if let Err(error) = &received {
-            tracing::info!(id, volume = directory, "stopped receiving a volume: {error:#}");
+            tracing::info!(volume, "stopped receiving a volume: {error:#}");
         }
 
         // Closing the connection before the end of the request could lose the response.
         std::thread::spawn(move || {
             if let Err(error) = io::copy(&mut input.take(DRAIN_BYTES_MAX), &mut io::sink()) {
-                tracing::debug!(id, "the server has closed the request: {error}");
+                tracing::debug!(volume, "the server has closed the request: {error}");
             }
         });
         received.map(Json)
@@ -77,7 +100,9 @@ async fn receive(State(moves): Moves, Path((id, directory, is_last)): Pass, body
 }
 
 /// Runs `work` outside the runtime's few blocking threads, which pods need.
-async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> Response<T> {
+pub(super) async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> Response<T> {
     let (done, result) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || done.send(work()).is_ok());
 

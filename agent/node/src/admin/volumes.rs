@@ -1,21 +1,26 @@
 //! Serves `local-path` volumes to a server that takes a backup.
 
-use super::{backup_pause, volume_archive};
+use super::backup_pause;
+use super::volume_moves::{Response, on_thread};
 use crate::link::Link;
-use anyhow::ensure;
-use axum::Router;
+use anyhow::Context as _;
 use axum::body::Body;
 use axum::extract::{Path as UrlPath, State};
-use axum::routing::get;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use futures_util::TryStreamExt as _;
 use skiff_pods::{Key, LocalVolumes, PodDirectory, PodManager, VolumeMoves};
+use skiff_restic::remote::{Connection, Job};
+use skiff_restic::{Password, Repository, Saved};
+use skiff_tree::{Pass, Pause};
 use skiff_types::local_volumes::is_directory_name;
-use std::io::{BufWriter, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
-use tokio_util::io::{ReaderStream, SyncIoBridge};
+use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
-const PIPE_BYTES: usize = 64 << 10;
+const PIPE_BYTES: usize = 256 << 10;
 
 #[derive(Clone)]
 struct Volumes {
@@ -23,14 +28,24 @@ struct Volumes {
     pods: PodDirectory,
     moves: Arc<VolumeMoves>,
     link: Link,
+    runtime: Handle,
 }
 
 /// `GET /volumes/DIRECTORY/NAMESPACE/CLAIM` returns the volume's archive. Its last line is a JSON `Result`: whether the
-/// copy is consistent, or why it failed.
+/// copy is consistent, or why it failed. The routes below `/repository` serve incremental backups.
 pub fn routes(data_dir: &Path, pods: &PodManager, link: Link) -> Router {
-    let volumes =
-        Volumes { dir: data_dir.join("agent/volumes"), pods: pods.streams().clone(), moves: pods.volume_moves(), link };
-    Router::new().route("/volumes/{directory}/{namespace}/{claim}", get(archive)).with_state(volumes)
+    let volumes = Volumes {
+        dir: data_dir.join("agent/volumes"),
+        pods: pods.streams().clone(),
+        moves: pods.volume_moves(),
+        link,
+        runtime: Handle::current(),
+    };
+    Router::new()
+        .route("/volumes/{directory}/{namespace}/{claim}", get(archive))
+        .route("/repository/password", post(password))
+        .route("/repository/job", post(job))
+        .with_state(volumes)
 }
 
 async fn archive(
@@ -39,11 +54,10 @@ async fn archive(
 ) -> Body {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let mut output = BufWriter::new(SyncIoBridge::new(writer));
-    let runtime = Handle::current();
 
     // Not a task of the runtime, which would delay the agent's exit until the copy ends.
     std::thread::spawn(move || {
-        let result = volumes.pack(&runtime, &directory, &(namespace, claim), &mut output);
+        let result = volumes.pack(&directory, (namespace, claim), &mut output);
         let result = result.map_err(|error| format!("{error:#}").chars().take(500).collect::<String>());
         if let Err(error) = write!(output, "\n{}", skiff_json::json!(result)).and_then(|()| output.flush()) {
             tracing::info!(volume = directory, "the server stopped reading the volume's backup: {error}");
@@ -52,25 +66,81 @@ async fn archive(
     Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES))
 }
 
-impl Volumes {
-    /// Returns whether the copy is of one moment.
-    fn pack(&self, runtime: &Handle, directory: &str, claim: &Key, output: impl Write) -> anyhow::Result<bool> {
-        let volume = self.dir.join(directory);
-        ensure!(is_directory_name(directory) && volume.is_dir(), "the node has no data for it");
-        // What lies below an unmounted disk must not count as a newer copy.
-        LocalVolumes::new(&self.dir).check(directory)?;
+async fn password(State(volumes): State<Volumes>, Json(scope): Json<String>) -> Response<Json<Password>> {
+    let secret = volumes.dir.with_file_name("backup.key");
+    on_thread(move || Password::derive(&secret, &scope).with_context(|| secret.display().to_string())).await.map(Json)
+}
 
-        // Half, because the pods need space too.
-        let scratch_bytes = || Ok(self.moves.spare()?.bytes / 2);
-        let pause = || backup_pause::begin(runtime, &self.pods, claim);
-        let problems = volume_archive::pack(&volume, &self.dir, scratch_bytes, output, pause)?;
-        ensure!(volume.is_dir(), "it was deleted or moved during the backup");
+async fn job(State(volumes): State<Volumes>, body: Body) -> Body {
+    let (reader, writer) = tokio::io::duplex(2 * PIPE_BYTES);
+    let input = Box::new(SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other))));
+    let output = Box::new(BufWriter::with_capacity(PIPE_BYTES, SyncIoBridge::new(writer)));
 
-        if !problems.is_empty() {
-            let message = format!("The backup of {}/{} is not consistent: {}", claim.0, claim.1, problems.join("; "));
-            tracing::warn!("{message}");
-            self.link.warn("BackupInconsistent", message);
+    std::thread::spawn(move || {
+        let connection = Connection { input, output };
+        if let Err(error) = connection.work(|repository, job| volumes.run(&repository, job)) {
+            tracing::info!("the server stopped a backup: {error}");
         }
-        Ok(problems.is_empty())
+    });
+    Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES))
+}
+
+impl Volumes {
+    fn run(&self, repository: &Repository, job: Job) -> io::Result<Option<Saved>> {
+        match job {
+            Job::Prune { repack } => repository.prune(repack).map(|()| None),
+            Job::Save { directory, claim, options } => {
+                let (namespace, name) = claim.split_once('/').unwrap_or_default();
+                let pause = ClaimPause { volumes: self, claim: (namespace.into(), name.into()) };
+                let volume = self.path(&directory)?;
+                repository.save(&|| Pass::first(&volume), Some(&pause), &options).map(Some)
+            }
+        }
+    }
+
+    /// Returns whether the copy is of one moment.
+    fn pack(&self, directory: &str, claim: Key, output: &mut dyn Write) -> io::Result<bool> {
+        let first = Pass::first(&self.path(directory)?)?;
+        skiff_tree::archive::write(&first, &ClaimPause { volumes: self, claim }, output)
+    }
+
+    fn path(&self, directory: &str) -> io::Result<PathBuf> {
+        let volume = self.dir.join(directory);
+        if !is_directory_name(directory) || !volume.is_dir() {
+            return Err(io::Error::other("the node has no data for it"));
+        }
+
+        // What lies below an unmounted disk must not count as a newer copy.
+        LocalVolumes::new(&self.dir).check(directory).map_err(io::Error::other)?;
+        Ok(volume)
+    }
+}
+
+/// Pauses the pods that write to a claim.
+struct ClaimPause<'a> {
+    volumes: &'a Volumes,
+    claim: Key,
+}
+
+impl Pause for ClaimPause<'_> {
+    fn scratch(&self) -> io::Result<(&Path, u64)> {
+        // Half, because the pods need space too.
+        Ok((&self.volumes.dir, self.volumes.moves.spare()?.bytes / 2))
+    }
+
+    fn begin(&self) -> Box<dyn FnOnce() -> bool + '_> {
+        let ClaimPause { volumes, claim } = self;
+        let resume = backup_pause::begin(&volumes.runtime, &volumes.pods, claim);
+
+        Box::new(move || {
+            let problems = resume();
+            if !problems.is_empty() {
+                let message =
+                    format!("The backup of {}/{} is not consistent: {}", claim.0, claim.1, problems.join("; "));
+                tracing::warn!("{message}");
+                volumes.link.warn("BackupInconsistent", message);
+            }
+            problems.is_empty()
+        })
     }
 }

@@ -11,6 +11,7 @@ use crate::life::exclusion::Conflict;
 use crate::storage::local_volumes::LocalVolumes;
 use crate::storage::move_record::{MoveRecord, State};
 use crate::storage::projection::fs_group;
+use crate::storage::restores;
 use crate::storage::volumes::claims;
 
 /// The event of a pod that must wait.
@@ -51,7 +52,7 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
         Blocked { reason, message: conflict.to_string() }
     })?;
 
-    // A move writes its hold and then looks for running pods, so one of the two sees the other.
+    // A move or a restore sets its hold and then looks for running pods, so one of the two sees the other.
     for directory in local_directories {
         if let Err(error) = check_not_held(ctx, directory).await {
             ctx.running.release(pod);
@@ -67,10 +68,12 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
 async fn check_not_held(ctx: &Context, directory: &str) -> anyhow::Result<()> {
     let volumes_dir = ctx.config.volumes_dir.clone();
     let directory = directory.to_owned();
-    let record = tokio::task::spawn_blocking(move || MoveRecord::read(&volumes_dir, &directory)).await??;
+    let read = move || (restores::is_held(&volumes_dir.join(&directory)), MoveRecord::read(&volumes_dir, &directory));
+    let (is_restoring, record) = tokio::task::spawn_blocking(read).await?;
 
+    anyhow::ensure!(!is_restoring, "it is being restored from a backup");
     anyhow::ensure!(
-        record.state != State::Held,
+        record?.state != State::Held,
         "it is moving to another node. If `skiff volume ls` shows no move, run `skiff volume move CLAIM --cancel`"
     );
     Ok(())

@@ -33,8 +33,8 @@ pub enum LocalVolumeError {
     DiskMissing(PathBuf),
     #[error(
         "the data of the volume is missing from {path}; mount its disk, or run `skiff backup restore FILE \
-         --volumes-only --volume {name}` on the node. To go on without the data, run `skiff start-empty volume {name}` \
-         there"
+         --volume NAMESPACE/CLAIM`, or on the node `skiff backup restore FILE --volumes-only --volume {name}`. To go \
+         on without the data, run `skiff start-empty volume {name}` there"
     )]
     Missing { name: String, path: PathBuf },
     #[error("cannot access the node's volumes or their records: {0}")]

@@ -14,6 +14,7 @@ pub mod moves;
 pub mod projection;
 pub mod quota;
 pub mod reclaim;
+pub mod restores;
 pub mod space;
 pub mod trash;
 pub mod var_log;

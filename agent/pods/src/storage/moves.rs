@@ -24,11 +24,11 @@ use crate::storage::{quota, space};
 
 const INCOMING: &str = ".incoming";
 /// A move leaves this share of the disk free above the eviction thresholds.
-const MARGIN_PERCENT: u64 = 1;
+pub(crate) const MARGIN_PERCENT: u64 = 1;
 
 /// All methods block.
 pub struct VolumeMoves {
-    ctx: Arc<Context>,
+    pub(crate) ctx: Arc<Context>,
     volumes: LocalVolumes,
     trash: VolumeTrash,
     /// The copies in progress, by directory. The lock is also held while a record changes.

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A clock that is wrong at boot has this long to be corrected before anything expires.
 const CLOCK_SETTLES_AFTER: Duration = Duration::from_secs(600);
 /// The trash is emptied when the free space is within this share of the disk from an eviction threshold.
-const MARGIN_PERCENT: u64 = 5;
+pub(crate) const MARGIN_PERCENT: u64 = 5;
 
 /// Held while an entry is added or taken.
 static CHANGING: Mutex<()> = Mutex::new(());

@@ -1,7 +1,9 @@
 //! `skiff backup`: creates, lists, verifies and restores backups of a cluster.
 
 mod create;
+mod data;
 mod list;
+mod live;
 mod restore;
 mod source;
 mod verify;
@@ -21,7 +23,7 @@ enum Command {
     #[command(visible_alias = "ls")]
     List(list::ListArgs),
     Verify(verify::VerifyArgs),
-    Restore(restore::RestoreArgs),
+    Restore(Box<restore::RestoreArgs>),
     Keygen(create::KeygenArgs),
 }
 
@@ -30,7 +32,7 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<std::process::ExitCode> {
         Command::Create(args) => create::run(args).await,
         Command::List(args) => list::run(args).await,
         Command::Verify(args) => verify::run(args).await,
-        Command::Restore(args) => restore::run(args).await,
+        Command::Restore(args) => restore::run(*args).await,
         Command::Keygen(args) => create::keygen(&args),
     }?;
     Ok(std::process::ExitCode::SUCCESS)

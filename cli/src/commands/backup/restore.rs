@@ -1,8 +1,10 @@
-//! `skiff backup restore`: builds a server's data directory from a backup.
+//! `skiff backup restore`: builds a server's data directory from a backup. For a running cluster, see [`live`].
 //!
 //! Everything is unpacked and checked in a temporary folder first. Only then is existing data moved aside, and the new
 //! data renamed into place.
 
+use super::data::Data;
+use super::live;
 use super::source::{SourceArgs, TemporaryDir};
 use crate::commands::service::data_location;
 use crate::missing_data;
@@ -10,6 +12,7 @@ use crate::set_aside::{self, Move};
 use anyhow::{Context as _, ensure};
 use skiff_backup::{BLOBS, Backup, SERVER_FILES, SNAPSHOT, Volume, VolumeCopy};
 use skiff_server::backup::restored::{Marker, next_revision};
+use skiff_types::local_volumes::is_directory_name;
 use std::path::{Path, PathBuf};
 
 /// Values of `skiff server` that the suggested command omits.
@@ -20,8 +23,12 @@ const DEFAULTS: [(&str, &str); 4] = [
     ("data-dir", "/var/lib/skiff"),
 ];
 
-/// Rebuild a cluster from a backup, with this machine as its only server; existing data is moved aside
+/// Restore a volume, a namespace or the whole cluster; existing data is moved aside
+///
+/// --volume and --namespace work on the running cluster. Without them, this machine becomes the only server of the
+/// cluster as it was at the backup.
 #[derive(clap::Args, Debug)]
+#[command(mut_arg("namespace", |arg| arg.help("Restore only what this namespace has lost").help_heading(None)))]
 pub struct RestoreArgs {
     /// Data directory of the server, which must not be running [default: that of the installed service, or
     /// /var/lib/skiff]
@@ -33,14 +40,28 @@ pub struct RestoreArgs {
     /// Restore only that node's volumes, also those that exist here; their pods must be recreated afterwards
     #[arg(long)]
     volumes_only: bool,
-    /// Restore only this PersistentVolume, and leave the node's others as they are; repeatable
-    #[arg(long, value_name = "NAME", requires = "volumes_only")]
+    /// Restore only this claim, NAMESPACE/CLAIM, or with --volumes-only this PersistentVolume; repeatable
+    #[arg(long, value_name = "NAME")]
     volume: Vec<String>,
+    #[command(flatten)]
+    live: live::LiveArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
 
 pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
+    if args.live.cluster.namespace.is_some() || !args.volume.is_empty() && !args.volumes_only {
+        ensure!(
+            !args.volumes_only && args.node.is_none() && args.data_dir.is_none(),
+            "--volumes-only, --node and --data-dir do not apply to a running cluster; choose a node with --to"
+        );
+        return live::run(&args.live, &args.volume, &args.source).await;
+    }
+    ensure!(
+        !args.live.is_used(),
+        "--name, --to, --dry-run and a kubeconfig apply to a running cluster; add --namespace or --volume NAMESPACE/CLAIM"
+    );
+
     let data_dir = data_location::or_installed(args.data_dir.as_deref());
     let is_new = !data_dir.exists();
     std::fs::create_dir_all(&data_dir).with_context(|| format!("creating {}; are you root?", data_dir.display()))?;
@@ -65,10 +86,12 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     let on_volume_disk = set_aside::volume_disk(data_dir)?.filter(|_| !restored.is_empty());
     let on_volume_disk = on_volume_disk.as_deref().map(TemporaryDir::create).transpose()?;
     let unpacked = on_volume_disk.as_ref().unwrap_or(&staging).0.join("unpacked");
+    let data = Data { source: &args.source, backup: &backup, dir: &staging.0 };
+    let has_images = !args.volumes_only && unpack_images(&data)?;
     let mut moves = Vec::new();
     for volume in &restored {
         moves.push((
-            Some(unpack_volume(&staging.0, &unpacked, volume).with_context(|| format!("unpacking {volume}"))?),
+            Some(unpack_volume(&data, &unpacked, volume).await.with_context(|| format!("unpacking {volume}"))?),
             volume_path(volume),
         ));
     }
@@ -96,7 +119,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     for volume in &backup.summary.volumes {
         tell!("volume of {volume}: {}", volume_state(volume, restored.contains(&volume), exists(volume)));
     }
-    if !backup.manifest.contents.images && !backup.summary.images.is_empty() {
+    if !has_images && !backup.summary.images.is_empty() {
         let images = backup.summary.images.join(", ");
         tell!("the backup has no images; push or import again those that this server did not have: {images}");
     }
@@ -113,7 +136,9 @@ fn select_volumes<'b>(
 ) -> anyhow::Result<Vec<&'b Volume>> {
     let mut own: Vec<_> =
         backup.summary.volumes.iter().filter(|volume| volume.node == node && volume.is_included()).collect();
-    let has_name = |volume: &Volume, name: &String| volume.name == *name || volume.directory == *name;
+    let has_name = |volume: &Volume, name: &String| {
+        [Some(&volume.name), Some(&volume.directory), volume.claim.as_ref()].contains(&Some(name))
+    };
     for name in &args.volume {
         ensure!(
             own.iter().any(|volume| has_name(volume, name)),
@@ -147,15 +172,27 @@ fn volume_path(volume: &Volume) -> PathBuf {
     Path::new("agent/volumes").join(Path::new(&volume.directory).file_name().unwrap_or("invalid".as_ref()))
 }
 
-fn unpack_volume(staging: &Path, target: &Path, volume: &Volume) -> anyhow::Result<PathBuf> {
+async fn unpack_volume(data: &Data<'_>, target: &Path, volume: &Volume) -> anyhow::Result<PathBuf> {
     ensure!(nix::unistd::geteuid().is_root(), "restoring the owners of its files needs root");
-    ensure!(!volume.name.contains('/'), "its name is not valid");
-    let archive = staging.join(volume.entry());
-    let dir = target.join(&volume.name);
-    std::fs::create_dir_all(&dir)?;
-    let unpacked = skiff_node::admin::volume_archive::unpack(&archive, &dir)?;
-    std::fs::remove_file(archive)?;
-    Ok(unpacked)
+    ensure!(is_directory_name(&volume.name), "its name is not valid");
+
+    let root = target.join(&volume.name);
+    data.volume(volume).await?.unpack(&root)?;
+    Ok(root)
+}
+
+/// Puts the images of a repository where those of a file are extracted. Returns whether the backup had any. A cluster
+/// can be restored without them.
+fn unpack_images(data: &Data) -> anyhow::Result<bool> {
+    let Some(snapshot) = &data.backup.summary.image_snapshot else { return Ok(data.backup.manifest.contents.images) };
+    let blobs = data.dir.join(BLOBS);
+    let Err(error) = data.snapshot(snapshot).and_then(|tree| Ok(tree.unpack(&blobs)?)) else { return Ok(true) };
+
+    eprintln!("warning: cannot restore the images: {error:#}");
+    if blobs.exists() {
+        std::fs::remove_dir_all(blobs)?;
+    }
+    Ok(false)
 }
 
 /// Completes `server/` in the temporary folder.

@@ -3,7 +3,7 @@
 use crate::commands::shared::backup_flags::S3Args;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
-use skiff_backup::{Backup, Identities, SERVER_FILES};
+use skiff_backup::{Backup, Identities, PASSWORDS, SERVER_FILES};
 use std::io::Read;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -18,24 +18,19 @@ pub struct SourceArgs {
     #[command(flatten)]
     pub progress: ProgressArgs,
     #[command(flatten, next_help_heading = "S3")]
-    s3: S3Args,
+    pub s3: S3Args,
 }
 
 impl SourceArgs {
     /// Reads the whole backup, and extracts its keys and the entries that `wanted` accepts.
     pub async fn extract(&self, dir: &Path, wanted: impl Fn(&str) -> bool) -> anyhow::Result<Backup> {
-        let (identities, name) = (self.identities()?, self.file.display().to_string());
-        let (size, input): (_, Box<dyn Read>) = if name.starts_with("s3://") {
-            let (size, content) = self.s3.bucket(&name)?.open().await?;
-            (size, Box::new(tokio_util::io::SyncIoBridge::new(content)))
-        } else {
-            ensure!(!self.file.is_dir(), "{name} is a folder; choose a file from `skiff backup list {name}`");
-            let file = std::fs::File::open(&self.file).with_context(|| format!("opening {name}"))?;
-            (file.metadata()?.len(), Box::new(file))
-        };
+        let identities = self.identities()?;
+        let name = self.file.display().to_string();
+        let (size, input) = self.open().await?;
+
         let step = self.progress.step(format!("reading {name}"));
         step.bytes().set_length(size);
-        let wanted = |entry: &str| entry.starts_with(SERVER_FILES) || wanted(entry);
+        let wanted = |entry: &str| entry.starts_with(SERVER_FILES) || entry.starts_with(PASSWORDS) || wanted(entry);
         let read = || skiff_backup::read(step.bytes().wrap_read(input), &identities, dir, wanted);
         let backup = tokio::task::block_in_place(read).with_context(|| name.clone())?;
         let files = skiff_server::ServerFiles::new(dir.to_owned())?;
@@ -45,7 +40,20 @@ impl SourceArgs {
         Ok(backup)
     }
 
-    fn identities(&self) -> anyhow::Result<Identities> {
+    /// Returns the file's size and content.
+    pub async fn open(&self) -> anyhow::Result<(u64, Box<dyn Read + Send>)> {
+        let name = self.file.display().to_string();
+        if name.starts_with("s3://") {
+            let (size, content) = self.s3.bucket(&name)?.open().await?;
+            return Ok((size, Box::new(tokio_util::io::SyncIoBridge::new(content))));
+        }
+
+        ensure!(!self.file.is_dir(), "{name} is a folder; choose a file from `skiff backup list {name}`");
+        let file = std::fs::File::open(&self.file).with_context(|| format!("opening {name}"))?;
+        Ok((file.metadata()?.len(), Box::new(file)))
+    }
+
+    pub fn identities(&self) -> anyhow::Result<Identities> {
         let Some(path) = &self.identity else { return Ok(Identities::default()) };
         // The error must not repeat a key that was given in place of its file.
         ensure!(!path.to_string_lossy().starts_with("AGE-SECRET-KEY"), "--identity takes the key's file, not the key");

@@ -1,8 +1,10 @@
 //! `skiff backup verify`: reads a whole backup and describes it.
 
+use super::data::Data;
 use super::source::{SourceArgs, TemporaryDir};
 use crate::commands::shared::JsonArgs;
-use skiff_backup::{Backup, SNAPSHOT, VolumeCopy};
+use anyhow::Context as _;
+use skiff_backup::{Backup, REPOSITORIES, SNAPSHOT, Snapshot, VolumeCopy};
 
 /// Check that a backup is complete and intact, and show what it holds
 #[derive(clap::Args, Debug)]
@@ -17,13 +19,37 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<()> {
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
     let backup = args.source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
     let store = skiff_store::snapshot_status(&dir.0.join(SNAPSHOT))?;
+    let has_images = verify_snapshots(&Data { source: &args.source, backup: &backup, dir: &dir.0 })?;
+
     let mut json = skiff_json::to_value(&backup)?;
     (json["revision"], json["keys"]) = (store.revision.into(), store.keys.into());
-    args.output.print(&json, || describe(&backup, &store))
+    args.output.print(&json, || describe(&backup, &store, has_images))
 }
 
-fn describe(Backup { manifest, summary }: &Backup, store: &skiff_store::SnapshotStatus) -> String {
-    let images = if manifest.contents.images { "included" } else { "not included" };
+/// Reads all data in repositories. Returns whether that includes the images.
+fn verify_snapshots(data: &Data) -> anyhow::Result<bool> {
+    let verify = |snapshot: &Snapshot, name: String| {
+        let _step = data.source.progress.step(format!("reading {name}"));
+        data.snapshot(snapshot).and_then(|tree| Ok(tree.verify()?)).with_context(|| format!("reading {name}"))
+    };
+
+    for volume in &data.backup.summary.volumes {
+        volume.snapshot.iter().try_for_each(|snapshot| verify(snapshot, format!("the volume of {volume}")))?;
+    }
+
+    let Some(images) = &data.backup.summary.image_snapshot else { return Ok(false) };
+    match verify(images, "the images".into()) {
+        // Such a file is a complete backup on its own.
+        Err(error) if !data.backup.manifest.is_incremental() => {
+            eprintln!("warning: {error:#}");
+            Ok(false)
+        }
+        verified => verified.map(|()| true),
+    }
+}
+
+fn describe(Backup { manifest, summary }: &Backup, store: &skiff_store::SnapshotStatus, has_images: bool) -> String {
+    let images = if manifest.contents.images || has_images { "included" } else { "not included" };
     let mut lines = vec![
         format!("created   {:.0} on {}", manifest.created, manifest.server),
         format!("release   {} (backup format {})", manifest.version, manifest.format),
@@ -38,6 +64,9 @@ fn describe(Backup { manifest, summary }: &Backup, store: &skiff_store::Snapshot
             VolumeCopy::Failed(reason) => format!("not included: {reason}"),
         };
         lines.push(format!("volume    {volume}, {state}"));
+        if let Some(Snapshot { repository, id, .. }) = &volume.snapshot {
+            lines.push(format!("          snapshot {id:.8} in {REPOSITORIES}/{repository}"));
+        }
     }
     lines.join("\n") + "\nthe backup is intact\n"
 }

@@ -131,7 +131,10 @@ impl Data {
         if !purge {
             keep.extend(USER_DIRS.map(|dir| self.dir.join(dir)).into_iter().filter(|dir| !entries(dir).is_empty()));
         } else if self.purges_backups()? {
-            self.backups().iter().try_for_each(|file| Remover::new(&[])?.remove(file))?;
+            let repositories = self.backup_dir.join(skiff_backup::REPOSITORIES);
+            let owners = entries(&repositories).into_iter().filter(|dir| is_repository_owner(dir));
+            owners.chain(self.backups()).try_for_each(|path| Remover::new(&[])?.remove(&path))?;
+            remove_if_empty(&repositories);
             remove_if_empty(&self.backup_dir);
         }
         let remover = Remover::new(&keep)?;
@@ -217,6 +220,16 @@ fn is_pod_log(dir: &Path) -> bool {
         |file: &PathBuf| name(file).split_once(".log").is_some_and(|(attempt, _)| attempt.parse::<u32>().is_ok());
     let is_container = |container: &PathBuf| container.is_dir() && entries(container).iter().all(is_log);
     dir.is_dir() && name(dir).split('_').count() >= 3 && entries(dir).iter().all(is_container)
+}
+
+/// Whether a folder of repositories is named `SERVER-CLUSTER`, like a backup beside them. Users may have others.
+fn is_repository_owner(dir: &Path) -> bool {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let is_named =
+        |file: &PathBuf| file.file_name().is_some_and(|file| file.to_string_lossy().contains(&format!("-{name}-")));
+    let has_cluster_id =
+        name.rsplit_once('-').is_some_and(|(_, id)| id.len() == 8 && u32::from_str_radix(id, 16).is_ok());
+    has_cluster_id && dir.ancestors().nth(2).is_some_and(|folder| entries(folder).iter().any(is_named))
 }
 
 #[cfg(test)]

@@ -19,10 +19,16 @@ pub struct ScheduleArgs {
     /// Folder for backups [default: backups in the data directory]
     #[arg(long, value_name = "DIR")]
     backup_dir: Option<PathBuf>,
-    /// Include the images of the cluster's registry
+    /// Back up the local-path volumes of all nodes incrementally, into restic repositories in the folder or the bucket
+    #[arg(long)]
+    backup_incremental: bool,
+    /// Leave out the images of the cluster's registry, which are otherwise backed up incrementally
+    #[arg(long, conflicts_with = "backup_images")]
+    backup_no_images: bool,
+    /// Copy the registry's images in full into each backup file
     #[arg(long)]
     backup_images: bool,
-    /// Include the local-path volumes of all nodes
+    /// Copy the local-path volumes of all nodes in full into each backup file
     #[arg(long)]
     backup_volumes: bool,
     /// Encrypt backups to this age public key (skiff backup keygen); repeatable
@@ -59,11 +65,18 @@ impl ScheduleArgs {
                 "--backup-s3 copies scheduled backups; set --backup-interval above 0"
             );
         }
+
+        let in_file = |is_set| is_set && !self.backup_incremental;
+        let contents = Contents { images: in_file(self.backup_images), volumes: in_file(self.backup_volumes) };
         Ok(Schedule {
             interval: Some(self.backup_interval).filter(|interval| !interval.is_zero()),
             retention: self.backup_retention.into(),
             dir: std::path::absolute(self.backup_dir.clone().unwrap_or_else(|| data_dir.join("backups")))?,
-            contents: Contents { images: self.backup_images, volumes: self.backup_volumes },
+            contents,
+            incremental: Contents {
+                images: !contents.images && !self.backup_no_images,
+                volumes: self.backup_incremental,
+            },
             disk_threshold: pressure.map(disk_threshold),
             recipients: self.backup_recipient.clone(),
             bucket: self.backup_s3.as_ref().map(|url| self.s3.bucket(url)).transpose()?,

@@ -9,6 +9,7 @@ mod print;
 mod signals;
 mod target;
 pub mod terminal;
+pub mod volumes;
 pub mod whatif;
 
 pub use errors::{exit_code, format_error, is_missing};

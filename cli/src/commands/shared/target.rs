@@ -52,7 +52,12 @@ pub struct ClusterArgs {
 impl ClusterArgs {
     /// Whether the user named a kubeconfig or a context.
     pub fn is_named(&self) -> bool {
-        self.config.kubeconfig.is_some() || self.config.context.is_some() || std::env::var_os("KUBECONFIG").is_some()
+        self.has_flags() || std::env::var_os("KUBECONFIG").is_some()
+    }
+
+    /// Whether the command line names a kubeconfig or a context.
+    pub fn has_flags(&self) -> bool {
+        self.config.kubeconfig.is_some() || self.config.context.is_some()
     }
 
     /// The folder that holds the selected cluster if it is a local one, which keeps its kubeconfig there.

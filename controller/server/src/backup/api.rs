@@ -1,6 +1,6 @@
 //! The administration requests for backups and for recovery from lost quorum.
 
-use super::{create, folder, recover_check, status};
+use super::{create, folder, recover_check, status, worker};
 use crate::ServerState;
 use axum::Json;
 use axum::body::Body;
@@ -78,7 +78,7 @@ fn stream(shared: Arc<ServerState>, contents: Contents) -> Response {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let output = SyncIoBridge::new(writer);
     // The archive itself reports a failure to the client.
-    drop(create::in_background(move || create::write(&shared, contents, output)));
+    drop(worker::in_background(move || create::write(&shared, contents, None, output)));
     ([("content-type", "application/gzip")], Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES)))
         .into_response()
 }

@@ -1,5 +1,7 @@
 //! Writes a backup of the running cluster: its keys, a snapshot of the store, and on request images and volumes.
 
+use super::incremental::Run;
+use super::worker::{STALL_MAX, wait};
 use crate::ServerState;
 use crate::nodes::tunnel;
 use anyhow::{Context as _, bail, ensure};
@@ -7,7 +9,7 @@ use axum::body::Body;
 use futures_util::TryStreamExt as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_apiserver::Select;
-use skiff_backup::{BLOBS, Contents, FORMAT, Manifest, SERVER_FILES, SNAPSHOT, Summary, Volume, VolumeCopy, Writer};
+use skiff_backup::{BLOBS, Contents, Manifest, PASSWORDS, SERVER_FILES, SNAPSHOT, Summary, Volume, VolumeCopy, Writer};
 use skiff_types::local_volumes::LocalVolume;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -34,27 +36,6 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const REST_MAX: Duration = Duration::from_millis(200);
 /// A volume fails if its node sends neither data nor heartbeats for this long.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a live node may send no data, as it does during hooks and a pause.
-const STALL_MAX: Duration = Duration::from_secs(1200);
-
-/// Runs `work` on a thread of the lowest priority, so that compression does not delay requests.
-pub(super) fn in_background<T: Send + 'static>(
-    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
-) -> impl Future<Output = anyhow::Result<T>> {
-    let (runtime, (done, result)) = (Handle::current(), tokio::sync::oneshot::channel());
-    std::thread::spawn(move || {
-        // SAFETY: it takes no pointers. On Linux it applies to the calling thread alone.
-        unsafe { nix::libc::setpriority(nix::libc::PRIO_PROCESS, 0, 19) };
-        let _runtime = runtime.enter();
-        let _ = done.send(work());
-    });
-    async { result.await.context("the backup was interrupted")? }
-}
-
-/// Runs a future as a task and waits for it. Threads that it starts then do not inherit this one's priority.
-fn wait<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> anyhow::Result<T> {
-    Ok(Handle::current().block_on(tokio::spawn(future))?)
-}
 
 /// Rests before each item for as long as the previous one took. A backup at the lowest priority still delays writes
 /// while it works.
@@ -66,15 +47,21 @@ fn paced<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
     })
 }
 
-/// Writes the archive, from a thread of [`in_background`].
-pub(super) fn write(shared: &Arc<ServerState>, contents: Contents, output: impl Write) -> anyhow::Result<Summary> {
-    let mut archive = Writer::new(output, &manifest(shared, contents))?;
-    let result = write_entries(shared, contents, &mut archive);
+/// Writes the archive, from the worker's thread. `run` adds what goes into repositories.
+pub(super) fn write(
+    shared: &Arc<ServerState>,
+    contents: Contents,
+    run: Option<Run>,
+    output: impl Write,
+) -> anyhow::Result<Summary> {
+    let is_incremental = run.is_some() && shared.options.backup.incremental.volumes;
+    let mut archive = Writer::new(output, &manifest(shared, contents, is_incremental))?;
+    let result = write_entries(shared, contents, run, &mut archive);
     let finished = archive.finish(&result);
     result.and_then(|summary| Ok(finished.map(|()| summary)?))
 }
 
-fn manifest(shared: &ServerState, contents: Contents) -> Manifest {
+fn manifest(shared: &ServerState, contents: Contents, is_incremental: bool) -> Manifest {
     let options = &shared.options;
     let flags = [
         ("cluster-cidr", vec![options.cluster_cidr.clone()]),
@@ -84,7 +71,7 @@ fn manifest(shared: &ServerState, contents: Contents) -> Manifest {
         ("registry-name", options.registry_names.clone()),
     ];
     Manifest {
-        format: FORMAT,
+        format: Manifest::format_for(is_incremental),
         version: skiff_daemon::process::version().into(),
         created: jiff::Timestamp::now(),
         server: options.name.clone(),
@@ -97,6 +84,7 @@ fn manifest(shared: &ServerState, contents: Contents) -> Manifest {
 fn write_entries(
     shared: &Arc<ServerState>,
     contents: Contents,
+    run: Option<Run>,
     archive: &mut Writer<impl Write>,
 ) -> anyhow::Result<Summary> {
     let (dir, store) = (shared.options.data_dir.join("server"), shared.store.clone());
@@ -114,7 +102,8 @@ fn write_entries(
     };
     ensure!(keys(&files) == keys(&cluster_files(&dir)?), "a key was rotated during the backup; try again");
     files.iter().try_for_each(|(name, content)| archive.add(&format!("{SERVER_FILES}/{name}"), content))?;
-    let mut summary = summarize(shared, contents)?;
+    let has_images = contents.images || run.is_some() && shared.options.backup.incremental.images;
+    let mut summary = summarize(shared, has_images)?;
     for blob in skiff_backup::list_folder(&dir.join(BLOBS))?.iter().filter(|_| contents.images) {
         let reading = || format!("reading {}", blob.location);
         let file = std::fs::File::open(&blob.location).with_context(reading)?;
@@ -122,6 +111,12 @@ fn write_entries(
     }
     for volume in summary.volumes.iter_mut().filter(|_| contents.volumes) {
         volume.copy = copy_volume(shared, volume, archive)?;
+    }
+
+    if let Some(run) = run {
+        for (repository, password) in run.save_all(&mut summary) {
+            archive.add(&format!("{PASSWORDS}/{repository}"), password.0.as_bytes())?;
+        }
     }
     Ok(summary)
 }
@@ -148,15 +143,20 @@ fn cluster_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
 }
 
 /// Lists the cluster's images and volumes, before they are copied.
-fn summarize(shared: &Arc<ServerState>, contents: Contents) -> anyhow::Result<Summary> {
+fn summarize(shared: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summary> {
     let store = shared.store.clone();
     let images = wait(async move { crate::images::catalog::all(&store).await })??;
-    let missing = images.iter().filter(|image| contents.images && !shared.images.has_all_of(image));
+    let missing = images.iter().filter(|image| has_images && !shared.images.has_all_of(image));
     let missing_images = missing.map(|image| image.reference.clone()).collect();
 
     let state = shared.clone();
     let volumes = wait(async move { volumes(&state).await })??;
-    Ok(Summary { images: images.into_iter().map(|image| image.reference).collect(), missing_images, volumes })
+    Ok(Summary {
+        images: images.into_iter().map(|image| image.reference).collect(),
+        missing_images,
+        volumes,
+        ..Summary::default()
+    })
 }
 
 /// Lists the cluster's `local-path` volumes.
@@ -171,6 +171,7 @@ pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>>
             node: local.node.into(),
             directory: local.directory.into(),
             copy: VolumeCopy::NotRequested,
+            snapshot: None,
         })
     };
     Ok(shared.client()?.list(&kind, &Select::all()).await?.items.into_iter().filter_map(describe).collect())

@@ -1,7 +1,8 @@
 //! Takes a backup into this server's backup folder, and deletes expired ones.
 
-use super::create;
+use super::incremental::Run;
 use super::index::{Index, TURN};
+use super::{create, expire_snapshots, worker};
 use crate::ServerState;
 use anyhow::Context as _;
 use skiff_backup::{NewFile, Schedule, Series, SparingFile, Summary, encrypt, list_folder};
@@ -16,30 +17,42 @@ pub(super) fn series(shared: &ServerState, reason: &str) -> Series {
 /// `reason` starts the file's name. Each reason has its own retention count.
 pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
     let turn = TURN.lock().await;
-    create::in_background(move || {
-        let (_turn, schedule, series) = (turn, &shared.options.backup, series(&shared, reason));
-        if !schedule.dir.is_dir() {
-            let creating = || format!("creating the backup folder {}", schedule.dir.display());
-            skiff_runtime::private::dir(&schedule.dir).with_context(creating)?;
-        }
-        let name = unused_name(&series, schedule);
-        let (path, new) = (schedule.dir.join(&name), NewFile::create(&schedule.dir, &shared.options.name)?);
+    worker::in_background(move || {
+        let _turn = turn;
+        let saved = write(&shared, &series(&shared, reason));
 
-        // Objects alone are small, and are worth saving also on a node that has disk pressure.
-        let is_large = schedule.contents.images || schedule.contents.volumes;
-        let threshold =
-            schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&shared.options.data_dir));
-        let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold });
-        let summary =
-            encrypt(&mut output, &schedule.recipients, |output| create::write(&shared, schedule.contents, output));
-        let summary = summary.and_then(|summary| Ok(output.flush().map(|()| summary)?))?;
-        drop(output);
-        new.finish(&path)?;
-        tracing::info!(file = %path.display(), "took a backup");
-        expire(&shared, &series, &name, &summary)?;
-        Ok((path, summary))
+        // Also after a failure, whose cause may be a full disk.
+        if let Err(error) = expire_snapshots::run(&shared) {
+            tracing::warn!("cannot delete expired snapshots: {error:#}");
+        }
+        saved
     })
     .await
+}
+
+fn write(shared: &Arc<ServerState>, series: &Series) -> anyhow::Result<(PathBuf, Summary)> {
+    let schedule = &shared.options.backup;
+    if !schedule.dir.is_dir() {
+        let creating = || format!("creating the backup folder {}", schedule.dir.display());
+        skiff_runtime::private::dir(&schedule.dir).with_context(creating)?;
+    }
+    let name = unused_name(series, schedule);
+    let (path, new) = (schedule.dir.join(&name), NewFile::create(&schedule.dir, &shared.options.name)?);
+
+    // Objects alone are small, and are worth saving also on a node that has disk pressure.
+    let is_large = schedule.contents.images || schedule.contents.volumes;
+    let threshold =
+        schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&shared.options.data_dir));
+    let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold });
+    let run = Some(Run::new(shared, &name));
+    let summary =
+        encrypt(&mut output, &schedule.recipients, |output| create::write(shared, schedule.contents, run, output));
+    let summary = summary.and_then(|summary| Ok(output.flush().map(|()| summary)?))?;
+    drop(output);
+    new.finish(&path)?;
+    tracing::info!(file = %path.display(), "took a backup");
+    expire(shared, series, &name, &summary)?;
+    Ok((path, summary))
 }
 
 /// Names have a resolution of one second, and the backup that has one may be a last good copy.
@@ -58,7 +71,8 @@ fn expire(shared: &ServerState, series: &Series, latest: &str, summary: &Summary
     let schedule = &shared.options.backup;
     let bytes = schedule.dir.join(latest).metadata()?.len();
     let mut index = Index::load(shared)?;
-    index.folder.insert(latest.to_owned(), index.protected.note(summary, schedule.contents.images, bytes));
+    let has_images = schedule.contents.images || schedule.incremental.images;
+    index.folder.insert(latest.to_owned(), index.protected.note(summary, has_images, bytes));
     index.save(shared)?;
 
     let files = list_folder(&schedule.dir)?;

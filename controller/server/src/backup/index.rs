@@ -5,6 +5,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_backup::{Inventories, Protected, Series, Stored};
 use skiff_runtime::durable;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Held while the index or the backups change. Backups also share the name of their unfinished file.
@@ -16,6 +17,23 @@ pub(super) struct Index {
     pub protected: Protected,
     pub folder: Inventories,
     pub bucket: Inventories,
+    /// By the location of their folder or bucket, and their path.
+    pub repositories: BTreeMap<String, BTreeMap<String, RepositoryRecord>>,
+}
+
+/// A repository that this server has written to. Only the snapshots listed here are ever deleted.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct RepositoryRecord {
+    /// The node that has its password, or `None` if this server has.
+    pub node: Option<String>,
+    /// What the password was derived for.
+    pub scope: String,
+    /// The ID of each snapshot with the name of its backup, oldest first.
+    pub snapshots: Vec<(String, String)>,
+    /// The backup that failed to complete a snapshot. Its packs are kept for the next one.
+    pub interrupted: Option<String>,
+    pub needs_prune: bool,
 }
 
 /// The file is hidden, so that no release copies it into a backup.

@@ -2,12 +2,16 @@
 
 mod api;
 mod create;
+mod expire_snapshots;
 mod folder;
+mod incremental;
 mod index;
+mod node_job;
 mod recover_check;
 pub mod restored;
 mod scheduled;
 mod status;
+mod worker;
 
 pub(crate) use api::handle;
 pub use api::{ARCHIVE, BUCKET, NOW, RECOVER, STATUS};

@@ -1,4 +1,5 @@
-//! Serves `POST` below [`PATH`]: `move` and `cancel`, and a node's `survey/NODE` and `undelete/NODE`.
+//! Serves `POST` below [`PATH`]: `move` and `cancel`, and a node's `survey/NODE`, `undelete/NODE`, `restore/NODE` and
+//! `upload/NODE/COPY`.
 
 use super::{mover, node, stored};
 use crate::ServerState;
@@ -37,20 +38,31 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resu
         return Err(Status::no_such_resource());
     }
 
+    let conflict = |error| Status::failure(409, "Conflict", format!("{error:#}"));
+    let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
+    if let Some((node, copy)) = path.strip_prefix("/upload/").and_then(|rest| rest.split_once('/')) {
+        return Ok(Json(upload(server, node, copy, body).await.map_err(conflict)?).into_response());
+    }
+
     let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| Status::bad_request(error.to_string()))?;
     let body: Value = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
-    let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
 
     let response = match path.split('/').collect::<Vec<_>>()[..] {
-        ["", action @ ("survey" | "undelete"), node] => {
+        ["", action @ ("survey" | "undelete" | "restore"), node] => {
             node::call(server, node, &format!("/volumes/{action}"), &body).await
         }
         ["", "move"] => start(server, body).await,
         ["", "cancel"] => cancel(server, body.as_str().unwrap_or_default()).await,
         _ => return Err(Status::no_such_resource()),
     };
-    let response = response.map_err(|error| Status::failure(409, "Conflict", format!("{error:#}")))?;
+    let response = response.map_err(conflict)?;
     Ok(Json(response).into_response())
+}
+
+/// Streams a volume from a backup to its node.
+async fn upload(server: &ServerState, node: &str, copy: &str, body: Body) -> anyhow::Result<Value> {
+    let request = Request::post(format!("/restores/{copy}")).body(body)?;
+    node::while_alive(server, node, node::send(server, node, request)).await.map(|_| json!({}))
 }
 
 async fn current_view(server: &ServerState) -> anyhow::Result<Arc<View>> {

@@ -7,7 +7,7 @@
 
 mod api;
 mod mover;
-mod node;
+pub(crate) mod node;
 mod stored;
 mod task;
 

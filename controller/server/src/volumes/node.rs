@@ -57,7 +57,7 @@ pub async fn copy(server: &ServerState, moving: &Move, is_last: bool) -> anyhow:
     Ok(())
 }
 
-async fn send(server: &ServerState, node: &str, request: Request<Body>) -> anyhow::Result<Body> {
+pub async fn send(server: &ServerState, node: &str, request: Request<Body>) -> anyhow::Result<Body> {
     let response = tunnel::request(server, node, request).await.map_err(|status| anyhow!(status.message))?;
 
     match response.status() {
@@ -71,7 +71,7 @@ async fn send(server: &ServerState, node: &str, request: Request<Body>) -> anyho
     }
 }
 
-async fn while_alive<T>(
+pub async fn while_alive<T>(
     server: &ServerState,
     node: &str,
     work: impl Future<Output = anyhow::Result<T>>,

@@ -1,6 +1,6 @@
 //! `skiff volume ls`: the claims with their node, use and last backup, or the nodes' trash.
 
-use super::client;
+use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, JsonArgs};
 use futures_util::future::join_all;
@@ -46,7 +46,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let is_shown = |namespace: &str| options.cluster.namespace.as_ref().is_none_or(|shown| shown == namespace);
 
     if options.trash {
-        let mut entries = client::trash(&api, &view).await;
+        let mut entries = volumes::trash(&api, &view).await;
         entries.retain(|(_, entry)| is_shown(&entry.volume.namespace));
         let as_json = |(node, entry): &(String, TrashEntry)| json!({"id": entry.id, "claim": entry.volume.to_string(), "node": node, "deleted": deleted(entry), "reason": entry.reason});
         return options.output.print(&Vec::from_iter(entries.iter().map(as_json)), || trash_table(&entries));
@@ -91,7 +91,7 @@ async fn survey_nodes<'v>(api: &Api, view: &'v View) -> BTreeMap<&'v str, Survey
     }
 
     let surveys = directories.into_iter().map(async |(node, directories)| {
-        let survey = client::survey(api, node, &directories).await;
+        let survey = volumes::survey(api, node, &directories).await;
         Some((node, survey.inspect_err(|error| eprintln!("warning: cannot measure volumes: {error:#}")).ok()?))
     });
     join_all(surveys).await.into_iter().flatten().collect()

@@ -1,6 +1,5 @@
 //! `skiff volume`: lists, moves and undeletes `local-path` volumes.
 
-mod client;
 mod ls;
 pub(super) mod moving;
 pub(super) mod plan;

@@ -1,7 +1,8 @@
 //! `skiff volume move`: stores a move and follows it. The leader carries it out, also if this command exits.
 
+use super::ls;
 use super::plan::{Group, Planner, names, pods_of};
-use super::{client, ls};
+use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, is_missing, print_text};
 use crate::progress::ProgressArgs;
@@ -44,7 +45,7 @@ pub struct Options {
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let api = options.cluster.api()?;
-    let key = client::claim_key(&options.claim, &api.namespace)?;
+    let key = volumes::claim_key(&options.claim, &api.namespace)?;
     let mut planner = Planner::load(&api).await?;
     let view = &planner.cluster.view;
 
@@ -58,7 +59,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .with_context(|| format!("{key} cannot move: it is ephemeral, deleted, or not a local-path volume"))?;
 
     let Some(to) = options.to else {
-        let cancelled = client::call(&api, "cancel", json!(volume)).await?;
+        let cancelled = volumes::call(&api, "cancel", json!(volume)).await?;
         wait_for_end(&api, &cancelled, None, options.progress).await?;
         return print_text(&format!("{key} stays on node {}\n", cancelled.from));
     };
@@ -151,7 +152,7 @@ async fn wait_for_end(
         }
 
         last_working = Instant::now();
-        if let Ok(Ok(survey)) = timeout(REQUEST_TIMEOUT, client::survey(api, &moving.to, &[])).await {
+        if let Ok(Ok(survey)) = timeout(REQUEST_TIMEOUT, volumes::survey(api, &moving.to, &[])).await {
             let received = moving.volumes.iter().filter_map(|volume| survey.received.get(&volume.directory));
             step.bytes().set_position(received.fold(0, |sum, bytes| bytes.saturating_add(sum)));
         }

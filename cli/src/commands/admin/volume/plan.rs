@@ -1,7 +1,7 @@
 //! Plans moves on a copy of the cluster: which volumes go together, and which node has room for them and their pods.
 
-use super::client;
 use crate::commands::shared::encode;
+use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, bail, ensure};
 use indicatif::HumanBytes;
@@ -84,7 +84,7 @@ pub struct Plan {
 impl Plan {
     pub async fn submit(&self, api: &Api, dry_run: bool) -> anyhow::Result<Move> {
         let volumes = self.group.volumes.iter().map(|volume| volume.name.clone()).collect();
-        client::call(api, "move", json!(MoveRequest { volumes, to: self.to.clone(), dry_run })).await
+        volumes::call(api, "move", json!(MoveRequest { volumes, to: self.to.clone(), dry_run })).await
     }
 }
 
@@ -121,11 +121,11 @@ impl Planner<'_> {
             self.check_unpinned(pod).await?;
         }
         let directories: Vec<_> = group.volumes.iter().map(|volume| volume.directory.as_str()).collect();
-        let size = client::survey(self.api, &group.from, &directories).await?.used.into_values().sum();
+        let size = volumes::survey(self.api, &group.from, &directories).await?.used.into_values().sum();
 
         for node in candidates {
             if !self.spare.contains_key(node) {
-                let survey = client::survey(self.api, node, &[]).await;
+                let survey = volumes::survey(self.api, node, &[]).await;
                 self.spare
                     .insert(node.clone(), survey.map(|survey| survey.spare).map_err(|error| format!("{error:#}")));
             }

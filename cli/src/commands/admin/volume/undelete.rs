@@ -2,15 +2,15 @@
 //!
 //! The objects come first, and pods wait for the data. So a command that was interrupted can be repeated.
 
-use super::{client, ls};
+use super::ls;
+use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail, ensure};
 use skiff_json::{Value, json};
-use skiff_types::local_volumes::{DRIVER, FINALIZER, USED, hostname_of, location_spec};
-use skiff_types::volume_moves::TrashEntry;
+use skiff_types::volume_moves::{MovedVolume, TrashEntry};
+use skiff_view::Key;
 use skiff_view::claims::{claim_of, volume_name};
-use skiff_view::{Key, View};
 
 /// Bring a deleted claim back from its node's trash
 #[derive(clap::Args, Debug)]
@@ -29,11 +29,11 @@ pub struct Options {
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let api = options.cluster.api()?;
-    let deleted = client::claim_key(&options.claim, &api.namespace)?;
-    let key = client::claim_key(options.name.as_ref().unwrap_or(&deleted.name), &deleted.namespace)?;
+    let deleted = volumes::claim_key(&options.claim, &api.namespace)?;
+    let key = volumes::claim_key(options.name.as_ref().unwrap_or(&deleted.name), &deleted.namespace)?;
     let view = WhatIf::load(&api).await?.view;
 
-    let mut entries = client::trash(&api, &view).await;
+    let mut entries = volumes::trash(&api, &view).await;
     entries.retain(|(_, entry)| Key::new(&entry.volume.namespace, &entry.volume.claim) == deleted);
     entries.retain(|(_, entry)| options.id.as_ref().map_or(entry.reason == TrashEntry::DELETED, |id| *id == entry.id));
     let (node, entry) = match &entries[..] {
@@ -62,12 +62,19 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
     }
     if existing.is_none() {
-        api.post("/api/v1/persistentvolumes", &volume(&view, &key, node, entry))
+        let volume = MovedVolume {
+            directory: name.clone(),
+            name,
+            namespace: key.namespace.clone(),
+            claim: key.name.clone(),
+            ..entry.volume.clone()
+        };
+        api.post("/api/v1/persistentvolumes", &volumes::awaited_volume(&view, node, &volume))
             .await
             .context("creating the volume")?;
     }
 
-    client::call::<()>(&api, &format!("undelete/{node}"), json!(entry.id)).await?;
+    volumes::call::<()>(&api, &format!("undelete/{node}"), json!(entry.id)).await?;
     print_text(&format!("restored {key} on node {node}\n"))
 }
 
@@ -78,24 +85,4 @@ fn claim(key: &Key, entry: &TrashEntry) -> Value {
         "storageClassName": entry.volume.class,
         "volumeName": entry.restored_name(),
     }})
-}
-
-fn volume(view: &View, key: &Key, node: &str, entry: &TrashEntry) -> Value {
-    let name = entry.restored_name();
-    let hostname = view.nodes.get(&Key::new("", node)).and_then(|node| hostname_of(node));
-    let class = view.storage_classes.get(&Key::new("", &entry.volume.class));
-
-    let mut spec = location_spec(&name, node, hostname.unwrap_or(node));
-    spec["accessModes"] = json!(entry.volume.access_modes);
-    spec["capacity"] = json!({"storage": entry.volume.size});
-    spec["storageClassName"] = json!(entry.volume.class);
-    spec["claimRef"] = json!({"namespace": key.namespace, "name": key.name});
-    if let Some(class) = class {
-        spec["persistentVolumeReclaimPolicy"] = json!(class.reclaim_policy);
-        spec["mountOptions"] = json!(class.mount_options);
-    }
-
-    let annotations = json!({"pv.kubernetes.io/provisioned-by": DRIVER, USED: "true"});
-    let metadata = json!({"name": name, "finalizers": [FINALIZER], "annotations": annotations});
-    json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec})
 }

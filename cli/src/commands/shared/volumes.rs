@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_server::volumes::PATH;
-use skiff_types::volume_moves::{Survey, TrashEntry};
+use skiff_types::local_volumes::{DRIVER, FINALIZER, USED, hostname_of, location_spec};
+use skiff_types::volume_moves::{MovedVolume, Survey, TrashEntry};
 use skiff_view::{Key, View};
 
 pub async fn call<T: DeserializeOwned>(api: &Api, action: &str, body: Value) -> anyhow::Result<T> {
@@ -46,4 +47,24 @@ pub fn claim_key(text: &str, default_namespace: &str) -> anyhow::Result<Key> {
 
     ensure!(is_name(namespace) && is_name(name), "{text:?} is not a claim; write NAME or NAMESPACE/NAME");
     Ok(Key::new(namespace, name))
+}
+
+/// A PersistentVolume for data that comes from elsewhere. Its pods wait until the node has that.
+pub fn awaited_volume(view: &View, node: &str, volume: &MovedVolume) -> Value {
+    let hostname = view.nodes.get(&Key::new("", node)).and_then(|node| hostname_of(node));
+    let class = view.storage_classes.get(&Key::new("", &volume.class));
+
+    let mut spec = location_spec(&volume.directory, node, hostname.unwrap_or(node));
+    spec["accessModes"] = json!(volume.access_modes);
+    spec["capacity"] = json!({"storage": volume.size});
+    spec["storageClassName"] = json!(volume.class);
+    spec["claimRef"] = json!({"namespace": volume.namespace, "name": volume.claim});
+    if let Some(class) = class {
+        spec["persistentVolumeReclaimPolicy"] = json!(class.reclaim_policy);
+        spec["mountOptions"] = json!(class.mount_options);
+    }
+
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": DRIVER, USED: "true"});
+    let metadata = json!({"name": volume.name, "finalizers": [FINALIZER], "annotations": annotations});
+    json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec})
 }

@@ -1,0 +1,95 @@
+//! Finds the volumes and images of a backup, in its file or in its repositories.
+
+use super::source::SourceArgs;
+use anyhow::{Context as _, bail};
+use skiff_backup::{Backup, PASSWORDS, Place, REPOSITORIES, Snapshot, Volume};
+use skiff_restic::{Password, Repository};
+use skiff_tree::{Packer, archive};
+use std::fs::File;
+use std::io::{self, BufReader, Write};
+use std::path::Path;
+
+/// A backup whose keys and passwords have been extracted into `dir`.
+pub struct Data<'a> {
+    pub source: &'a SourceArgs,
+    pub backup: &'a Backup,
+    pub dir: &'a Path,
+}
+
+type Describe = Box<dyn FnOnce(&mut Packer) -> io::Result<()> + Send>;
+
+/// The files of a volume or of the registry, not yet read.
+pub struct Tree(Describe);
+
+impl Tree {
+    /// It blocks.
+    pub fn send(self, output: &mut dyn Write) -> io::Result<()> {
+        skiff_tree::pack(output, self.0)
+    }
+
+    /// Builds the tree at a new path.
+    pub fn unpack(self, root: &Path) -> io::Result<()> {
+        std::fs::create_dir_all(root.parent().unwrap_or(root))?;
+        let unpack = |input: &mut dyn io::Read| skiff_tree::unpack(input, root, &|| Ok(()));
+        tokio::task::block_in_place(|| skiff_tree::piped(|output| self.send(output), unpack))
+    }
+
+    pub fn verify(self) -> io::Result<()> {
+        tokio::task::block_in_place(|| self.send(&mut io::sink()))
+    }
+}
+
+impl Data<'_> {
+    /// A volume that was not extracted is read from the backup again, so that it needs no space here.
+    pub async fn volume(&self, volume: &Volume) -> anyhow::Result<Tree> {
+        if let Some(snapshot) = &volume.snapshot {
+            return self.snapshot(snapshot);
+        }
+
+        let entry = volume.entry();
+        let extracted = self.dir.join(&entry);
+        if !volume.name.contains('/') && extracted.exists() {
+            let mut file = BufReader::new(File::open(&extracted)?);
+            // Its space is freed once it has been read.
+            std::fs::remove_file(extracted)?;
+            return Ok(Tree(Box::new(move |packer| archive::read(&mut file, packer))));
+        }
+
+        let identities = self.source.identities()?;
+        let (_, input) = self.source.open().await?;
+        let extract = move |output: &mut dyn Write| {
+            let read = skiff_backup::read_entry(input, &identities, &entry, output);
+            read.map_err(|error| io::Error::other(format!("{error:#}")))
+        };
+        Ok(Tree(Box::new(|packer| skiff_tree::piped(extract, |input| archive::read(input, packer)))))
+    }
+
+    /// Looks for the repository beside the backup file, and then where the server wrote it.
+    pub fn snapshot(&self, snapshot: &Snapshot) -> anyhow::Result<Tree> {
+        let Snapshot { repository: path, id, .. } = snapshot.clone();
+        let file = self.source.file.display().to_string();
+        let beside = file.rsplit_once('/').map_or(".", |(folder, _)| folder);
+        let original = self.backup.summary.place.as_deref().filter(|original| *original != beside);
+        let locations: Vec<_> = std::iter::once(beside).chain(original).collect();
+
+        for location in &locations {
+            let place = match location.starts_with("s3://") {
+                true => Place::Bucket(Box::new(self.source.s3.bucket(location)?)),
+                false => Place::Folder { dir: format!("{location}/").into(), threshold: None },
+            };
+            let storage = place.repository(&path)?;
+            let password = std::fs::read_to_string(self.dir.join(PASSWORDS).join(&path));
+            let repository = Repository::new(storage, Password(password.context("reading its password")?));
+
+            if tokio::task::block_in_place(|| repository.has_snapshot(&id))? {
+                return Ok(Tree(Box::new(move |packer| repository.read(&id, packer))));
+            }
+        }
+
+        bail!(
+            "{} has no {REPOSITORIES}/{path} with the snapshot {id:.8}; put the server's folder `{REPOSITORIES}` beside \
+             the backup file, or use a newer backup if this one has expired",
+            locations.join(" or ")
+        )
+    }
+}

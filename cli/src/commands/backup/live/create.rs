@@ -1,0 +1,72 @@
+//! Creates the objects that the cluster has lost, and links them to their owners again.
+
+use super::plan::Plan;
+use super::saved::{MERGE_PATCH, Saved, release_ports_and_addresses};
+use anyhow::{Context as _, ensure};
+use skiff_client::{Api, ApiError};
+use skiff_json::{Value, json};
+use skiff_types::meta;
+use std::collections::BTreeMap;
+
+fn code(result: &anyhow::Result<Value>) -> Option<u16> {
+    Some(result.as_ref().err()?.downcast_ref::<ApiError>()?.code)
+}
+
+/// Returns the new object, or the one that a controller has created meanwhile.
+pub async fn create(api: &Api, saved: &Saved, mut object: Value) -> anyhow::Result<Value> {
+    let mut created = api.post(&saved.collection_path(), &object).await;
+
+    if code(&created) == Some(422) && saved.is("", "services") {
+        eprintln!("warning: the address or a node port of the {saved} is not available, so it gets new ones");
+        release_ports_and_addresses(&mut object);
+        created = api.post(&saved.collection_path(), &object).await;
+    }
+
+    let result = match code(&created) {
+        // A new namespace gets a `default` account, without the settings of the old one.
+        Some(409) if saved.is("", "serviceaccounts") => api.patch(&saved.path(), MERGE_PATCH, &object).await,
+        Some(409) => api.get(&saved.path()).await,
+        Some(404) => created.context("its CRD may be missing"),
+        _ => created,
+    };
+    result.with_context(|| format!("creating the {saved}"))
+}
+
+/// Creates what is still missing after the namespace and the claims. One failure does not stop the others.
+pub async fn create_rest(api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
+    let mut uids = plan.existing.clone();
+    let mut failures = Vec::new();
+
+    for saved in &plan.missing {
+        let found = match saved.is_claim() || saved.is_namespace_setup() {
+            true => api.get(&saved.path()).await,
+            false => create(api, saved, saved.to_create()).await,
+        };
+        match found {
+            Ok(object) => drop(uids.insert(meta::uid(&saved.object), meta::uid(&object).into())),
+            Err(error) => failures.push(format!("\n  {error:#}")),
+        }
+    }
+
+    for saved in plan.missing.iter().filter(|saved| uids.contains_key(meta::uid(&saved.object))) {
+        set_owners(api, saved, &uids).await.with_context(|| format!("setting the owners of the {saved}"))?;
+    }
+
+    ensure!(failures.is_empty(), "some objects were rejected:{}", failures.concat());
+    Ok(())
+}
+
+/// A reference to an owner that was not restored is left out, because the object would be collected as garbage.
+async fn set_owners(api: &Api, saved: &Saved, uids: &BTreeMap<&str, String>) -> anyhow::Result<()> {
+    let renew = |owner: &Value| {
+        let mut renewed = owner.clone();
+        renewed["uid"] = json!(uids.get(owner["uid"].as_str()?)?);
+        Some(renewed)
+    };
+
+    let owners: Vec<_> = meta::owner_references(&saved.object).iter().filter_map(renew).collect();
+    if !owners.is_empty() {
+        api.patch(&saved.path(), MERGE_PATCH, &json!({"metadata": {"ownerReferences": owners}})).await?;
+    }
+    Ok(())
+}

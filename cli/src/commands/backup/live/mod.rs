@@ -1,0 +1,130 @@
+//! `skiff backup restore --namespace` and `--volume`: restores a part of a backup into the running cluster.
+//!
+//! Claims and volumes are created first, so that pods wait for their data. The data follows, and the other objects come
+//! last. The command keeps no state: after an interruption, it is repeated.
+
+mod claims;
+mod create;
+mod plan;
+mod saved;
+mod transfer;
+
+use super::data::Data;
+use super::source::{SourceArgs, TemporaryDir};
+use crate::commands::shared::volumes::claim_key;
+use crate::commands::shared::whatif::WhatIf;
+use crate::commands::shared::{ClusterArgs, interrupted};
+use anyhow::{Context as _, ensure};
+use plan::{Plan, Planner};
+use saved::Saved;
+use skiff_backup::{Backup, SNAPSHOT};
+use skiff_client::Api;
+use std::path::Path;
+
+#[derive(clap::Args, Debug)]
+pub struct LiveArgs {
+    /// Restore the namespace or the claim under this name, beside the original
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// The node for new claims, and for volumes whose node is lost [default: the node that had them]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Show what would be restored, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+}
+
+impl LiveArgs {
+    pub fn is_used(&self) -> bool {
+        self.name.is_some() || self.to.is_some() || self.dry_run || self.cluster.has_flags()
+    }
+}
+
+pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> anyhow::Result<()> {
+    let api = args.cluster.api()?;
+    let dir = TemporaryDir::create(&std::env::temp_dir())?;
+    let backup = source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
+    let objects = match volumes {
+        [] => select_namespace(&dir.0, &api.namespace, args.name.as_deref())?,
+        _ => select_claims(&dir.0, &backup, volumes, args.name.as_deref(), &api)?,
+    };
+
+    // A kill would leave the folder behind, so the cluster's keys do not stay in it for the transfer.
+    std::fs::remove_dir_all(dir.0.join(skiff_backup::SERVER_FILES))?;
+    std::fs::remove_file(dir.0.join(SNAPSHOT))?;
+
+    let data = Data { source, backup: &backup, dir: &dir.0 };
+    let view = WhatIf::load(&api).await?.view;
+    let planner =
+        Planner { api: &api, view: &view, data: &data, to: args.to.as_deref(), replaces: !volumes.is_empty() };
+    let plan = planner.plan(&objects).await.context("nothing was changed")?;
+
+    tell!("from the backup of {:.0}:\n{}", backup.manifest.created, plan.to_string().trim_end());
+    plan.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    if args.dry_run {
+        return Ok(());
+    }
+
+    let result = tokio::select! {
+        result = carry_out(&planner, &plan) => result,
+        () = interrupted()? => Err(anyhow::anyhow!("interrupted")),
+    };
+    result.context("the restore is not complete, and can be repeated")?;
+    ensure!(plan.without_data.is_empty(), "the backup has no data for {}", plan.without_data.join(", "));
+    tell!("the restore is complete");
+    Ok(())
+}
+
+async fn carry_out(Planner { api, view, data, .. }: &Planner<'_>, plan: &Plan<'_>) -> anyhow::Result<()> {
+    for object in plan.missing.iter().filter(|object| object.is_namespace_setup()) {
+        create::create(api, object, object.to_create()).await?;
+    }
+    for claim in &plan.claims {
+        claims::prepare(api, view, claim).await?;
+    }
+
+    transfer::run(api, data, &plan.restores().collect::<Vec<_>>()).await?;
+    create::create_rest(api, plan).await
+}
+
+fn select_namespace(dir: &Path, namespace: &str, name: Option<&str>) -> anyhow::Result<Vec<Saved>> {
+    let mut objects = saved::read(dir, namespace)?;
+    ensure!(!objects.is_empty(), "the backup has no namespace {namespace}; try another from `skiff backup list`");
+
+    objects.retain(Saved::is_worth_restoring);
+    objects.sort_by_key(Saved::order);
+    if let Some(name) = name {
+        let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        ensure!(!name.is_empty() && name.chars().all(is_valid), "--name {name:?} is not the name of a namespace");
+        objects.iter_mut().for_each(|object| object.move_to(name));
+    }
+    Ok(objects)
+}
+
+fn select_claims(
+    dir: &Path,
+    backup: &Backup,
+    claims: &[String],
+    name: Option<&str>,
+    api: &Api,
+) -> anyhow::Result<Vec<Saved>> {
+    ensure!(name.is_none() || claims.len() == 1, "--name needs a single --volume");
+
+    let mut selected: Vec<Saved> = Vec::new();
+    for claim in claims {
+        let key = claim_key(claim, &api.namespace)?;
+        let mut objects = saved::read(dir, &key.namespace)?.into_iter();
+        let mut claim = objects.find(|object| object.is_claim() && object.key == key).with_context(|| {
+            let known: Vec<_> = backup.summary.volumes.iter().filter_map(|volume| volume.claim.clone()).collect();
+            format!("the backup has no claim {key}; its local-path claims are [{}]", known.join(", "))
+        })?;
+
+        claim.key = name.map_or(Ok(key.clone()), |name| claim_key(name, &key.namespace))?;
+        if selected.iter().all(|other| other.key != claim.key) {
+            selected.push(claim);
+        }
+    }
+    Ok(selected)
+}

@@ -1,0 +1,187 @@
+//! Saves the volumes and the images of a backup as snapshots in restic repositories.
+//!
+//! Each volume has a repository for each node that has had it. The node encrypts the data, and this server stores it.
+//! The passwords go into the backup file and nowhere else. See docs/decisions/0046.
+
+use super::index::{Index, RepositoryRecord};
+use super::{node_job, status};
+use crate::ServerState;
+use skiff_backup::{BLOBS, Place, Recipient, Series, Snapshot, Summary, Volume, VolumeCopy};
+use skiff_restic::remote::Job;
+use skiff_restic::{Password, Repository, SaveOptions, Saved, Storage};
+use skiff_tree::Pass;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::runtime::Handle;
+
+/// No node has this name.
+const IMAGES: &str = "_images";
+/// A backup whose connection to a node breaks continues this often, each time if the node is back in time.
+const RESUMES_MAX: u32 = 5;
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+/// Where this server's repositories are.
+pub(super) fn place(server: &ServerState) -> Place {
+    let schedule = &server.options.backup;
+    schedule.bucket.clone().map_or_else(|| folder(server), |bucket| Place::Bucket(Box::new(bucket)))
+}
+
+pub(super) fn folder(server: &ServerState) -> Place {
+    let schedule = &server.options.backup;
+    let disk = |dir: &Path| dir.metadata().ok().map(|dir| dir.dev());
+    let threshold = schedule.disk_threshold.clone().filter(|_| disk(&schedule.dir) == disk(&server.options.data_dir));
+    Place::Folder { dir: schedule.dir.clone(), threshold }
+}
+
+/// The folder of this server's repositories.
+pub(super) fn owner(server: &ServerState) -> String {
+    Series::owner(&server.options.name, server.store.cluster_id())
+}
+
+/// Gets a password from a node, or else derives it from this server's secret.
+pub(super) fn password(server: &Arc<ServerState>, node: Option<&str>, scope: &str) -> anyhow::Result<Password> {
+    match node {
+        Some(node) => node_job::password(server, node, scope),
+        // The file is hidden, so that no release copies it into a backup.
+        None => Ok(Password::derive(&server.options.data_dir.join("server/.backup.key"), scope)?),
+    }
+}
+
+pub(super) fn has_kind(error: &anyhow::Error, kind: ErrorKind) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == kind)
+}
+
+/// The part of one backup that goes into repositories. Its methods block.
+pub(super) struct Run<'a> {
+    server: &'a Arc<ServerState>,
+    /// The name of the backup file.
+    backup: &'a str,
+    place: Place,
+    passwords: BTreeMap<String, Password>,
+}
+
+impl<'a> Run<'a> {
+    pub fn new(server: &'a Arc<ServerState>, backup: &'a str) -> Run<'a> {
+        Run { server, backup, place: place(server), passwords: BTreeMap::new() }
+    }
+
+    /// Notes each snapshot or failure in the summary. Returns the passwords, by repository.
+    pub fn save_all(mut self, summary: &mut Summary) -> BTreeMap<String, Password> {
+        let contents = self.server.options.backup.incremental;
+
+        for volume in summary.volumes.iter_mut().filter(|_| contents.volumes) {
+            (volume.snapshot, volume.copy) = match self.save_volume(volume) {
+                Ok((snapshot, true)) => (Some(snapshot), VolumeCopy::Consistent),
+                Ok((snapshot, false)) => (Some(snapshot), VolumeCopy::WhileInUse),
+                Err(error) => (None, VolumeCopy::Failed(format!("{error:#}"))),
+            };
+        }
+
+        if contents.images && !summary.images.is_empty() {
+            summary.are_images_optional = !contents.volumes;
+            match self.save_images() {
+                Ok(snapshot) => summary.image_snapshot = Some(snapshot),
+                Err(error) => {
+                    summary.missing_images.clone_from(&summary.images);
+                    let message = format!("the backup {} lacks the registry's images: {error:#}", self.backup);
+                    Handle::current().block_on(status::warn(self.server, "ImageBackupFailed", &message));
+                }
+            }
+        }
+
+        summary.place = (!self.passwords.is_empty()).then(|| self.place.location());
+        self.passwords
+    }
+
+    fn save_images(&mut self) -> anyhow::Result<Snapshot> {
+        let blobs = self.server.options.data_dir.join("server").join(BLOBS);
+        let saved = self.save(None, IMAGES, |storage, password, options| {
+            let list = || Pass::list(&blobs, SystemTime::now());
+            Ok(Repository::new(storage, password.clone()).save(&list, None, &options)?)
+        });
+        Ok(saved?.0)
+    }
+
+    fn save_volume(&mut self, volume: &Volume) -> anyhow::Result<(Snapshot, bool)> {
+        let server = self.server;
+        let name = format!("{}/{:.200}", volume.node, volume.name);
+
+        self.save(Some(&volume.node), &name, |storage, password, mut options| {
+            options.tags.extend(volume.claim.clone());
+            let claim = volume.claim.clone().unwrap_or_default();
+            let job = Job::Save { directory: volume.directory.clone(), claim, options };
+
+            let mut result = node_job::run(server, &volume.node, &*storage, password, &job);
+            for _ in 0..RESUMES_MAX {
+                let is_cut = result.as_ref().is_err_and(|error| has_kind(error, ErrorKind::ConnectionAborted));
+                if !is_cut || !wait_for_node(server, &volume.node) {
+                    break;
+                }
+                tracing::info!(volume = volume.name, node = volume.node, "resuming the volume's backup");
+                result = node_job::run(server, &volume.node, &*storage, password, &job);
+            }
+            result?.ok_or_else(|| anyhow::anyhow!("the node reported no snapshot"))
+        })
+    }
+
+    /// Adds a snapshot to the repository of `name`, and records it. Also returns whether it is of one moment.
+    fn save(
+        &mut self,
+        node: Option<&str>,
+        name: &str,
+        write: impl FnOnce(Arc<dyn Storage>, &Password, SaveOptions) -> anyhow::Result<Saved>,
+    ) -> anyhow::Result<(Snapshot, bool)> {
+        // Other recipients get other repositories, so that a former key opens nothing new.
+        let recipients: BTreeSet<_> = self.server.options.backup.recipients.iter().map(Recipient::as_str).collect();
+        let name = format!("{}/{name}", owner(self.server));
+        let scope = format!("{name} {}", Vec::from_iter(recipients).join(" "));
+        let password = password(self.server, node, &scope)?;
+
+        let repository = format!("{name}-{}", password.fingerprint());
+        let storage = self.place.repository(&repository)?;
+        storage.remove_unfinished()?;
+
+        let parent = self.update(&repository, |record| {
+            record.node = node.map(Into::into);
+            record.scope = scope;
+            record.interrupted = Some(self.backup.into());
+            record.snapshots.last().map(|(id, _)| id.clone())
+        })?;
+        let host = node.unwrap_or(&self.server.options.name).into();
+        let result = write(storage, &password, SaveOptions { parent, host, tags: vec![self.backup.into()] });
+
+        let is_full = result.as_ref().is_err_and(|error| has_kind(error, ErrorKind::StorageFull));
+        self.update(&repository, |record| {
+            record.snapshots.extend(result.iter().map(|saved| (saved.id.clone(), self.backup.into())));
+            record.interrupted.take_if(|_| result.is_ok() || is_full);
+            record.needs_prune |= is_full;
+        })?;
+
+        let Saved { id, is_consistent, bytes, files } = result?;
+        self.passwords.insert(repository.clone(), password);
+        Ok((Snapshot { repository, id, bytes, files }, is_consistent))
+    }
+
+    fn update<T>(&self, repository: &str, change: impl FnOnce(&mut RepositoryRecord) -> T) -> anyhow::Result<T> {
+        let mut index = Index::load(self.server)?;
+        let records = index.repositories.entry(self.place.location()).or_default();
+        let result = change(records.entry(repository.into()).or_default());
+        index.save(self.server).map(|()| result)
+    }
+}
+
+fn wait_for_node(server: &Arc<ServerState>, node: &str) -> bool {
+    let started = Instant::now();
+    while started.elapsed() < RECONNECT_TIMEOUT {
+        std::thread::sleep(RECONNECT_DELAY);
+        if node_job::password(server, node, "").is_ok() {
+            return true;
+        }
+    }
+    false
+}

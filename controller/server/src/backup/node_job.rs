@@ -1,0 +1,72 @@
+//! Runs a job on a node against a repository of this server. The two bodies of one request are the connection.
+
+use super::worker::{STALL_MAX, wait};
+use crate::ServerState;
+use crate::volumes::node;
+use anyhow::Context as _;
+use axum::body::Body;
+use futures_util::StreamExt as _;
+use skiff_restic::remote::{Connection, Job};
+use skiff_restic::{Password, Saved, Storage};
+use std::io::{self, BufWriter};
+use std::sync::Arc;
+use tokio::io::{AsyncWriteExt as _, DuplexStream};
+use tokio_util::io::{ReaderStream, SyncIoBridge};
+use tokio_util::task::AbortOnDropHandle;
+
+const PIPE_BYTES: usize = 1 << 20;
+
+pub(super) fn password(server: &Arc<ServerState>, node: &str, scope: &str) -> anyhow::Result<Password> {
+    let server = server.clone();
+    let node = node.to_owned();
+    let scope = scope.to_owned();
+    wait(async move { node::call(&server, &node, "/repository/password", &scope).await })?
+}
+
+/// It blocks. A lost connection is an I/O error of the kind `ConnectionAborted`.
+pub(super) fn run(
+    server: &Arc<ServerState>,
+    node: &str,
+    storage: &dyn Storage,
+    password: &Password,
+    job: &Job,
+) -> anyhow::Result<Option<Saved>> {
+    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+    let relay = AbortOnDropHandle::new(tokio::spawn(relay(server.clone(), node.to_owned(), theirs)));
+
+    let (input, output) = tokio::io::split(ours);
+    let input = Box::new(SyncIoBridge::new(input));
+    let output = Box::new(BufWriter::new(SyncIoBridge::new(output)));
+
+    match (Connection { input, output }).serve(storage, password, job) {
+        // The relay has ended, and knows why.
+        Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => match wait(relay)?? {
+            Ok(()) => Err(error.into()),
+            Err(cause) if cause.is::<tokio::time::error::Elapsed>() => Err(cause),
+            Err(cause) => Err(io::Error::new(error.kind(), format!("{error}: {cause:#}")).into()),
+        },
+        served => Ok(served?),
+    }
+}
+
+/// Copies in both directions until the node closes, stalls or is lost. Either way, `pipe` is then closed.
+async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream) -> anyhow::Result<()> {
+    let (mut from_server, mut to_server) = tokio::io::split(pipe);
+    // The request's body outlives this task if the node is lost, so it must not own `pipe`.
+    let (body, mut to_node) = tokio::io::duplex(PIPE_BYTES);
+    let body = Body::from_stream(ReaderStream::with_capacity(body, PIPE_BYTES));
+
+    let receive = async {
+        let request = http::Request::post("/repository/job").body(body)?;
+        let mut chunks = node::send(&server, &node, request).await?.into_data_stream();
+        while let Some(chunk) = tokio::time::timeout(STALL_MAX, chunks.next()).await.context("the node has stalled")? {
+            to_server.write_all(&chunk?).await?;
+        }
+        Ok(())
+    };
+
+    tokio::select! {
+        received = node::while_alive(&server, &node, receive) => received,
+        sent = tokio::io::copy(&mut from_server, &mut to_node) => Ok(sent.map(drop)?),
+    }
+}

@@ -1,0 +1,24 @@
+//! Saves directory trees in repositories of restic's format, and reads them back. The `restic` program reads them too.
+//!
+//! `rustic_core` does the chunking, encryption, indexing and pruning. The files come from a [`skiff_tree::Pass`], and
+//! the repository's own files go to a [`Storage`], which may be on another machine (see [`remote`]). A repository has
+//! one writer at a time, and takes no locks. All functions block.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+mod backend;
+mod keys;
+mod nodes;
+mod read;
+pub mod remote;
+mod repository;
+mod save;
+mod storage;
+
+pub use keys::Password;
+pub use repository::Repository;
+pub use save::{SaveOptions, Saved};
+pub use storage::{PACKS, SNAPSHOTS, Storage, WHOLE_FILE};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,99 @@
+//! Converts between a file's entry and its node in a snapshot.
+
+use jiff::Timestamp;
+use rustic_core::repofile::{Metadata, Node, NodeType};
+use skiff_tree::{Entry, Extra, Stat, Time, Xattr};
+use std::io;
+use std::path::Path;
+
+/// The name of the tree's root in a snapshot.
+pub const ROOT: &str = "data";
+
+/// Pairs of a bit in a Linux mode and the same one in restic's, which is Go's `FileMode`.
+const MODE_BITS: [(u32, u32); 3] = [(libc::S_ISUID, 1 << 23), (libc::S_ISGID, 1 << 22), (libc::S_ISVTX, 1 << 20)];
+/// The times that restic can parse: the years 1 to 9998.
+const SECONDS_MIN: i64 = -62_135_596_800;
+const SECONDS_MAX: i64 = 253_370_764_799;
+const NANOSECONDS: i128 = 1_000_000_000;
+
+/// `version` takes the place of the change time, by which the next backup recognizes an unchanged file.
+pub fn to_node(entry: &Entry, version: Time) -> io::Result<Node> {
+    let stat = entry.stat;
+    let Extra { link_target, device, xattrs } = entry.extra();
+    let (node_type, type_bits) = match stat.format() {
+        libc::S_IFDIR => (NodeType::Dir, 1 << 31),
+        libc::S_IFLNK => (NodeType::from_link(&link_target), 1 << 27),
+        libc::S_IFBLK => (NodeType::Dev { device }, 1 << 26),
+        libc::S_IFCHR => (NodeType::Chardev { device }, 1 << 26 | 1 << 21),
+        libc::S_IFIFO => (NodeType::Fifo, 1 << 25),
+        libc::S_IFSOCK => (NodeType::Socket, 1 << 24),
+        _ => (NodeType::File, 0),
+    };
+    let special_bits: u32 = MODE_BITS.iter().filter(|(linux, _)| stat.mode & linux != 0).map(|(_, go)| go).sum();
+
+    let mut meta = Metadata {
+        mode: Some(type_bits | special_bits | stat.mode & 0o777),
+        mtime: timestamp(stat.mtime),
+        atime: timestamp(stat.mtime),
+        ctime: timestamp(version),
+        uid: Some(stat.uid),
+        gid: Some(stat.gid),
+        inode: stat.inode,
+        // It can change at a reboot, and only hard links need it.
+        device_id: if stat.has_hard_links() { stat.file_system } else { 0 },
+        size: stat.size,
+        links: stat.links.into(),
+        ..Metadata::default()
+    };
+
+    // The library does not export the type of an attribute.
+    let names =
+        xattrs.iter().map(|xattr| serde_json::json!({"name": String::from_utf8_lossy(&xattr.name), "value": null}));
+    meta.extended_attributes = serde_json::from_value(names.collect())?;
+    for (stored, xattr) in meta.extended_attributes.iter_mut().zip(xattrs) {
+        stored.value = Some(xattr.value);
+    }
+
+    Ok(Node::new_node(entry.path.file_name().unwrap_or(ROOT.as_ref()), node_type, meta))
+}
+
+fn timestamp(time: Time) -> Option<Timestamp> {
+    let seconds = i128::from(time.seconds.clamp(SECONDS_MIN, SECONDS_MAX));
+    Timestamp::from_nanosecond(seconds * NANOSECONDS + i128::from(time.nanoseconds)).ok()
+}
+
+pub fn to_entry(node: &Node, path: &Path) -> Entry {
+    let meta = &node.meta;
+    let (format, device) = match node.node_type {
+        NodeType::File => (libc::S_IFREG, 0),
+        NodeType::Dir => (libc::S_IFDIR, 0),
+        NodeType::Symlink { .. } => (libc::S_IFLNK, 0),
+        NodeType::Dev { device } => (libc::S_IFBLK, device),
+        NodeType::Chardev { device } => (libc::S_IFCHR, device),
+        NodeType::Fifo => (libc::S_IFIFO, 0),
+        NodeType::Socket => (libc::S_IFSOCK, 0),
+    };
+    let mode = meta.mode.unwrap_or_default();
+    let special_bits: u32 = MODE_BITS.iter().filter(|(_, go)| mode & go != 0).map(|(linux, _)| linux).sum();
+    let mtime = meta.mtime.unwrap_or_default().as_nanosecond();
+
+    let stat = Stat {
+        mode: format | special_bits | mode & 0o777,
+        uid: meta.uid.unwrap_or_default(),
+        gid: meta.gid.unwrap_or_default(),
+        links: meta.links as u32,
+        size: meta.size,
+        file_system: meta.device_id,
+        inode: meta.inode,
+        mtime: Time {
+            seconds: mtime.div_euclid(NANOSECONDS) as i64,
+            nanoseconds: mtime.rem_euclid(NANOSECONDS) as i64,
+        },
+        ctime: Time::default(),
+    };
+
+    let link_target = if node.is_symlink() { node.node_type.to_link() } else { Path::new("") };
+    let xattrs = meta.extended_attributes.iter().cloned();
+    let xattrs = xattrs.map(|stored| Xattr { name: stored.name.into(), value: stored.value.unwrap_or_default() });
+    Entry::new(path, stat, Extra { link_target: link_target.into(), device, xattrs: xattrs.collect() })
+}

@@ -1,0 +1,100 @@
+//! The description of one file: all that a backup keeps, except its content.
+
+use crate::handle::Handle;
+use crate::stream::Xattr;
+use nix::sys::stat::FileStat;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+#[derive(Clone, PartialEq)]
+pub struct Entry {
+    /// Relative to the root, and empty for the root itself.
+    pub path: Box<Path>,
+    pub stat: Stat,
+    extra: Option<Box<Extra>>,
+}
+
+/// What few files have.
+#[derive(Clone, Default, PartialEq)]
+pub struct Extra {
+    pub link_target: PathBuf,
+    /// The number of the device that a special file stands for.
+    pub device: u64,
+    pub xattrs: Vec<Xattr>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub struct Stat {
+    /// With the file type.
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    pub links: u32,
+    /// Only of a regular file.
+    pub size: u64,
+    pub file_system: u64,
+    pub inode: u64,
+    pub mtime: Time,
+    pub ctime: Time,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
+pub struct Time {
+    pub seconds: i64,
+    pub nanoseconds: i64,
+}
+
+impl From<SystemTime> for Time {
+    fn from(time: SystemTime) -> Time {
+        let elapsed = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Time { seconds: elapsed.as_secs() as i64, nanoseconds: elapsed.subsec_nanos().into() }
+    }
+}
+
+impl From<FileStat> for Stat {
+    fn from(stat: FileStat) -> Stat {
+        Stat {
+            mode: stat.st_mode,
+            uid: stat.st_uid,
+            gid: stat.st_gid,
+            links: stat.st_nlink as _,
+            size: if stat.st_mode & libc::S_IFMT == libc::S_IFREG { stat.st_size as u64 } else { 0 },
+            file_system: stat.st_dev,
+            inode: stat.st_ino,
+            mtime: Time { seconds: stat.st_mtime, nanoseconds: stat.st_mtime_nsec },
+            ctime: Time { seconds: stat.st_ctime, nanoseconds: stat.st_ctime_nsec },
+        }
+    }
+}
+
+impl Stat {
+    /// The `S_IFMT` bits of the mode.
+    pub fn format(&self) -> u32 {
+        self.mode & libc::S_IFMT
+    }
+
+    pub fn is_dir(&self) -> bool {
+        self.format() == libc::S_IFDIR
+    }
+
+    pub fn has_hard_links(&self) -> bool {
+        self.links > 1 && !self.is_dir()
+    }
+}
+
+impl Entry {
+    pub fn new(path: &Path, stat: Stat, extra: Extra) -> Entry {
+        Entry { path: path.into(), stat, extra: (extra != Extra::default()).then(|| Box::new(extra)) }
+    }
+
+    pub(crate) fn read(file: &Handle, path: &Path, stat: FileStat) -> io::Result<Entry> {
+        let is_link = stat.st_mode & libc::S_IFMT == libc::S_IFLNK;
+        let link_target = if is_link { file.link_target()?.into() } else { PathBuf::new() };
+        Ok(Entry::new(path, stat.into(), Extra { link_target, device: stat.st_rdev, xattrs: file.xattrs()? }))
+    }
+
+    pub fn extra(&self) -> Extra {
+        self.extra.as_deref().cloned().unwrap_or_default()
+    }
+}

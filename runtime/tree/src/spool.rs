@@ -1,0 +1,63 @@
+//! An unnamed file that holds the content of other files as it was when they were added.
+//!
+//! On XFS and Btrfs a file is added by reflink, which takes no space. That needs aligned offsets.
+
+use std::fs::File;
+use std::io::{self, Read, Seek as _, SeekFrom};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+pub struct Spool {
+    file: File,
+    block_bytes: u64,
+    end: u64,
+    /// The space that files without a reflink may still take.
+    spare_bytes: u64,
+}
+
+impl Spool {
+    pub fn create(dir: &Path, spare_bytes: u64) -> io::Result<Spool> {
+        let file = File::options().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(dir)?;
+        Ok(Spool { block_bytes: file.metadata()?.blksize(), file, end: 0, spare_bytes })
+    }
+
+    /// Adds a file of `length` bytes by reflink, and returns its offset if that is possible.
+    pub fn reflink(&mut self, source: &File, length: u64) -> Option<u64> {
+        let offset = self.end;
+        let src_fd = source.as_raw_fd().into();
+        let range = libc::file_clone_range { src_fd, src_offset: 0, src_length: length, dest_offset: offset };
+
+        // SAFETY: the argument's type matches the ioctl, and both descriptors are open.
+        if unsafe { libc::ioctl(self.file.as_raw_fd(), libc::FICLONERANGE, &range) } != 0 {
+            return None;
+        }
+        self.end += length.next_multiple_of(self.block_bytes);
+        Some(offset)
+    }
+
+    /// Adds a copy of a file of `length` bytes, and returns its offset.
+    pub fn copy(&mut self, source: &File, length: u64) -> io::Result<u64> {
+        let offset = self.allocate(length)?;
+        self.file.seek(SeekFrom::Start(offset))?;
+        io::copy(&mut source.take(length), &mut self.file)?;
+        Ok(offset)
+    }
+
+    /// Adds bytes, and returns their offset.
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<u64> {
+        let offset = self.allocate(bytes.len() as u64)?;
+        self.file.write_all_at(bytes, offset).map(|()| offset)
+    }
+
+    fn allocate(&mut self, length: u64) -> io::Result<u64> {
+        let padded = length.next_multiple_of(self.block_bytes);
+        self.spare_bytes = self.spare_bytes.checked_sub(padded).ok_or(io::ErrorKind::StorageFull)?;
+        self.end += padded;
+        Ok(self.end - padded)
+    }
+
+    pub fn into_file(self) -> File {
+        self.file
+    }
+}
