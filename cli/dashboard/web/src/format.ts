@@ -18,9 +18,9 @@ export function duration(ms: number): string {
 }
 
 /** The time since a timestamp in its largest unit, such as "5m". */
-export function age(timestamp?: string): string {
+export function age(timestamp?: string, nowMs = Date.now()): string {
   if (!timestamp) return "";
-  const seconds = Math.max(0, (Date.now() - Date.parse(timestamp)) / 1000);
+  const seconds = Math.max(0, (nowMs - Date.parse(timestamp)) / 1000);
   const units: [number, string][] = [[86_400, "d"], [3600, "h"], [60, "m"]];
   const [size, unit] = units.find(([size]) => seconds >= 2 * size) ?? [1, "s"];
   return `${Math.floor(seconds / size)}${unit}`;

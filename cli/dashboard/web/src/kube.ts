@@ -47,8 +47,15 @@ export interface ContainerStatus {
   lastState?: ContainerState;
 }
 
+interface PodVolume {
+  name: string;
+  emptyDir?: object;
+  ephemeral?: object;
+  persistentVolumeClaim?: { claimName: string };
+}
+
 export interface Pod extends KubeObject {
-  spec: { nodeName?: string; containers: Container[]; initContainers?: Container[]; volumes?: { emptyDir?: object }[] };
+  spec: { nodeName?: string; containers: Container[]; initContainers?: Container[]; volumes?: PodVolume[] };
   status?: {
     phase?: string;
     reason?: string;
@@ -87,6 +94,21 @@ export interface Endpoint {
 
 export interface EndpointSlice extends KubeObject {
   endpoints?: Endpoint[] | null;
+}
+
+/** A PersistentVolumeClaim. */
+export interface Claim extends KubeObject {
+  spec?: { volumeName?: string; resources?: { requests?: { storage?: string } } };
+  status?: { phase?: string; capacity?: { storage?: string } };
+}
+
+export interface PersistentVolume extends KubeObject {
+  spec?: {
+    capacity?: { storage?: string };
+    claimRef?: { namespace?: string };
+    csi?: { driver: string; volumeHandle: string; volumeAttributes?: { node?: string } };
+  };
+  status?: { phase?: string };
 }
 
 export interface State {

@@ -5,6 +5,7 @@ import { Actions } from "./actions";
 import { Health } from "./health";
 import { ClusterMap } from "./map";
 import { Timeline } from "./timeline";
+import { Volumes } from "./volumes";
 import { Workloads } from "./workloads";
 
 /** `id` is the first segment of the page's routes and the name of its icon. `path` has the other segments. */
@@ -14,4 +15,5 @@ export const pages: { id: IconName; title: string; View: ComponentType<{ path: s
   { id: "workloads", title: "Workloads", View: Workloads },
   { id: "actions", title: "Actions", View: Actions },
   { id: "health", title: "Health", View: Health },
+  { id: "volumes", title: "Volumes", View: Volumes },
 ];

@@ -1,4 +1,4 @@
-// The cluster map: servers, nodes with their pods, and Services with their endpoints.
+// The cluster map: servers, nodes with their pods and volumes, and Services with their endpoints.
 import { useMemo, useState } from "preact/hooks";
 import { count } from "../../format";
 import { isNodeUp, type EndpointSlice, type KubeObject, type Node, type Pod, type Service } from "../../kube";
@@ -6,6 +6,7 @@ import { href } from "../../router";
 import { useNamespace } from "../../session";
 import { usePoll, useWatch } from "../../store";
 import { Empty, Icon, Load, Loading, PageHeader, Problem, Search } from "../../ui";
+import { matchesVolume, useVolumes } from "../volumes/model";
 import "./map.css";
 import { failoverOf, isLost, type NodeView, viewNodes, viewPod, viewServices } from "./model";
 import { NodeCard } from "./nodes";
@@ -33,12 +34,13 @@ function Failover({ name, withdrawn, spares, readySpares }: ReturnType<typeof fa
   );
 }
 
-/** Keeps the nodes whose name matches, and of the others those pods that match. */
+/** Keeps the nodes whose name matches, and of the others those pods and volumes that match. */
 function filterNodes(nodes: NodeView[], text: string): NodeView[] {
   return nodes.flatMap((view) => {
     if (view.name.includes(text)) return [view];
     const pods = view.pods.filter((pod) => `${pod.namespace}/${pod.name} ${pod.label}`.toLowerCase().includes(text));
-    return pods.length ? [{ ...view, pods }] : [];
+    const volumes = view.volumes.filter((volume) => matchesVolume(volume, text));
+    return pods.length || volumes.length ? [{ ...view, pods, volumes }] : [];
   });
 }
 
@@ -47,8 +49,12 @@ function useMap(namespace: string) {
   const pods = useWatch<Pod>("pods", namespace);
   const services = useWatch<Service>("services", namespace);
   const slices = useWatch<EndpointSlice>("discovery.k8s.io/v1/endpointslices", namespace);
+  const volumes = useVolumes(namespace).data;
   const podViews = useMemo(() => pods.data?.map(viewPod) ?? [], [pods.data]);
-  const nodeViews = useMemo(() => viewNodes(nodes.data ?? [], podViews), [nodes.data, podViews]);
+  const nodeViews = useMemo(
+    () => viewNodes(nodes.data ?? [], podViews, volumes ?? []),
+    [nodes.data, podViews, volumes],
+  );
   const lost = nodeViews.filter(isLost);
   const lostNames = lost.map(({ name }) => name).join();
   const serviceViews = useMemo(

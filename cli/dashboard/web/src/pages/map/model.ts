@@ -1,6 +1,7 @@
-// Derives what the map shows from nodes, pods, Services and EndpointSlices.
+// Derives what the map shows from nodes, pods, volumes, Services and EndpointSlices.
 import { plain } from "../../format";
 import { condition, isSuspected, type EndpointSlice, type Node, type Pod, podState, type Service, type State } from "../../kube";
+import type { VolumeView } from "../volumes/model";
 
 const SPARE_FOR = "skiff.dev/spare-for";
 
@@ -19,6 +20,8 @@ export interface NodeView {
   /** Missing if the user may not read nodes. */
   node?: Node;
   pods: PodView[];
+  /** Its `local-path` volumes, and those that are moving to it. */
+  volumes: VolumeView[];
 }
 
 export interface EndpointView extends State {
@@ -61,12 +64,24 @@ export const viewPod = cached((pod: Pod): PodView => {
 
 const byName = new Intl.Collator("en", { numeric: true }).compare;
 
-/** One entry for each node that exists or that a pod names, then one without a name for unscheduled pods. */
-export function viewNodes(nodes: Node[], pods: PodView[]): NodeView[] {
+/** One entry for each node that exists or that a pod or volume names, then one without a name for unscheduled pods. */
+export function viewNodes(nodes: Node[], pods: PodView[], volumes: VolumeView[]): NodeView[] {
   const podsOn = groupBy(pods, (pod) => pod.node);
+  const local = volumes.filter((volume) => volume.local);
+  const volumesOn = groupBy(local, (volume) => volume.local?.node ?? "");
+  const moving = local.filter(({ move, local }) => move?.target && move.target !== local?.node);
+  const movingTo = groupBy(moving, ({ move }) => move?.target ?? "");
+
   const known = new Map(nodes.map((node) => [node.metadata.name, node]));
-  const names = [...new Set([...known.keys(), ...podsOn.keys()])].sort((a, b) => +!a - +!b || byName(a, b));
-  return names.map((name) => ({ name, node: known.get(name), pods: podsOn.get(name) ?? [] }));
+  const names = [...new Set([...known.keys(), ...podsOn.keys(), ...volumesOn.keys()])];
+  names.sort((a, b) => +!a - +!b || byName(a, b));
+
+  return names.map((name) => ({
+    name,
+    node: known.get(name),
+    pods: podsOn.get(name) ?? [],
+    volumes: [...(volumesOn.get(name) ?? []), ...(movingTo.get(name) ?? [])],
+  }));
 }
 
 export function isLost({ node, pods }: NodeView): boolean {

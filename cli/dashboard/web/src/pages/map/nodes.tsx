@@ -1,4 +1,4 @@
-// A node's card, with its load and its pods.
+// A node's card, with its load, its pods and its volumes.
 import { useState } from "preact/hooks";
 import { bytes, count, plain } from "../../format";
 import { nodeState, quantity } from "../../kube";
@@ -6,6 +6,7 @@ import { href, navigate } from "../../router";
 import { Badge, Icon, Meter } from "../../ui";
 import { memo } from "./memo";
 import { isLost, type NodeView, type PodView } from "./model";
+import { NodeVolumes } from "./volumes";
 
 /** A card with more pods shows one square for each, and names only the first of those that need attention. */
 const MAX_NAMED = 8;
@@ -66,7 +67,7 @@ function Pods({ pods }: { pods: PodView[] }) {
 
 /** `cpu` and `memory` are the node's usage as quantities, if it is known. */
 export const NodeCard = memo((props: NodeView & { cpu?: string; memory?: string }) => {
-  const { name, node, pods } = props;
+  const { name, node, pods, volumes } = props;
   const lost = isLost(props);
   const state = node ? nodeState(node) : lost ? ({ label: "Silent", tone: "bad" } as const) : undefined;
   const [cpu, memory] = lost ? [0, 0] : [quantity(props.cpu), quantity(props.memory)];
@@ -85,6 +86,7 @@ export const NodeCard = memo((props: NodeView & { cpu?: string; memory?: string 
         </div>
       )}
       <Pods pods={pods} />
+      {volumes.length > 0 && <NodeVolumes node={name} volumes={volumes} />}
     </li>
   );
 });
