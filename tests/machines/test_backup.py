@@ -57,6 +57,23 @@ def metric(cluster, name):
     return float(re.search(f"^{name} (.+)", cluster.kubectl("get", "--raw", "/metrics").stdout, re.MULTILINE)[1])
 
 
+def start_seaweedfs(bench):
+    """Boots a machine with the bucket `backups`, and returns it with the flags that reach it."""
+    if not (weed := os.environ.get("SKIFF_SEAWEEDFS") or shutil.which("weed")):
+        pytest.skip("needs SeaweedFS")
+    store = bench.boot("store")
+    config = bench.dir / "s3.json"
+    identity = {"name": "skiff", "credentials": [{"accessKey": "id", "secretKey": "secret"}], "actions": ["Admin"]}
+    config.write_text(json.dumps({"identities": [identity]}))
+    limits = ["-master.volumeSizeLimitMB=64", "-volume.max=20", "-volume.minFreeSpace=0", "-master.telemetry=false"]
+    store.spawn(weed, "server", "-dir=/var/lib", f"-ip={store.address}", "-s3", f"-s3.config={config}", *limits)
+    with network_of(bench.pid):
+        wait_until("it listens", lambda: socket.create_connection((store.address, 8333)).close() or True, 120)
+    s3 = [f"--s3-endpoint=http://{store.address}:8333", "--s3-access-key=id", "--s3-secret-key=secret"]
+    store.run(weed, "shell", f"-master={store.address}:9333", input="s3.bucket.create -name backups\n")
+    return store, s3
+
+
 def files(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
@@ -216,20 +233,11 @@ def test_overdue_backup_is_reported(bench):
 
 @pytest.mark.long
 def test_uploads_encrypted_backups_to_s3(bench):
-    if not (weed := os.environ.get("SKIFF_SEAWEEDFS") or shutil.which("weed")):
-        pytest.skip("needs SeaweedFS")
-    store, key, config = bench.boot("store"), bench.dir / "key", bench.dir / "s3.json"
-    identity = {"name": "skiff", "credentials": [{"accessKey": "id", "secretKey": "secret"}], "actions": ["Admin"]}
-    config.write_text(json.dumps({"identities": [identity]}))
-    limits = ["-master.volumeSizeLimitMB=64", "-volume.max=20", "-volume.minFreeSpace=0", "-master.telemetry=false"]
-    store.spawn(weed, "server", "-dir=/var/lib", f"-ip={store.address}", "-s3", f"-s3.config={config}", *limits)
-    with network_of(bench.pid):
-        wait_until("it listens", lambda: socket.create_connection((store.address, 8333)).close() or True, 120)
-    s3 = [f"--s3-endpoint=http://{store.address}:8333", "--s3-access-key=id", "--s3-secret-key=secret"]
+    store, s3 = start_seaweedfs(bench)
+    key = bench.dir / "key"
     flags = ["--backup-s3=s3://backups/site a", "--backup-interval=2s", "--backup-retention=2", "--backup-images", *s3]
     assert "--backup-recipient" in store.skiff("server", *flags, "--advertise", GATEWAY, check=False).stderr
     recipient = bench.run(BINARY, "backup", "keygen", key).stdout.strip()
-    store.run(weed, "shell", f"-master={store.address}:9333", input="s3.bucket.create -name backups\n")
     cluster = Cluster(bench, agents=0, server_flags=[*flags, "--backup-recipient", recipient])
     s1, seen = cluster["s1"], set()
     # Enough for a multipart upload.

@@ -54,6 +54,11 @@ def pgbench(cluster):
         thread.join()
 
 
+def kill_client(client):
+    with contextlib.suppress(OSError, ValueError), open(f"/proc/{client.pid}/task/{client.pid}/children") as child:
+        os.kill(int(child.read()), signal.SIGKILL)
+
+
 def volume_state(cluster):
     """The volume's node, and its move or an empty one."""
     (volume,) = cluster.get("/api/v1/persistentvolumes")["items"]
@@ -79,8 +84,7 @@ def move_with_fault(cluster, generator, phase, role, is_power_cut):
     hit = volume_state(cluster)[1].get("phase", "the end")
 
     if role == "client":
-        with contextlib.suppress(OSError, ValueError), open(f"/proc/{client.pid}/task/{client.pid}/children") as child:
-            os.kill(int(child.read()), signal.SIGKILL)
+        kill_client(client)
     elif is_power_cut:
         victim.power_off()
         victim.boot().start()
