@@ -197,13 +197,16 @@ class Machine:
             *(f"mkdir -p {point}; mount -t {kind} -o {options} cgroup {point}" for point, kind, options, _ in mounts),
             # With cgroup v2, a cgroup that has processes cannot enable controllers for its children.
             "[ ! -e /sys/fs/cgroup/cgroup.procs ] || { mkdir /sys/fs/cgroup/init; echo 0 >/sys/fs/cgroup/init/cgroup.procs; }",
-            f"mount --bind {self.var_lib} /var/lib; mount --bind {self.resolv_conf} /etc/resolv.conf",
+            f"{self._mount_var_lib()}; mount --bind {self.resolv_conf} /etc/resolv.conf",
             f"mount --bind {self.var_log} /var/log",
             f"mount --bind {self.dir}/boot_id /proc/sys/kernel/random/boot_id",
             # The shell reaps orphans. The machine ends with its standard input, so it cannot outlive the tests.
             "echo up; read -r _",
         ]
         return "\n".join(script)
+
+    def _mount_var_lib(self):
+        return f"mount --bind {self.var_lib} /var/lib"
 
     @staticmethod
     def _in_cgroups(cgroups, *command):
@@ -398,10 +401,10 @@ def write_image(path, name, layer):
 class Cluster:
     """Servers s1, s2, ... (each with its node) and agents a1, a2, ..., with IMAGE imported. Clients talk to s1."""
 
-    def __init__(self, bench, servers=1, agents=2, server_flags=(), agent_flags=(), binary=BINARY):
+    def __init__(self, bench, servers=1, agents=2, server_flags=(), agent_flags=(), binary=BINARY, kind=Machine):
         self.bench = bench
-        self.servers = [bench.boot(f"s{n + 1}") for n in range(servers)]
-        self.agents = [bench.boot(f"a{n + 1}") for n in range(agents)]
+        self.servers = [bench.boot(f"s{n + 1}", kind) for n in range(servers)]
+        self.agents = [bench.boot(f"a{n + 1}", kind) for n in range(agents)]
         self.machines = self.servers + self.agents
         first = self.servers[0]
         first.start("server", *server_flags, binary=binary)

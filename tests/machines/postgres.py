@@ -22,8 +22,9 @@ START = f"""
 exec 9>>/data/lock
 /usr/bin/flock -n 9 || {{ hostname >>/data/second-writer; exit 1; }}
 if [ ! -e /data/pg ]; then
-    {INSTALLATION}/bin/initdb --no-sync --no-locale -A trust /data/pg
+    {INSTALLATION}/bin/initdb --no-sync --no-locale -A trust $INITDB_FLAGS /data/pg
     echo 'host all all all trust' >>/data/pg/pg_hba.conf
+    $AFTER_INITDB
 fi
 rm -f /data/pg/postmaster.pid
 {INSTALLATION}/bin/postgres -D /data/pg -h 0.0.0.0 -k '' -c jit=off -c shared_buffers=8MB &
@@ -56,11 +57,14 @@ def build_image(directory):
     return directory / "postgres.tar"
 
 
-def pod(volume, **spec):
+def pod(volume, durable=False, **spec):
+    """A `durable` database has checksums, and is synced once it is created, so it survives the loss of the page cache."""
+    variables = {"INITDB_FLAGS": "--data-checksums", "AFTER_INITDB": "busybox sync -f /data"} if durable else {}
     container = {
         "name": "postgres",
         "image": IMAGE,
         "command": ["sh", "-ec", START],
+        "env": [{"name": name, "value": value} for name, value in variables.items()],
         "securityContext": {"runAsUser": USER_ID},
         "readinessProbe": {"tcpSocket": {"port": 5432}, "periodSeconds": 1, "timeoutSeconds": 5},
         "volumeMounts": [{"name": "data", "mountPath": "/data"}],
