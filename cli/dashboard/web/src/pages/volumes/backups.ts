@@ -35,7 +35,7 @@ function newestByVolume(copies: (readonly [volume: string, time: string])[]): Ma
   return newest;
 }
 
-/** Returns a lookup by the name of a `local-path` PersistentVolume. Ages follow the server's clock. */
+/** Returns a lookup by the name of a PersistentVolume. Ages follow the server's clock. */
 export function viewBackups(status?: BackupStatus): (volume: string) => BackupView {
   if (!status?.claims) return () => UNKNOWN_BACKUP;
 

@@ -1,15 +1,17 @@
-// The Volumes page: each PVC with its node, size, pods, move and last good backup.
-import type { ComponentChildren } from "preact";
+// The Volumes page: replicated storage, and each PVC with its node, size, pods, move and last good backup.
 import { useMemo, useState } from "preact/hooks";
 import { bytes, count, plain } from "../../format";
 import { quantity, type Pod } from "../../kube";
 import { useNamespace } from "../../session";
 import { useWatch } from "../../store";
-import { Badge, Card, Empty, Icon, Load, PageHeader, Search } from "../../ui";
+import { Badge, Card, Empty, Load, PageHeader, Search } from "../../ui";
 import { link } from "../workloads/model";
 import { LongTable, StateBadge } from "../workloads/parts";
 import { matchesVolume, useVolumes, type VolumeView } from "./model";
+import { copiesOf, useStorage, type StorageStatus } from "./storage";
+import { StorageCard } from "./storage-card";
 import { useUsage } from "./usage";
+import { Warning } from "./warning";
 import "./volumes.css";
 
 const COLUMNS = ["Claim", "Node", "Size", "Used", "Pods", "Last good backup", "Status"];
@@ -32,15 +34,6 @@ function podsByClaim(pods: Pod[]): Map<string, Set<Pod>> {
     }
   }
   return byClaim;
-}
-
-function Warning({ children }: { children: ComponentChildren }) {
-  return (
-    <p class="notice warn">
-      <Icon name="warn" />
-      <span>{children}</span>
-    </p>
-  );
 }
 
 function Notices({ data = [], volumesError, backupsProblem }: ReturnType<typeof useVolumes>) {
@@ -86,12 +79,19 @@ function PodLinks({ pods }: { pods: Pod[] }) {
   );
 }
 
-function Row({ volume, pods, usedBytes }: { volume: VolumeView; pods?: Pod[]; usedBytes?: number }) {
-  const { key, local, isUnread, size, backup, state, move } = volume;
+interface RowProps {
+  volume: VolumeView;
+  pods?: Pod[];
+  usedBytes?: number;
+  storage?: StorageStatus;
+}
+
+function Row({ volume, pods, usedBytes, storage }: RowProps) {
+  const { key, local, isReplicated, isUnread, size, backup, state, move } = volume;
   return (
     <tr class="volume" data-volume={key}>
       <td>{key}</td>
-      <td data-label="Node">{local?.node ?? (isUnread ? "Unknown" : "–")}</td>
+      <td data-label="Node">{isReplicated ? "Replicated" : (local?.node ?? (isUnread ? "Unknown" : "–"))}</td>
       <td data-label="Size" class="nowrap">
         {size ? bytes(quantity(size)) : "–"}
       </td>
@@ -108,6 +108,7 @@ function Row({ volume, pods, usedBytes }: { volume: VolumeView; pods?: Pod[]; us
       <td class="prose">
         <span class="row">
           <StateBadge state={state} />
+          {isReplicated && storage && <StateBadge state={copiesOf(storage)} />}
           {move && move !== state && <StateBadge state={move} />}
         </span>
         {move && <p class="muted">{move.detail}</p>}
@@ -122,13 +123,14 @@ function List({ initialFilter }: { initialFilter: string }) {
   const pods = useWatch<Pod>("pods", namespace).data;
   const podsOf = useMemo(() => pods && podsByClaim(pods), [pods]);
   const usage = useUsage();
+  const { data: storage, error: storageError } = useStorage();
   const [filter, setFilter] = useState(initialFilter);
 
   const text = filter.trim().toLowerCase();
   const shown = volumes.data?.filter((volume) => matchesVolume(volume, text)) ?? [];
   const row = (volume: VolumeView) => {
     const pods = podsOf && [...(podsOf.get(volume.key) ?? [])];
-    return <Row key={volume.uid} volume={volume} pods={pods} usedBytes={usage.usedBytes[volume.uid]} />;
+    return <Row key={volume.uid} volume={volume} pods={pods} usedBytes={usage.usedBytes[volume.uid]} storage={storage} />;
   };
   const measure = shown.some(({ local }) => local) && (
     <button disabled={usage.isMeasuring} onClick={() => usage.measure(shown)}>
@@ -142,6 +144,13 @@ function List({ initialFilter }: { initialFilter: string }) {
         <Search label="Filter by name or state" value={filter} onInput={setFilter} />
       </PageHeader>
       <Notices {...volumes} />
+      {storage && <StorageCard status={storage} />}
+      {storageError && shown.some(({ isReplicated }) => isReplicated) && (
+        <p class="muted">
+          The state of replicated storage is unknown:{" "}
+          {storageError.code === 403 ? "reading it needs the role cluster-admin" : plain(storageError.message)}.
+        </p>
+      )}
       <Card title={shown.length ? count(shown.length, "volume") : "Claims"} actions={measure}>
         {usage.problems.map((problem) => (
           <Warning key={problem}>{plain(problem)}</Warning>

@@ -7,6 +7,8 @@ import { type BackupStatus, type BackupView, UNKNOWN_BACKUP, viewBackups, whyUnk
 import { type MoveView, viewMoves } from "./moves";
 
 const DRIVER = "local-path.skiff.dev";
+const REPLICATED_DRIVER = "replicated.skiff.dev";
+const NOT_BACKED_UP: BackupView = { label: "Not backed up by Skiff", tone: "muted" };
 const BACKUP_POLL_MS = 5000;
 const PHASE_TONES: Record<string, Tone> = { Bound: "ok", Pending: "info", Lost: "bad", Failed: "bad" };
 
@@ -18,6 +20,7 @@ export interface VolumeView {
   size?: string;
   /** Set for a `local-path` volume, if the user may read PersistentVolumes. */
   local?: { node: string; directory: string };
+  isReplicated: boolean;
   /** Whether the PVC names a PersistentVolume that the page could not read. */
   isUnread: boolean;
   /** The first of: a problem of its node, a move, its phase. */
@@ -62,6 +65,7 @@ function viewVolumes({ namespace, claims, volumes = [], nodes, status }: Sources
   const view = (object: Claim | PersistentVolume, volume?: PersistentVolume): VolumeView => {
     const { uid, name, namespace } = object.metadata;
     const local = locationOf(volume);
+    const isReplicated = volume?.spec?.csi?.driver === REPLICATED_DRIVER;
     const move = volume && moveOf(volume);
     const problem = local && nodesByName && nodeProblem(nodesByName.get(local.node));
     return {
@@ -70,10 +74,11 @@ function viewVolumes({ namespace, claims, volumes = [], nodes, status }: Sources
       name,
       size: volume?.spec?.capacity?.storage,
       local,
+      isReplicated,
       isUnread: false,
       state: problem ?? move ?? phaseOf(object),
       move,
-      backup: volume && (local ? backupOf(volume.metadata.name) : { label: "Not backed up by Skiff", tone: "muted" }),
+      backup: volume && (local || isReplicated ? backupOf(volume.metadata.name) : NOT_BACKED_UP),
     };
   };
 
@@ -116,7 +121,8 @@ export function summaryOf({ state, backup }: VolumeView): State {
 }
 
 /** `text` is in lower case. */
-export function matchesVolume({ key, local, state, move, backup }: VolumeView, text: string): boolean {
+export function matchesVolume({ key, local, isReplicated, state, move, backup }: VolumeView, text: string): boolean {
   const torn = backup?.isTorn ? "backup not consistent" : "";
-  return [key, local?.node, state.label, move?.label, backup?.label, torn].join(" ").toLowerCase().includes(text);
+  const location = isReplicated ? "replicated" : local?.node;
+  return [key, location, state.label, move?.label, backup?.label, torn].join(" ").toLowerCase().includes(text);
 }
