@@ -88,3 +88,48 @@ groups:
         annotations:
           summary: More than 5% of the Ingress responses on {{ $labels.instance }} are server errors.
           description: Look for Services without ready endpoints.
+  # Only the leader reports these metrics. Without the instance label, an election does not restart `for`.
+  - name: skiff-storage
+    rules:
+      - alert: SkiffStorageUnavailable
+        expr: min without (instance) (skiff_storage_copies) < 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Replicated volumes have fewer than the two copies that they need to work.
+          description: Bring a storage machine back. `skiff storage status` names those that are down.
+      - alert: SkiffStorageDegraded
+        expr: min without (instance) (skiff_storage_copies) == 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Replicated volumes have two of three copies, and stop if another machine fails.
+          description: "`skiff storage status` shows the rebuild, or the machine to bring back or replace."
+      - alert: SkiffStorageRebuildStalled
+        expr: min without (instance) (skiff_storage_rebuilt_percent < 100 and changes(skiff_storage_rebuilt_percent[30m]) == 0)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The rebuild of replicated storage stays at {{ $value }}%.
+          description: Look for a machine that is down or full in `skiff storage status`.
+      - alert: SkiffStorageAlmostReserved
+        expr: max without (instance) (skiff_storage_reserved_bytes / (skiff_storage_capacity_bytes > 0)) > 0.9
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: Claims and snapshots reserve {{ $value | humanizePercentage }} of replicated storage.
+          description: A claim that does not fit stays Pending. Delete claims or snapshots, or run `skiff storage add`.
+      - alert: SkiffStorageAlmostFull
+        expr: max without (instance) (skiff_storage_used_bytes / (skiff_storage_capacity_bytes > 0)) > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Replicated storage is {{ $value | humanizePercentage }} full.
+          description: Delete claims or snapshots, or run `skiff storage add`.
+      - alert: SkiffStorageProblem
+        expr: max without (instance) (skiff_storage_problems > 0 and skiff_storage_copies >= 3)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Replicated storage has all its copies, but reports a problem.
+          description: "`skiff storage status` shows the cause and the next step."
