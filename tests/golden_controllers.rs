@@ -82,6 +82,7 @@ async fn start() -> anyhow::Result<SocketAddr> {
         stateful_failover: Default::default(),
         event_ttl_seconds: 3600,
         balancer_pool: Vec::new(),
+        virtual_ip: None,
         // Too small to allocate node CIDRs from, because the recorded controllers allocated none.
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 25)],
     };

@@ -61,6 +61,7 @@ fn plan(state: &NodeLiveness, is_marked: bool) -> Plan {
             stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges,
         },
         liveness: &Liveness([("n".into(), state.clone()), ("other".into(), NodeLiveness::Live)].into()),

@@ -150,6 +150,17 @@ def install(reader):
     reader.run(a1, "skiff uninstall", keys=YES)
 
 
+@procedure("tasks/virtual-ip")
+def virtual_ip(reader):
+    reader.values["192.0.2.200"] = f"{SUBNET}.200"
+    s1 = reader.server()
+    assert f"the virtual IP {SUBNET}.200 is on s1" in reader.run(s1, "--virtual-ip")
+    reader.run(s1, "--tls-san")
+
+    reader.type(s1, "skiff uninstall", keys=YES)
+    assert f"{SUBNET}.200" not in s1.sh("ip address").stdout
+
+
 @procedure("tasks/offline-install")
 def offline_install(reader):
     laptop = reader.machine("laptop")

@@ -155,6 +155,7 @@ impl World {
             stateful_failover: skiff_api::fencing::Failover::Fence,
             event_ttl_seconds: 86_400,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],
         };
         let mut rng = Rng::new(seed);

@@ -56,22 +56,37 @@ impl Announcer {
             return Ok(());
         }
         *sent += 1;
-        let mut links = nix::ifaddrs::getifaddrs()?.filter_map(|device| device.address?.as_link_addr().copied());
-        let link = links
-            .find(|link| link.ifindex() == uplink.device as usize)
-            .context("the uplink has no link-layer address")?;
-        match ip {
-            IpAddr::V4(ip) => send_gratuitous_arp(&link, ip),
-            IpAddr::V6(ip) => send_unsolicited_na(&link, ip),
-        }
+        send(uplink.device, ip)
     }
+}
+
+/// Announces once that `device` has the address.
+pub(crate) fn send(device: u32, ip: IpAddr) -> Result<()> {
+    let link = link_address(device)?;
+    match ip {
+        IpAddr::V4(ip) => send_gratuitous_arp(&link, ip),
+        IpAddr::V6(ip) => send_unsolicited_na(&link, ip),
+    }
+}
+
+pub(crate) fn link_addresses() -> Result<impl Iterator<Item = LinkAddr>> {
+    Ok(nix::ifaddrs::getifaddrs()?.filter_map(|device| device.address?.as_link_addr().copied()))
+}
+
+pub(crate) fn link_address(device: u32) -> Result<LinkAddr> {
+    link_addresses()?.find(|link| link.ifindex() == device as usize).context("the uplink has no link-layer address")
+}
+
+/// Builds the broadcast frame of an ARP request.
+pub(crate) fn arp_request(link: &LinkAddr, sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
+    const ARP_REQUEST_OVER_ETHERNET: &[u8] = &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+    let mac = link.addr().unwrap_or_default();
+    [&[0xff; 6], &mac, ARP_REQUEST_OVER_ETHERNET, &mac, &sender.octets(), &[0; 6], &target.octets()].concat()
 }
 
 /// Sends a gratuitous ARP request (RFC 5227, 2.3).
 fn send_gratuitous_arp(link: &LinkAddr, ip: Ipv4Addr) -> Result<()> {
-    const ARP_REQUEST_OVER_ETHERNET: &[u8] = &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
-    let (mac, ip) = (link.addr().unwrap_or_default(), ip.octets());
-    let frame = [&[0xff; 6], &mac, ARP_REQUEST_OVER_ETHERNET, &mac, &ip, &[0; 6], &ip].concat();
+    let frame = arp_request(link, ip, ip);
     let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
     sendto(socket.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT).map(drop).context("sending ARP")
 }

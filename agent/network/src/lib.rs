@@ -15,6 +15,7 @@
 //! - `saved` copies the tables to disk, for a restart without a server.
 //! - `fallback` moves a peer to VXLAN when the network drops pod addresses; [`pod_probe`] tests the network from inside
 //!   a temporary pod.
+//! - [`virtual_ip`] assigns the address that follows the cluster's servers.
 //! - [`remove_node`] deletes all of it when Skiff is uninstalled.
 //! - [`ipam`] allocates pod addresses; [`peers`] computes routes. Pure.
 //!
@@ -38,6 +39,7 @@ mod host_ports;
 pub mod ipam;
 pub mod layout;
 mod loopback;
+mod neighbours;
 mod network;
 mod observed;
 pub mod peers;
@@ -56,6 +58,7 @@ mod saved;
 mod stack;
 mod stale_flows;
 mod sysctl;
+pub mod virtual_ip;
 mod worker;
 
 pub use announce::ANNOUNCE_INTERVAL;

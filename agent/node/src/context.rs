@@ -36,6 +36,8 @@ pub struct Agent {
     pub applied_revision: watch::Sender<Option<u64>>,
     /// The load balancer addresses that this node holds.
     pub announced_ips: watch::Sender<BTreeSet<IpAddr>>,
+    /// The nodes whose endpoints this node avoids without waiting for a leader.
+    pub dead_nodes: watch::Sender<BTreeSet<String>>,
 }
 
 impl Agent {
@@ -62,6 +64,7 @@ impl Agent {
             routed_peers: watch::Sender::default(),
             applied_revision: watch::Sender::default(),
             announced_ips: watch::Sender::default(),
+            dead_nodes: watch::Sender::default(),
             options,
             node_ips,
             welcome,

@@ -18,6 +18,7 @@ pub mod cluster_pin;
 mod cni;
 mod context;
 pub mod dataplane;
+mod dead_nodes;
 mod derived;
 mod devices;
 pub mod diagnostics;

@@ -4,7 +4,7 @@ use crate::context::Agent;
 use crate::derived::DerivedNetworkState;
 use crate::link::Link;
 use crate::tables::Tables;
-use crate::{metrics, policy_revision};
+use crate::{dead_nodes, metrics, policy_revision};
 use anyhow::Context as _;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_network::policies::state::Policies;
@@ -27,6 +27,7 @@ pub async fn reconcile(agent: &Agent) -> TaskResult {
     }
 
     let mut tables = agent.link.tables();
+    let mut dead = agent.dead_nodes.subscribe();
     let mut state = AppliedState {
         agent,
         welcome: agent.welcome.clone(),
@@ -39,12 +40,14 @@ pub async fn reconcile(agent: &Agent) -> TaskResult {
 
     loop {
         let now = tables.wait_for(|tables| tables.desired.synced).await?.clone();
+        let now = dead_nodes::without_endpoints(now, &dead.borrow_and_update());
         let span = tracing::debug_span!("reconcile", revision = now.desired.revision);
         let has_failed = tasks::report(state.apply(&now).instrument(span).await).is_none();
 
         tokio::select! {
             () = tokio::time::sleep(RETRY), if has_failed => {}
             changed = tables.changed() => changed?,
+            changed = dead.changed() => changed?,
         }
     }
 }

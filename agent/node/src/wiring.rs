@@ -9,8 +9,8 @@ use crate::link::Link;
 use crate::machine::{self, Machine};
 use crate::options::Options;
 use crate::{
-    admin, cni, devices, diagnostics, dns, encryption, enrol, flags_check, identity, images, node_state, peers,
-    pod_manager, probes, shutdown, streams,
+    admin, cni, dead_nodes, devices, diagnostics, dns, encryption, enrol, flags_check, identity, images, node_state,
+    peers, pod_manager, probes, shutdown, streams,
 };
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
@@ -133,6 +133,7 @@ fn spawn_network_tasks(tasks: &AgentTasks) {
     tasks.spawn("revision-ack", node_state::acknowledge);
     tasks.spawn("load-balancer-addresses", node_state::announce);
     tasks.spawn("probes", probes::run);
+    tasks.spawn("dead-nodes", dead_nodes::detect);
     tasks.spawn("firewall", maintain_firewall);
     tasks.spawn_once("network-repair", repair_network(agent));
 

@@ -7,9 +7,10 @@ use anyhow::Context as _;
 use skiff_client::registries::PullArgs;
 use skiff_identity::Redacted;
 use skiff_ingress::Ports;
+use skiff_network::virtual_ip;
 use skiff_node::network_args::NetworkArgs;
 use skiff_node::pressure_args::PressureArgs;
-use skiff_server::{ClusterSettings, HostNetwork};
+use skiff_server::{ClusterSettings, HostNetwork, VirtualIpHost};
 use skiff_types::taints;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
@@ -17,6 +18,14 @@ use std::path::{Path, PathBuf};
 
 /// Maximum number of addresses used from each load balancer pool range.
 const POOL_MAX: u64 = 4096;
+
+const VIRTUAL_IP_HOST: VirtualIpHost = VirtualIpHost {
+    record: virtual_ip::RECORD,
+    is_assigned: virtual_ip::is_assigned,
+    owners: virtual_ip::owners,
+    renew: virtual_ip::renew,
+    release: virtual_ip::release,
+};
 
 /// Run a server: store, API, controllers and scheduler.
 #[derive(clap::Args, Debug)]
@@ -66,6 +75,10 @@ pub struct ServerArgs {
     /// Unused ranges of the nodes' subnet, for Services with loadBalancerClass skiff.dev/pool; cluster-wide
     #[arg(long, value_delimiter = ',', value_name = "CIDR", help_heading = "Cluster network")]
     load_balancer_pool: Vec<skiff_network::Cidr>,
+    /// Unused address of the servers' subnet, which one healthy server holds for the API, the registry, Ingress and
+    /// published ports; cluster-wide
+    #[arg(long, value_name = "ADDRESS", help_heading = "Cluster network")]
+    virtual_ip: Option<IpAddr>,
     /// Static token file, with lines of token,user,uid,"group1,group2"
     #[arg(long, help_heading = "Authentication")]
     token_auth_file: Option<PathBuf>,
@@ -254,8 +267,8 @@ impl ServerArgs {
             None => skiff_daemon::address::default_address()?,
         };
         let mut listen = self.listen;
-        // A wildcard listener must cover the advertised address family.
-        if advertise.is_ipv6() && listen.ip().is_unspecified() {
+        // A wildcard listener must cover the families of the advertised address and of the virtual IP.
+        if (advertise.is_ipv6() || self.virtual_ip.is_some_and(|ip| ip.is_ipv6())) && listen.ip().is_unspecified() {
             listen.set_ip(IpAddr::from([0u16; 8]));
         }
         let pressure = self.node.pressure.config()?;
@@ -288,7 +301,8 @@ impl ServerArgs {
                 .flat_map(|range| (0..POOL_MAX).map_while(|n| range.nth(n)))
                 .collect(),
             node_prefixes: [self.node_cidr_mask_size_ipv4, self.node_cidr_mask_size_ipv6],
-            host: HostNetwork { check_ranges: skiff_network::check_ranges, open_firewall },
+            host: HostNetwork { check_ranges: skiff_network::check_ranges, open_firewall, virtual_ip: VIRTUAL_IP_HOST },
+            virtual_ip: self.virtual_ip,
             token_file: self.token_auth_file,
             admission: self.access.admission(),
             requests: self.access.requests(),

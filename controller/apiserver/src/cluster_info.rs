@@ -6,6 +6,7 @@ use crate::client::{Client, PatchType};
 use skiff_api::kinds;
 use skiff_api::status::Status;
 use skiff_json::json;
+use std::net::SocketAddr;
 
 const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";
@@ -18,6 +19,12 @@ pub async fn publish(client: &Client) -> Result<(), Status> {
     // The choice must not depend on the leader.
     let address = addresses.filter(|address| !address.is_empty()).min();
     let (Some(trust), Some(address)) = (&state.config.trust, address) else { return Ok(()) };
+    let virtual_ip = *state.config.virtual_ip.borrow();
+    let address = match (virtual_ip, address.parse::<SocketAddr>()) {
+        (Some(ip), Ok(server)) => SocketAddr::new(ip, server.port()).to_string(),
+        _ => address,
+    };
+
     let ca = skiff_api::base64::encode(trust.pem().as_bytes());
     let kubeconfig = format!(
         "apiVersion: v1\nclusters:\n- cluster:\n    certificate-authority-data: {ca}\n    server: https://{address}\n  \

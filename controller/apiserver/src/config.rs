@@ -38,6 +38,8 @@ pub struct Config {
     pub node_port_range: (u16, u16),
     /// The addresses of `--load-balancer-pool`, which Services cannot name as `externalIPs`.
     pub balancer_pool: Vec<IpAddr>,
+    /// The cluster's virtual IP, which they cannot name either.
+    pub virtual_ip: tokio::sync::watch::Receiver<Option<IpAddr>>,
     /// Whether requests without credentials are accepted as `system:anonymous`, which may only read health and version.
     pub anonymous: bool,
     /// Signs and checks service account tokens.
@@ -154,6 +156,7 @@ impl Config {
             admission: AdmissionOptions::default(),
             audit: None,
             balancer_pool: Vec::new(),
+            virtual_ip: tokio::sync::watch::channel(None).1,
             service_cidr: ServiceCidr::default(),
             node_port_range: (30000, 32767),
             anonymous: true,

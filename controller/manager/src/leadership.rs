@@ -33,6 +33,8 @@ pub struct Candidate {
     pub settings: Settings,
     /// The CA bundle in PEM. It is published to every namespace, so a change restarts the controllers.
     pub bundles: watch::Receiver<String>,
+    /// It is in the status of Ingresses and Services, so a change restarts the controllers too.
+    pub virtual_ip: watch::Receiver<Option<std::net::IpAddr>>,
 }
 
 /// Channel on which the leader publishes node liveness.
@@ -72,6 +74,7 @@ pub async fn run(mut candidate: Candidate, begin: impl Fn(&Tasks<LeaderContext>,
             }
             // The CA bundle is in every namespace, so reconcile everything again.
             changed = candidate.bundles.changed() => changed?,
+            changed = candidate.virtual_ip.changed() => changed?,
             // Queue deadlines and the times at which nodes were lost are from the old clock.
             _ = clock.stepped() => {}
         }
@@ -89,7 +92,11 @@ impl Candidate {
             changes: self.changes.clone(),
             liveness: liveness.subscribe(),
             reached: self.reached.clone(),
-            settings: Arc::new(Settings { ca: self.bundles.borrow_and_update().clone(), ..self.settings.clone() }),
+            settings: Arc::new(Settings {
+                ca: self.bundles.borrow_and_update().clone(),
+                virtual_ip: *self.virtual_ip.borrow_and_update(),
+                ..self.settings.clone()
+            }),
             events: Arc::default(),
         }
     }

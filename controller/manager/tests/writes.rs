@@ -76,6 +76,7 @@ async fn lead(ca: &str, liveness: Liveness) -> LeaderContext {
         stateful_failover: Default::default(),
         event_ttl_seconds: 3600,
         balancer_pool: Vec::new(),
+        virtual_ip: None,
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],
     };
     let (_judged, liveness) = watch::channel(Arc::new(liveness));

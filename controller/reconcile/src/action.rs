@@ -149,6 +149,8 @@ pub struct Settings {
     pub pod_ranges: Vec<PodRange>,
     /// Addresses available to load balancers, in allocation order.
     pub balancer_pool: Vec<std::net::IpAddr>,
+    /// The address that one of the servers holds.
+    pub virtual_ip: Option<std::net::IpAddr>,
     /// Event retention in seconds.
     pub event_ttl_seconds: i64,
 }

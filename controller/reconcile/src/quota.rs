@@ -193,6 +193,7 @@ mod tests {
             stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
         };
         let context = Context {

@@ -85,6 +85,7 @@ impl World {
             stateful_failover: Default::default(),
             event_ttl_seconds: 3600,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         };
         let mut world = World {

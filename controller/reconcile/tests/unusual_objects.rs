@@ -16,6 +16,7 @@ fn every_controller_plans_for_unusual_objects() {
         stateful_failover: Default::default(),
         event_ttl_seconds: 3600,
         balancer_pool: Vec::new(),
+        virtual_ip: None,
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],
     };
     let now = Timestamp::from_second(1_800_000_000).unwrap();

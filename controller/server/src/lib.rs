@@ -28,6 +28,7 @@ pub mod settings;
 mod startup;
 mod state;
 mod timeline;
+mod virtual_ip;
 pub mod volumes;
 
 pub use admin::upgrade;
@@ -36,7 +37,7 @@ pub use files::ServerFiles;
 pub use membership::identity;
 pub use membership::join_check::{JoinConflict, check_join};
 pub use nodes::failure_detector::{DETECT_INTERVAL, NodeMonitor, NodeTimeouts};
-pub use options::{ClusterSettings, HostNetwork, Options, PeerAddresses};
+pub use options::{ClusterSettings, HostNetwork, Options, PeerAddresses, VirtualIpHost};
 pub use scheduling::placer::{Placement, PlacementOutcome, Placer};
 pub use startup::descriptors::raise as raise_descriptors;
 pub use startup::run;

@@ -30,6 +30,8 @@ pub struct Options {
     pub node_prefixes: [u8; 2],
     /// Addresses that can be allocated to load balancers.
     pub balancer_pool: Vec<IpAddr>,
+    /// The value at startup. A running server follows the store.
+    pub virtual_ip: Option<IpAddr>,
     pub token_file: Option<PathBuf>,
     /// External authentication (OIDC and token webhook).
     pub authentication: AuthenticationOptions,
@@ -90,7 +92,20 @@ pub struct HostNetwork {
     pub check_ranges: fn(skiff_types::cidr::Cidr, skiff_types::cidr::Cidr) -> anyhow::Result<()>,
     /// Keeps TCP ports open to the given addresses in the host's firewall. `None` leaves the firewall alone.
     pub open_firewall: Option<OpenFirewall>,
+    pub virtual_ip: VirtualIpHost,
 }
+
+/// The items of `skiff_network::virtual_ip`, which describes them.
+#[derive(Clone, Copy)]
+pub struct VirtualIpHost {
+    pub record: &'static str,
+    pub is_assigned: fn(IpAddr) -> anyhow::Result<bool>,
+    pub owners: fn(IpAddr, IpAddr) -> anyhow::Result<MacAddresses>,
+    pub renew: fn(IpAddr) -> anyhow::Result<()>,
+    pub release: fn(IpAddr) -> anyhow::Result<()>,
+}
+
+pub type MacAddresses = std::collections::BTreeSet<[u8; 6]>;
 
 pub type OpenFirewall = fn([u16; 2], PeerAddresses) -> anyhow::Result<()>;
 

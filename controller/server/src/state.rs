@@ -30,8 +30,9 @@ pub(crate) struct ServerState {
     pub objects: ObjectStore,
     pub view: SharedView,
     pub changes: broadcast::Sender<Changes>,
-    /// The names and addresses in this server's certificate.
+    /// The names and addresses in this server's certificate, besides the virtual IP.
     pub subject: Subject,
+    pub virtual_ip: crate::virtual_ip::claims::VirtualIp,
     /// Incremented when client certificates may have become invalid.
     pub revocations: watch::Sender<u64>,
     /// This server's certificate, used as a client of other servers.

@@ -62,7 +62,7 @@ pub fn from_address(
 /// Opens one TLS connection to a server.
 pub async fn dial(from: Option<Ipv4Addr>, addr: &str, tls: Arc<ClientConfig>) -> std::io::Result<TlsStream> {
     let tcp = match from {
-        None => TcpStream::connect(addr).await?,
+        None => crate::dial::tcp(addr).await?,
         Some(from) => {
             let to = addr.parse().map_err(std::io::Error::other)?;
             let socket = TcpSocket::new_v4()?;

@@ -2,9 +2,12 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod addresses;
 pub mod cluster_id;
+mod dial;
 pub mod grpc;
 pub mod join;
+mod known_servers;
 mod kubeconfig;
 pub mod registries;
 mod rest;

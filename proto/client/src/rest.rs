@@ -1,5 +1,8 @@
 //! HTTPS client of the Kubernetes API for CLI commands, with streaming (logs, watches) and WebSocket upgrades.
 
+use crate::addresses::{self, ClusterAddresses};
+use crate::grpc::TlsStream;
+use crate::known_servers::KnownServers;
 use crate::kubeconfig::files::{self, ConfigFile, Selected};
 use crate::kubeconfig::server::{self, Server};
 use crate::kubeconfig::user;
@@ -8,16 +11,21 @@ use base64::Engine as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body, Incoming};
+use rustls::pki_types::ServerName;
 use skiff_identity::{CertPair, ReloadableCert};
 use skiff_json::{Value, json};
 use skiff_proto::fleet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{handshake::client::generate_key, protocol::Role};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A command does not wait longer than this for the list of servers.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Default directory of the cluster that `skiff up` starts.
 pub const LOCAL_CLUSTER_DIR: &str = "/var/lib/skiff/local";
@@ -55,6 +63,8 @@ pub struct ConfigSource {
     pub context: Option<String>,
     /// Fail instead of running an exec plugin, which may prompt for a login.
     pub no_plugins: bool,
+    /// Remember the cluster's servers, and use another one if the kubeconfig's does not respond.
+    pub failover: bool,
 }
 
 impl ConfigSource {
@@ -82,6 +92,8 @@ impl ConfigSource {
 #[derive(Clone)]
 pub struct Api {
     server: Server,
+    /// `None` for a client of exactly one server.
+    known: Option<Arc<KnownServers>>,
     tls: Arc<rustls::ClientConfig>,
     /// The bearer token.
     token: Option<String>,
@@ -113,7 +125,15 @@ impl Api {
     pub fn load(source: &ConfigSource) -> anyhow::Result<Api> {
         let selected = files::select(&source.files()?, source.context.as_deref())?;
         anyhow::ensure!(!source.no_plugins || selected.user.value["exec"].is_null(), "the user has an exec plugin");
-        Api::new(selected)
+
+        let mut api = Api::new(selected)?;
+        if source.failover
+            && api.server.prefix.is_empty()
+            && let Ok(ca_hash) = skiff_identity::hash(&api.ca)
+        {
+            api.known = Some(Arc::new(KnownServers::load(api.server.clone(), &ca_hash)));
+        }
+        Ok(api)
     }
 
     fn new(Selected { context, cluster, user }: Selected) -> anyhow::Result<Api> {
@@ -125,6 +145,7 @@ impl Api {
         let own = own.map_err(|error| user.error("client-certificate and client-key", error))?;
         Ok(Api {
             server,
+            known: None,
             tls: Arc::new(server::tls(&cluster, ca.as_deref(), own.as_ref())?),
             token,
             impersonation: impersonation_headers(&user.value),
@@ -138,10 +159,10 @@ impl Api {
     pub fn grpc(&self) -> anyhow::Result<tonic::transport::Channel> {
         let is_direct = !self.server.is_plain && self.server.prefix.is_empty();
         anyhow::ensure!(is_direct, "this command needs a kubeconfig with the https:// address of a Skiff server");
-        let server = self.server.clone();
+        let api = self.clone();
         Ok(crate::grpc::with_dialer((*self.tls).clone(), crate::grpc::SLOW_KEEPALIVE, move |tls| {
-            let (server, tls) = (server.clone(), tokio_rustls::TlsConnector::from(tls));
-            async move { tls.connect(skiff_identity::server_name(), server.dial().await?).await }
+            let api = api.clone();
+            async move { api.dial(tls, skiff_identity::server_name()).await }
         }))
     }
 
@@ -261,19 +282,62 @@ impl Api {
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let about = || format!("connecting to the API at {}", self.host());
-        let tcp = self.server.dial().await.with_context(about)?;
         if self.server.is_plain {
-            return handshake(tcp).await;
+            return handshake(self.server.dial().await.with_context(about)?).await;
         }
-        let tls = tokio_rustls::TlsConnector::from(self.tls.clone()).connect(self.server.tls_name()?, tcp);
-        let hint = if self.ca.is_empty() { " (the kubeconfig has no certificate-authority)" } else { "" };
-        handshake(tls.await.with_context(|| about() + hint)?).await
+
+        let stream = self.dial(self.tls.clone(), self.server.tls_name()?).await;
+        let is_tls_error = stream.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData);
+        let hint =
+            if is_tls_error && self.ca.is_empty() { " (the kubeconfig has no certificate-authority)" } else { "" };
+        handshake(stream.with_context(|| about() + hint)?).await
     }
 
-    /// Returns a client with the same credentials for another server of the cluster.
+    /// Opens a TLS connection. The first one to a Skiff server also updates the known servers.
+    async fn dial(&self, tls: Arc<rustls::ClientConfig>, name: ServerName<'static>) -> std::io::Result<TlsStream> {
+        let Some(known) = &self.known else {
+            return tokio_rustls::TlsConnector::from(tls).connect(name, self.server.dial().await?).await;
+        };
+        let stream = known.connect(tls, name.clone()).await?;
+
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let group = certificate.and_then(|der| skiff_identity::organization(der));
+        if group.as_deref() == Some("system:skiff-servers") && known.begin_refresh() {
+            let refreshed = tokio::time::timeout(REFRESH_TIMEOUT, Box::pin(self.refresh(known, name))).await;
+            if let Err(error) = refreshed.map_err(anyhow::Error::from).flatten() {
+                tracing::debug!("cannot update the list of the cluster's servers: {error:#}");
+            }
+        }
+        Ok(stream)
+    }
+
+    async fn refresh(&self, known: &KnownServers, name: ServerName<'static>) -> anyhow::Result<()> {
+        let request = self.request("GET", addresses::PATH, "application/json").body(Full::new(Bytes::new()))?;
+        let mut sender = handshake(known.connect(self.tls.clone(), name).await?).await?;
+        let cluster = response_value(sender.send_request(request).await?).await?;
+        Ok(known.remember(&skiff_json::from_value(cluster)?)?)
+    }
+
+    /// Returns the servers' addresses and the virtual IP. Older servers report neither.
+    pub async fn addresses(&self) -> anyhow::Result<ClusterAddresses> {
+        match self.get(addresses::PATH).await {
+            Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 403 | 404, .. })) => {
+                Ok(ClusterAddresses::default())
+            }
+            response => Ok(skiff_json::from_value(response?)?),
+        }
+    }
+
+    /// `host:port` of the server that responded last, which differs from [`Api::host`] after a failover.
+    pub fn current_host(&self) -> String {
+        self.known.as_ref().map_or_else(|| self.host().to_owned(), |known| known.current())
+    }
+
+    /// Returns a client with the same credentials for one server of the cluster, without failover.
     pub fn at(&self, host: String) -> Api {
         let mut api = self.clone();
         api.server.host = host;
+        api.known = None;
         api
     }
 

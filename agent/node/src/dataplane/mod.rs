@@ -17,6 +17,7 @@ mod process;
 mod protocol;
 mod services;
 mod state;
+mod virtual_ip;
 
 pub use process::maybe_run;
 #[cfg(test)]

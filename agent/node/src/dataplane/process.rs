@@ -116,6 +116,7 @@ async fn run(
 
     let tasks = Tasks::new(shared.clone());
     tasks.spawn("dns-setup", maintain);
+    tasks.with(dir.clone()).spawn("virtual-ip", super::virtual_ip::run);
     let grace = serve(&dir, &shared, listener, agent).await?;
     tasks.shutdown().await;
 

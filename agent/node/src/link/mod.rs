@@ -281,6 +281,12 @@ impl Link {
         }))
     }
 
+    /// Whether this node is connected to more than half of the servers.
+    pub fn reaches_majority(&self) -> bool {
+        let servers = self.advertised().len();
+        2 * lock(&self.inner.connected).len() > servers
+    }
+
     /// A channel for a short request: an open connection if there is one, which saves a TLS handshake.
     pub fn shared_channel(&self, addr: &str) -> anyhow::Result<Channel> {
         let open = lock(&self.inner.connected).get(addr).cloned();

@@ -51,8 +51,8 @@ struct CreateArgs {
     /// Bind the user to this ClusterRole, such as view, edit or admin, within the namespace only
     #[arg(long)]
     clusterrole: Option<String>,
-    /// API address to write, which the servers' certificates must name (--tls-san) [default: the current kubeconfig's,
-    /// or on a server its advertised address]
+    /// API address to write, which the servers' certificates must name (--tls-san) [default: the virtual IP, the
+    /// current kubeconfig's, or on a server its advertised address]
     #[arg(long, value_name = "HOST[:PORT]")]
     server: Option<String>,
     /// Create this file with mode 0600 instead of printing

@@ -96,11 +96,21 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// An address at which another machine reaches a server. On a server, the kubeconfig has a loopback address.
+/// An address at which another machine reaches the cluster. The virtual IP replaces the address of one server, but not
+/// a DNS name or a load balancer. On a server, the kubeconfig has a loopback address.
 pub(super) async fn join_address(api: &Api) -> String {
-    if !api.host().parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
-        return api.host().to_owned();
+    let cluster = api.addresses().await.unwrap_or_default();
+    let host = api.current_host();
+    let is_loopback = host.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+
+    let usable = cluster.virtual_ip.filter(|ip| !ip.holders.is_empty() || ip.problems.is_empty());
+    if let Some(virtual_ip) = usable.filter(|_| is_loopback || cluster.servers.contains(&host)) {
+        return virtual_ip.api;
     }
+    if !is_loopback {
+        return host;
+    }
+
     let advertised = api.get("/api").await.unwrap_or_default();
     advertised["serverAddressByClientCIDRs"][0]["serverAddress"].as_str().unwrap_or(api.host()).to_owned()
 }

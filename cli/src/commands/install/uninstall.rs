@@ -78,6 +78,9 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     for data in &data {
         data.kill_pods()?;
         data.unmount()?;
+        if let Some(ip) = skiff_network::virtual_ip::held(&data.dir) {
+            skiff_network::virtual_ip::release(ip).context("removing the virtual IP")?;
+        }
     }
     let ranges: Vec<_> = data.iter().flat_map(Data::ranges).collect();
     skiff_network::remove_node(&ranges, &container::network_ranges()).context("removing the pod network")?;

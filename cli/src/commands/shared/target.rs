@@ -29,7 +29,13 @@ impl KubeconfigArgs {
     /// As in kubectl, an empty value counts as unset.
     pub fn source(&self) -> ConfigSource {
         let context = self.context.clone().filter(|name| !name.is_empty());
-        ConfigSource { file: self.kubeconfig.clone(), fallback: configured_kubeconfig(), context, no_plugins: false }
+        ConfigSource {
+            file: self.kubeconfig.clone(),
+            fallback: configured_kubeconfig(),
+            context,
+            no_plugins: false,
+            failover: true,
+        }
     }
 
     /// Returns `--kubeconfig` and `--context` for a child process.

@@ -87,6 +87,13 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
         return Ok(None);
     }
     let added: BTreeSet<_> = ips.difference(&old_ips).copied().collect();
+    let virtual_ip = *admission.chain.context.config.virtual_ip.borrow();
+    if let Some(ip) = virtual_ip.filter(|ip| added.contains(ip)) {
+        return Ok(Some(format!(
+            "externalIP {ip} is the cluster's virtual IP; use type LoadBalancer to get a port on it"
+        )));
+    }
+
     let mut pooled: BTreeSet<_> =
         admission.chain.context.config.balancer_pool.iter().filter(|ip| added.contains(ip)).collect();
     let all = admission.chain.context.scan(&keys::prefix_of("", "services")).await?;

@@ -43,6 +43,7 @@ pub async fn run(client: Client) -> TaskResult {
     let state = client.state.clone();
     let mut leadership = state.store.store().leadership();
     let (mut services, mut definitions) = (state.aggregator.services.changes(), state.definitions.changes());
+    let mut virtual_ip = state.config.virtual_ip.clone();
     let (mut probers, mut backoff) = (Probers::default(), BACKOFF_MIN);
     loop {
         let leading = leadership.borrow_and_update().clone();
@@ -63,6 +64,7 @@ pub async fn run(client: Client) -> TaskResult {
             changed = leadership.changed() => changed?,
             Ok(()) = services.changed() => {}
             Ok(()) = definitions.changed() => {}
+            Ok(()) = virtual_ip.changed() => {}
             () = tokio::time::sleep(wait) => {}
         }
     }

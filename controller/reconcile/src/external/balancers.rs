@@ -4,7 +4,7 @@
 //! Balancer".
 
 use super::ports::{grants, has_its_ports, ingress_points, is_node_load_balancer, ports};
-use super::{addresses, external_ips, gateway, is_local, nodes_with_pods, pools, serving_nodes};
+use super::{addresses, external_ips, gateway, is_local, nodes_with_pods, pools, serving_nodes, with_virtual_ip};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service};
@@ -79,9 +79,12 @@ impl Controller for LoadBalancers {
             return plan;
         }
         let nodes = serving_nodes(c);
+        let all_addresses = with_virtual_ip(c, nodes.iter().cloned());
         for (key, service, granted) in grants(c.view, gateway::ports(c.view)).services {
+            // The holder of the virtual IP may have none of the Service's pods.
+            let nodes = if is_local(service) { &nodes } else { &all_addresses };
             let wanted = match granted {
-                Ok(()) => match places(c.view, key, service, &nodes) {
+                Ok(()) => match places(c.view, key, service, nodes) {
                     // The status records port ownership, so a brief lack of eligible nodes must not clear it.
                     none if none.is_empty() => previous_ingress_points(c.view, service),
                     places => places,

@@ -2,7 +2,7 @@
 
 use super::gateway::{Fault, GROUP, Gateway, Listener, Verdict, fault};
 use super::gateway_conditions::{conditions, new_condition, verdict_condition};
-use super::{condition, serving_nodes};
+use super::{condition, serving_nodes, with_virtual_ip};
 use crate::action::Context;
 use skiff_api::ingress;
 use skiff_api::meta::{list_at, str_at};
@@ -23,7 +23,7 @@ type Nodes = [(IpAddr, Report)];
 /// never reaches the proxy.
 pub fn reports(c: &Context<'_>) -> Vec<(IpAddr, Report)> {
     let serving = serving_nodes(c).into_iter().filter(|(_, node)| !ingress::ports(node).is_empty());
-    let reports = serving.filter_map(|(address, node)| {
+    let reports = with_virtual_ip(c, serving).into_iter().filter_map(|(address, node)| {
         let mut report = Report::read(condition(node, ingress::READY)?.message.as_deref()?);
         let pods = c.view.pods_on(node.metadata.name.as_deref()?).filter(|(_, pod)| !pod.is_finished());
         for taken in pods.flat_map(|(_, pod)| host_ports(pod)) {

@@ -3,7 +3,7 @@
 
 use super::ingress_problems::{self, EVENTS_MAX, Problem, backends, missing_class};
 use super::ports::{PortConflict, grants};
-use super::{addresses, claims, is_true, serving_nodes};
+use super::{addresses, claims, is_true, serving_nodes, with_virtual_ip};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus};
@@ -75,7 +75,7 @@ impl Controller for Ingresses {
         let nodes = serving_nodes(c)
             .into_iter()
             .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));
-        let wanted: Vec<_> = nodes.map(|(address, _)| address).collect();
+        let wanted: Vec<_> = with_virtual_ip(c, nodes).into_iter().map(|(address, _)| address).collect();
         plan.actions.extend(problems(c.view, key, ingress, &taken).into_iter().filter_map(event));
         if status_addresses(ingress) != wanted {
             let place = |ip| IngressLoadBalancerIngress { ip: Some(ip), ..IngressLoadBalancerIngress::default() };

@@ -28,6 +28,7 @@ mod unserved;
 use crate::action::Context;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Service};
 use skiff_api::ingress;
+use skiff_types::node_labels::CONTROL_PLANE;
 use skiff_view::{Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,6 +60,21 @@ fn serving_nodes<'c>(c: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
         open.flat_map(|(_, node)| addresses(node).into_iter().map(move |address| (address, node))).collect();
     found.sort_by(|(a, _), (b, _)| a.cmp(b));
     found
+}
+
+/// Puts the virtual IP first, if one of `nodes` is a server's and can therefore hold it.
+fn with_virtual_ip<'n>(
+    c: &Context<'_>,
+    nodes: impl Iterator<Item = (String, &'n Arc<Node>)>,
+) -> Vec<(String, &'n Arc<Node>)> {
+    let mut nodes: Vec<_> = nodes.collect();
+    let is_server = |node: &Node| node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(CONTROL_PLANE));
+    if let Some(ip) = c.settings.virtual_ip
+        && let Some(&(_, server)) = nodes.iter().find(|(_, node)| is_server(node))
+    {
+        nodes.insert(0, (ip.to_string(), server));
+    }
+    nodes
 }
 
 /// The node's first internal address of each IP family.

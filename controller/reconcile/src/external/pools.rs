@@ -23,6 +23,7 @@ pub(super) fn plan(c: &Context<'_>, plan: &mut Plan) {
     }
     services.sort_by_key(|(key, service)| (service.metadata.creation_timestamp.as_ref().map(|at| at.0), *key));
     let mut free: BTreeSet<IpAddr> = c.settings.balancer_pool.iter().copied().collect();
+    free.retain(|ip| Some(*ip) != c.settings.virtual_ip);
     let kept: Vec<_> = services.iter().map(|(_, service)| retain_addresses(service, &mut free)).collect();
     // Node addresses are excluded only now, so a node cannot take an address from a Service by claiming it.
     for ip in c.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {

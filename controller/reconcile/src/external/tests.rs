@@ -362,3 +362,16 @@ fn external_ip_of_a_foreign_load_balancer_gets_an_event() {
         assert_eq!(plan.contains("AddressTaken"), expect, "{plan}");
     }
 }
+
+#[test]
+fn the_virtual_ip_comes_first_while_a_servers_node_serves() {
+    let server = json!({"metadata": {"labels": {skiff_types::node_labels::CONTROL_PLANE: ""}}});
+    for (what, rest, expect) in [
+        ("a server's node", server, &["192.0.2.200", "192.0.2.1"][..]),
+        ("servers without agents", json!({}), &["192.0.2.1"]),
+    ] {
+        let mut world = World::of([node(1, rest), service("a", 0, 8000, &[])]);
+        world.settings.virtual_ip = Some([192, 0, 2, 200].into());
+        check(what, &world, &LoadBalancers, "ports", &[&given("a", expect, 8000)]);
+    }
+}

@@ -75,6 +75,7 @@ fn planned(view: &View, uid: &str) -> Plan {
         stateful_failover: Default::default(),
         event_ttl_seconds: 0,
         balancer_pool: Vec::new(),
+        virtual_ip: None,
         pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
     };
     let context = Context {

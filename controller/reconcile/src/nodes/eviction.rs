@@ -146,6 +146,7 @@ mod tests {
             stateful_failover: Default::default(),
             event_ttl_seconds: 3600,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         };
         let context = Context {
@@ -230,6 +231,7 @@ mod tests {
             stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
         };
         let check = |conditions: Value, expect: bool| {
@@ -273,6 +275,7 @@ mod tests {
             stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
         };
         let context = Context {

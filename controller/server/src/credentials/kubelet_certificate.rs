@@ -18,6 +18,7 @@ pub fn subject(shared: &ServerState, node: &str, is_own: bool, addresses: &[Stri
     let servers = shared.store.members().into_iter().filter(|member| !is_own || member.id != shared.store.id());
     let mut hosts: Vec<String> = servers.flat_map(|member| [member.name, member.client_addr]).collect();
     hosts.extend(options.tls_san.iter().chain(&options.registry_names).cloned());
+    hosts.extend(shared.virtual_ip.get().map(|ip| ip.to_string()));
     if is_own {
         hosts.retain(|host| ![options.name.clone(), options.advertise.to_string()].contains(&without_port(host)));
     }

@@ -8,6 +8,8 @@ use crate::state::write_admin_kubeconfig;
 use anyhow::Context as _;
 use skiff_daemon::clock::ClockSteps;
 use skiff_daemon::tasks::{self, TaskResult};
+use skiff_identity::Subject;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +43,17 @@ fn renew_with_kubeconfig(server: &ServerState) -> anyhow::Result<()> {
 /// The caller must hold the [lock](super::ca::ClusterCa::lock). The store's certificate is replaced first,
 /// because the API's determines whether renewal is due.
 pub fn renew(shared: &ServerState) -> anyhow::Result<()> {
-    let pair = shared.authority.ca().issue_for(&shared.subject, &shared.own.pair().key)?;
+    with_virtual_ip(shared, shared.virtual_ip.get())
+}
+
+/// Like [`renew`], for a virtual IP that is about to apply.
+pub fn with_virtual_ip(shared: &ServerState, virtual_ip: Option<IpAddr>) -> anyhow::Result<()> {
+    let mut subject = shared.subject.clone();
+    if let Subject::Server { addresses, .. } = &mut subject {
+        addresses.extend(virtual_ip);
+    }
+
+    let pair = shared.authority.ca().issue_for(&subject, &shared.own.pair().key)?;
     shared.peer_tls.replace(&crate::state::peer_pem(&shared.authority.bundle(), pair.clone()))?;
     Ok(shared.own.replace(pair)?)
 }

@@ -10,6 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 fn aliases(shared: &ServerState) -> Vec<String> {
     let (options, port) = (&shared.options, shared.options.listen.port());
     let mut names = shared.servers();
+    names.extend(shared.virtual_ip.get().map(|ip| SocketAddr::new(ip, port).to_string()));
     names.extend(options.registry_names.iter().cloned());
     names.extend(options.tls_san.iter().map(|name| format!("{name}:{port}")));
     names.extend([format!("localhost:{port}"), SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()]);

@@ -40,7 +40,8 @@ pub async fn list(shared: &ServerState) -> pb::MemberList {
 
 pub fn progress(shared: &ServerState) -> pb::Progress {
     let version = skiff_daemon::process::version().into();
-    pb::Progress { version, applied_index: shared.store.status().applied_index }
+    let virtual_ip = Some(shared.virtual_ip.own.borrow().clone());
+    pb::Progress { version, virtual_ip, applied_index: shared.store.status().applied_index }
 }
 
 /// Whether a server responds to a request at all. Every version serves this one from memory, if only to deny it.

@@ -363,6 +363,7 @@ mod tests {
             stateful_failover: Default::default(),
             event_ttl_seconds: 60,
             balancer_pool: Vec::new(),
+            virtual_ip: None,
             pod_ranges,
         };
         let (term, liveness) = (api.store().leadership().borrow().term, tokio::sync::watch::channel(Arc::default()).1);

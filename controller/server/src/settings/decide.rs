@@ -3,7 +3,7 @@
 //! A flag that differs from the record is either the operator's change or a leftover from before a change on another
 //! server. The flags of the server's previous start distinguish the two.
 
-use super::table::{Flags, SETTINGS, Setting, Syntax, Values};
+use super::table::{Flags, SETTINGS, Setting, Syntax, VIRTUAL_IP, Values};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -104,7 +104,7 @@ pub fn differences(record: &Record, running: &Values, flags: &Flags) -> Vec<Stri
         let cluster = flags.describe(setting, values);
         let given = setting.of(&flags.given);
 
-        if !flags.is_same(setting, setting.of(running), setting.of(&wanted)) {
+        if setting.flag != VIRTUAL_IP && !flags.is_same(setting, setting.of(running), setting.of(&wanted)) {
             Some(format!("the cluster now has {cluster}: restart this server to apply it"))
         } else if flags.is_same(setting, given, values) {
             None

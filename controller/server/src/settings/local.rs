@@ -1,7 +1,7 @@
 //! A server's copy of the cluster's settings, with which it starts before the store has a quorum.
 
 use super::decide::{self, Record};
-use super::table::{Flags, Values};
+use super::table::{Flags, VIRTUAL_IP, Values};
 use crate::files::ServerFiles;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,11 @@ impl LocalCopy {
 
     pub fn write(&self, files: &ServerFiles) -> anyhow::Result<()> {
         files.write_secret(FILE, &skiff_json::to_string(self)?)
+    }
+
+    /// Returns the stored virtual IP. A changed flag counts only once it is checked and stored.
+    pub fn virtual_ip(&self) -> Option<std::net::IpAddr> {
+        self.record.get(VIRTUAL_IP)?.values.first()?.parse().ok()
     }
 
     /// Returns the values with which a server with these flags starts.

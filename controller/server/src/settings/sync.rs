@@ -3,8 +3,8 @@
 use super::decide::{self, Record};
 use super::in_use;
 use super::local::LocalCopy;
-use super::table::{SETTINGS, Values};
-use crate::ServerState;
+use super::table::{SETTINGS, VIRTUAL_IP, Values};
+use crate::{ServerState, virtual_ip};
 use anyhow::Context as _;
 use axum::response::{IntoResponse as _, Response};
 use skiff_api::status::Status;
@@ -66,6 +66,7 @@ async fn synchronize(shared: &ServerState) -> anyhow::Result<LocalCopy> {
     // Ranges that were adopted from an older server are not in the store until that server is upgraded.
     copy.record.extend(record);
     copy.given.clone_from(&flags.given);
+    virtual_ip::setting::apply(shared, copy.virtual_ip())?;
     if before.as_ref() != Some(&copy) {
         copy.write(&shared.files)?;
     }
@@ -100,6 +101,15 @@ async fn check_changes(
             anyhow::bail!(Rejected(format!(
                 "the cluster has {cluster}, which a joining server cannot change: omit the flag"
             )));
+        }
+
+        if setting.flag == VIRTUAL_IP
+            && (is_edited || before.is_none())
+            && flags.given.contains_key(VIRTUAL_IP)
+            && !flags.is_same(setting, known.unwrap_or_default(), &new.values)
+        {
+            let checked = virtual_ip::setting::check_new(&shared.options, Some(shared), new.values.concat().parse()?);
+            checked.await.map_err(|error| anyhow::anyhow!(Rejected(error.to_string())))?;
         }
 
         let known = known.or(before.filter(|_| is_edited).map(|before| setting.of(&before.given)));

@@ -10,6 +10,8 @@ pub type Values = BTreeMap<String, Vec<String>>;
 
 pub const CLUSTER_CIDR: &str = "cluster-cidr";
 pub const SERVICE_CIDR: &str = "service-cidr";
+/// The only setting that running servers apply.
+pub const VIRTUAL_IP: &str = "virtual-ip";
 
 /// The syntax of a value, which decides whether two spellings are equal.
 #[derive(Clone, Copy, PartialEq)]
@@ -20,6 +22,7 @@ pub enum Syntax {
     /// Comma-separated CIDRs, in order.
     Ranges,
     Duration,
+    Address,
     /// The path of a local file, which cannot be adopted. Servers agree if all or none of them have the flag.
     File,
 }
@@ -47,6 +50,7 @@ pub const SETTINGS: &[Setting] = &[
     sticky("node-cidr-mask-size-ipv6", Syntax::Text),
     sticky("encrypt-resources", Syntax::Set),
     setting("load-balancer-pool", Syntax::Set),
+    setting(VIRTUAL_IP, Syntax::Address),
     setting("registry-name", Syntax::Set),
     setting("eviction-grace-ms", Syntax::Text),
     setting("node-monitor-grace-period", Syntax::Duration),
@@ -98,8 +102,10 @@ impl Flags {
         let set = |values: &[String]| values.iter().filter(|value| !value.is_empty()).cloned().collect::<BTreeSet<_>>();
         let ranges = |values: &[String]| Cidr::list(&values.concat()).ok();
         let duration = |values: &[String]| skiff_types::duration::parse_or_seconds(&values.concat()).ok();
+        let address = |values: &[String]| values.concat().parse::<std::net::IpAddr>().ok();
 
         match setting.syntax {
+            Syntax::Address => address(left) == address(right),
             Syntax::File => left.is_empty() == right.is_empty(),
             Syntax::Set => set(left) == set(right),
             Syntax::Ranges if ranges(left).is_some() => ranges(left) == ranges(right),

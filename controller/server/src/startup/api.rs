@@ -8,7 +8,7 @@ use crate::nodes::api::NodeClients;
 use crate::nodes::streams::AgentConnector;
 use crate::nodes::{fencing, grpc_auth, welcome};
 use crate::scheduling::placer;
-use crate::{ServerState, admin, backup, encryption, images, timeline};
+use crate::{ServerState, admin, backup, encryption, images, timeline, virtual_ip};
 use skiff_apiserver::{
     ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, SkiffPaths,
     TokenSigner, UsageSource,
@@ -26,7 +26,12 @@ const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer> {
     let server = tasks.context();
     let mut config = api_config(server)?;
-    config.extra_services = vec![images::registry(tasks), admin::service(server), timeline::service(server)];
+    config.extra_services = vec![
+        images::registry(tasks),
+        admin::service(server),
+        timeline::service(server),
+        virtual_ip::api::service(server),
+    ];
     add_callbacks(&mut config, server);
 
     let api = ApiServer::new(config, server.objects.clone(), Arc::new(AgentConnector::new(server.calls.clone())))?;
@@ -66,6 +71,7 @@ fn api_config(server: &ServerState) -> anyhow::Result<ApiConfig> {
     config.service_cidr = server.ranges.services[0];
     config.second_service_cidr = server.ranges.services.get(1).copied();
     config.balancer_pool = options.balancer_pool.clone();
+    config.virtual_ip = server.virtual_ip.address.subscribe();
     config.anonymous = options.anonymous;
     config.verb_labels = options.verb_labels;
     config.ca_pem = server.authority.bundle();

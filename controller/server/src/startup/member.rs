@@ -69,6 +69,7 @@ pub(super) async fn start(
         view,
         changes,
         peer_tls,
+        virtual_ip: Default::default(),
         is_ready: Default::default(),
         api: Default::default(),
         calls: Default::default(),

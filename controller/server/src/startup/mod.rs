@@ -10,9 +10,10 @@ pub mod tasks;
 use crate::backup::restored;
 use crate::membership::{identity, join, join_check};
 use crate::nodes::embedded_agent;
+use crate::settings::local::LocalCopy;
 use crate::settings::ranges::ClusterCidrs;
 use crate::state::write_admin_kubeconfig;
-use crate::{Options, ServerFiles, ServerState, settings};
+use crate::{Options, ServerFiles, ServerState, settings, virtual_ip};
 use anyhow::Context as _;
 use skiff_apiserver::ApiServer;
 use skiff_daemon::tasks::Tasks;
@@ -33,10 +34,15 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     restored::check_flags(&options)?;
 
     let files = ServerFiles::new(options.data_dir.clone())?;
+    if let Some(ip) = options.virtual_ip.filter(|_| options.join.is_none() && !files.has_cluster()) {
+        virtual_ip::setting::check_new(&options, None, ip).await?;
+    }
+
     let listener = listen(options.listen, "the API (is another server running there?)")?;
     let peer_listener = listen(SocketAddr::new(options.listen.ip(), options.peer_port), "the other servers")?;
     let server = Arc::new(member::start(&options, files, peer_listener, ranges).await?);
     firewall::open(&server)?;
+    virtual_ip::setting::apply(&server, LocalCopy::read(&options.data_dir)?.and_then(|copy| copy.virtual_ip()))?;
 
     // The tasks stop with the store. The listener stays open for longer, for the last responses.
     let background = Tasks::until(server.store.stop_token(), server.clone());
@@ -54,6 +60,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         () = server.recovery.notified() => true,
     };
 
+    virtual_ip::holder::hand_over(&server).await;
     drop(server.exit.write().await);
     server.store.stop().await;
     background.shutdown().await;

@@ -5,7 +5,9 @@ use crate::credentials::{ca, csr_signer, renew, revoked, token_keys};
 use crate::membership::{join, promotion};
 use crate::nodes::{embedded_agent, liveness, tunnel, welcome};
 use crate::state::Leader;
-use crate::{ServerState, acme, backup, encryption, images, manifests, scheduling, settings, timeline, volumes};
+use crate::{
+    ServerState, acme, backup, encryption, images, manifests, scheduling, settings, timeline, virtual_ip, volumes,
+};
 use skiff_apiserver::ApiServer;
 use skiff_daemon::clock::when_trusted;
 use skiff_daemon::tasks::{TaskResult, Tasks};
@@ -26,6 +28,9 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("certificate", renew::run);
     tasks.spawn("ca", ca::follow);
     tasks.spawn("revocations", revoked::watch_revocations);
+
+    tasks.spawn("virtual-ip", virtual_ip::holder::run);
+    tasks.spawn("virtual-ip-peers", virtual_ip::peers::run);
 
     tasks.spawn("fleet", publish_node_state);
     tasks.spawn("welcome", welcome::publish_changes);
@@ -76,6 +81,7 @@ async fn lead(server: Arc<ServerState>, api: ApiServer) -> TaskResult {
         reached: Arc::new(server.publisher.reached(server.view.clone(), server.heartbeats.clone())),
         settings: controller_settings(&server),
         bundles: server.authority.bundles(),
+        virtual_ip: server.virtual_ip.address.subscribe(),
     };
 
     leadership::run(candidate, |tasks, liveness| {
@@ -93,6 +99,7 @@ fn controller_settings(server: &ServerState) -> Settings {
         stateful_failover: server.options.stateful_failover,
         event_ttl_seconds: 3600,
         balancer_pool: server.options.balancer_pool.clone(),
+        virtual_ip: server.virtual_ip.get(),
         pod_ranges: server.ranges.pods.clone(),
     }
 }

@@ -73,7 +73,7 @@ impl Server {
     /// Opens a TCP connection, through the proxy if there is one.
     pub async fn dial(&self) -> io::Result<TcpStream> {
         let tcp = match &self.proxy {
-            None => TcpStream::connect(&self.host).await?,
+            None => crate::dial::tcp(&self.host).await?,
             Some(proxy) => self
                 .tunnel(proxy)
                 .await

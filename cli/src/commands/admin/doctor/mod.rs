@@ -5,6 +5,7 @@ mod bundle;
 mod from_pods;
 pub(crate) mod preflight;
 pub(crate) mod report;
+mod virtual_ip;
 
 use crate::commands::backup::BackupHealth;
 use crate::commands::service::settings::DEFAULT_DATA_DIR;
@@ -120,6 +121,10 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
     }
     if let Some(summary) = from_pods::run(api, &reachable, report).await {
         report.passed.push(summary);
+    }
+    match debug::within(API_TIMEOUT, api.addresses()).await {
+        Ok(addresses) => virtual_ip::check(addresses, report),
+        Err(error) => report.untested.push(format!("the virtual IP: {error:#}")),
     }
     match debug::within(API_TIMEOUT, crate::commands::backup::health(api)).await {
         Ok(Some(BackupHealth { problem: Some(problem), .. })) => report.faults.push(problem),

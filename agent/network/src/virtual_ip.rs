@@ -1,0 +1,87 @@
+//! Assigns the cluster's virtual IP to this machine. The servers decide which machine that is.
+//!
+//! The address expires unless it is renewed, and the kernel does not choose it as a source address. These functions
+//! keep no state, because the server and the data plane process both use them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use skiff_netlink::Cidr;
+use skiff_netlink::route::{Address, Mac, Rt};
+
+use crate::{announce, neighbours};
+
+/// The file of a data directory in which the server records the address.
+pub const RECORD: &str = "server/virtual-ip";
+const LIFETIME_S: u32 = 3;
+
+/// Returns the virtual IP that the server with this data directory last knew.
+pub fn recorded(data_dir: &Path) -> Option<IpAddr> {
+    std::fs::read_to_string(data_dir.join(RECORD)).ok()?.parse().ok()
+}
+
+/// Whether an address has the form in which [`renew`] assigns one. IPv6 ignores the scope.
+fn is_virtual(address: &Address) -> bool {
+    address.prefix == Cidr::host(address.ip).prefix() && (address.ip.is_ipv6() || address.scope == libc::RT_SCOPE_HOST)
+}
+
+/// Returns the device whose subnet has `ip`.
+fn device(rt: &mut Rt, ip: IpAddr) -> Result<u32> {
+    let mut own = rt.addresses()?;
+    own.retain(|address| address.ip != ip || !is_virtual(address));
+    ensure!(own.iter().all(|address| address.ip != ip), "it is already in use by this machine");
+
+    let mut subnets: Vec<_> = own.iter().map(|own| (Cidr::around(own.ip, own.prefix), own.index)).collect();
+    subnets.retain(|(subnet, _)| subnet.contains(ip));
+    if subnets.is_empty() && ip.is_ipv6() {
+        // DHCPv6 assigns single addresses, and only a route shows the subnet.
+        let direct = rt.routes()?.into_iter().filter(|route| route.via.is_none() && route.kind == libc::RTN_UNICAST);
+        let matching = direct.filter(|route| route.to.prefix() == 64 && route.to.contains(ip));
+        subnets.extend(matching.filter_map(|route| Some((route.to, route.device?))));
+    }
+
+    let narrowest = subnets.into_iter().max_by_key(|(subnet, _)| subnet.prefix());
+    let (subnet, device) = narrowest.context("it is outside the subnets of this machine")?;
+    let is_reserved = ip == subnet.base() || (ip.is_ipv4() && ip == subnet.last());
+    ensure!(!is_reserved, "it is the network or broadcast address of {subnet}");
+    Ok(device)
+}
+
+/// Whether this machine has the address now.
+///
+/// # Errors
+/// This machine cannot hold it.
+pub fn is_assigned(ip: IpAddr) -> Result<bool> {
+    let mut rt = Rt::open()?;
+    device(&mut rt, ip)?;
+    Ok(rt.addresses()?.iter().any(|address| address.ip == ip))
+}
+
+/// Returns the other machines that have `target` on the segment of the virtual IP `ip`. Blocks for a tenth of a second.
+pub fn owners(ip: IpAddr, target: IpAddr) -> Result<BTreeSet<Mac>> {
+    neighbours::owners(device(&mut Rt::open()?, ip)?, target).with_context(|| format!("probing {target}"))
+}
+
+/// Assigns the address for three seconds, and announces it.
+pub fn renew(ip: IpAddr) -> Result<()> {
+    let mut rt = Rt::open()?;
+    let device = device(&mut rt, ip)?;
+    rt.add_expiring_address(Address::host(device, ip, libc::RT_SCOPE_HOST), LIFETIME_S)?;
+    announce::send(device, ip)
+}
+
+/// Removes the address, if this machine has it as a virtual IP.
+pub fn release(ip: IpAddr) -> Result<()> {
+    let mut rt = Rt::open()?;
+    for address in rt.addresses()?.into_iter().filter(|address| address.ip == ip && is_virtual(address)) {
+        rt.delete_address(address)?;
+    }
+    Ok(())
+}
+
+/// Returns the [`recorded`] address if this machine has it now.
+pub fn held(data_dir: &Path) -> Option<IpAddr> {
+    recorded(data_dir).filter(|ip| is_assigned(*ip).is_ok_and(|is_assigned| is_assigned))
+}

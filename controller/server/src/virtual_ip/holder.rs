@@ -1,0 +1,221 @@
+//! Takes, renews and releases the virtual IP on this machine, and publishes this server's claim.
+
+use super::claims::{CLAIM_TIMEOUT, Claims, INTERVAL};
+use super::elect::{self, Step};
+use super::setting::{check_listener, ensure_unused, owners};
+use crate::ServerState;
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use skiff_api::ingress;
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_proto::fleet::VirtualIpClaim;
+use skiff_runtime::durable;
+use skiff_view::Key;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// A move resets connections, so the holder may be less healthy for this long, as during an election.
+const PREEMPT_AFTER: Duration = Duration::from_secs(2);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than the address lasts on a former holder.
+const REPORT_DUPLICATE_AFTER: Duration = Duration::from_secs(8);
+
+pub async fn run(server: Arc<ServerState>) -> TaskResult {
+    let mut addresses = server.virtual_ip.address.subscribe();
+    loop {
+        let address = *addresses.borrow_and_update();
+        server.virtual_ip.own.send_replace(VirtualIpClaim::default());
+        tasks::report(record(&server, address).context("recording the virtual IP"));
+
+        let Some(ip) = address else {
+            addresses.changed().await?;
+            continue;
+        };
+        let mut candidate = Candidate::new(&server, ip);
+        while !addresses.has_changed()? {
+            candidate.round().await;
+        }
+    }
+}
+
+/// Records the address for the data plane process, and releases the one that was recorded before.
+fn record(server: &ServerState, address: Option<IpAddr>) -> anyhow::Result<()> {
+    let host = server.options.host.virtual_ip;
+    let path = server.options.data_dir.join(host.record);
+    let before = durable::read(&path)?.and_then(|text| text.parse().ok());
+    if before == address {
+        return Ok(());
+    }
+
+    durable::remove(&path)?;
+    before.map_or(Ok(()), host.release)?;
+    Ok(address.map_or(Ok(()), |ip| durable::write(&path, ip.to_string().as_bytes()))?)
+}
+
+/// Waits until another server has taken the address. If none can, the data plane process keeps it for the sites.
+pub async fn hand_over(server: &ServerState) {
+    let state = &server.virtual_ip;
+    let Some(ip) = state.get() else { return };
+    state.is_stopping.store(true, Ordering::Relaxed);
+
+    // The others no longer poll a removed server, and would regard its machine as foreign.
+    let has_failed = server.store.failure().borrow().is_some();
+    if has_failed && server.store.members().iter().any(|member| member.id != server.store.id()) {
+        if let Err(error) = record(server, None) {
+            tracing::warn!("cannot release the virtual IP {ip}: {error:#}");
+        }
+        return;
+    }
+
+    let started = Instant::now();
+    let is_pending = || state.own.borrow().holds && state.others(ip).values().any(|claim| claim.rank > 0);
+    while is_pending() && started.elapsed() < HAND_OVER_TIMEOUT {
+        sleep(INTERVAL / 4).await;
+    }
+}
+
+/// This server's part in the election for one address.
+struct Candidate<'a> {
+    server: &'a ServerState,
+    ip: IpAddr,
+    /// Since when this process has run without a pause. At first, a missing claim means nothing.
+    awake_since: Instant,
+    renew_at: Instant,
+    healthier_since: Option<Instant>,
+    duplicate_since: Option<Instant>,
+    /// The machines whose use of the address is a fault.
+    conflicts: BTreeSet<[u8; 6]>,
+}
+
+impl<'a> Candidate<'a> {
+    fn new(server: &'a ServerState, ip: IpAddr) -> Self {
+        Candidate {
+            server,
+            ip,
+            awake_since: Instant::now(),
+            renew_at: Instant::now(),
+            healthier_since: None,
+            duplicate_since: None,
+            conflicts: BTreeSet::new(),
+        }
+    }
+
+    async fn round(&mut self) {
+        let started = Instant::now();
+        let mut claim = VirtualIpClaim { address: self.ip.to_string(), ..Default::default() };
+
+        let result = self.reconcile(&mut claim).await;
+        if result.is_err() {
+            claim.rank = 0;
+        }
+        let result = result.and_then(|()| ensure_unused(&self.conflicts));
+        claim.problem = result.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
+        tasks::report(result.with_context(|| format!("the virtual IP {}", self.ip)));
+
+        let holds = claim.holds;
+        if self.server.virtual_ip.own.send_replace(claim).holds != holds {
+            tracing::info!("this server {} the virtual IP {}", if holds { "holds" } else { "has released" }, self.ip);
+        }
+
+        sleep(INTERVAL).await;
+        if started.elapsed() > CLAIM_TIMEOUT + INTERVAL {
+            self.awake_since = Instant::now();
+        }
+    }
+
+    async fn reconcile(&mut self, claim: &mut VirtualIpClaim) -> anyhow::Result<()> {
+        let server = self.server;
+        let host = server.options.host.virtual_ip;
+        let others = server.virtual_ip.others(self.ip);
+        claim.sees_holder = others.values().any(|other| other.holds);
+        claim.holds = (host.is_assigned)(self.ip)?;
+
+        let listens = check_listener(&server.options, self.ip);
+        if listens.is_ok() && !server.virtual_ip.is_stopping.load(Ordering::Relaxed) {
+            claim.rank = elect::rank(serves_sites(server), has_quorum(server));
+        }
+
+        let should_hold = self.should_hold(claim, &others).await?;
+        if should_hold && (!claim.holds || Instant::now() >= self.renew_at) {
+            (host.renew)(self.ip)?;
+            // A rival's announcements may come after this one, so the next round repeats it.
+            self.renew_at = Instant::now() + if claim.sees_holder { INTERVAL } else { RENEW_INTERVAL };
+        } else if claim.holds && !should_hold {
+            (host.release)(self.ip)?;
+        }
+        claim.holds = should_hold;
+        listens
+    }
+
+    async fn should_hold(&mut self, claim: &VirtualIpClaim, others: &Claims) -> anyhow::Result<bool> {
+        let step = elect::decide(self.server.store.id(), claim, others);
+        self.healthier_since = since(self.healthier_since, step == Step::Preempt);
+        if step != Step::Keep {
+            self.duplicate_since = None;
+            self.conflicts.clear();
+        }
+
+        Ok(match step {
+            Step::StandBy => false,
+            Step::Keep => claim.sees_holder || Instant::now() < self.renew_at || self.may_keep().await?,
+            Step::TakeOver => true,
+            Step::Preempt => self.healthier_since.is_some_and(|since| since.elapsed() > PREEMPT_AFTER),
+            Step::TakeVacant => self.awake_since.elapsed() > CLAIM_TIMEOUT && self.may_take().await?,
+        })
+    }
+
+    /// A holder without a quorum yields to any other machine that has the address.
+    async fn may_keep(&mut self) -> anyhow::Result<bool> {
+        let duplicates = owners(&self.server.options, self.ip, self.ip).await?;
+        let may_keep = duplicates.is_empty() || has_quorum(self.server);
+
+        self.duplicate_since = since(self.duplicate_since, !duplicates.is_empty());
+        let is_lasting = self.duplicate_since.is_some_and(|since| since.elapsed() > REPORT_DUPLICATE_AFTER);
+        self.conflicts = if is_lasting { duplicates } else { BTreeSet::new() };
+        Ok(may_keep)
+    }
+
+    /// The address is never taken from a foreign machine, and only with a quorum from that of a silent server.
+    async fn may_take(&mut self) -> anyhow::Result<bool> {
+        let server = self.server;
+        let current = owners(&server.options, self.ip, self.ip).await?;
+        if current.is_empty() {
+            return Ok(true);
+        }
+
+        let addresses: Vec<SocketAddr> = server.servers().iter().filter_map(|address| address.parse().ok()).collect();
+        let probes: Vec<_> = addresses.iter().map(|address| owners(&server.options, self.ip, address.ip())).collect();
+        let mut foreign = current;
+        for machines in join_all(probes).await {
+            foreign = &foreign - &machines?;
+        }
+
+        self.conflicts = foreign;
+        let has_responded = server.virtual_ip.others(self.ip).values().any(|claim| claim.holds);
+        Ok(self.conflicts.is_empty() && has_quorum(server) && !has_responded)
+    }
+}
+
+/// Tracks since when a condition has been true.
+fn since(before: Option<Instant>, is_true: bool) -> Option<Instant> {
+    is_true.then(|| before.unwrap_or_else(Instant::now))
+}
+
+fn has_quorum(server: &ServerState) -> bool {
+    *server.is_ready.borrow() && server.store.leadership().borrow().leader.is_some()
+}
+
+/// Whether this machine's agent runs, has programmed its Services, and accepts external traffic.
+fn serves_sites(server: &ServerState) -> bool {
+    let name = server.options.name.as_str();
+    let applied = server.heartbeats.least_applied(std::iter::once(name), Instant::now());
+    let view = server.view.read();
+    let node = view.nodes.get(&Key::new("", name));
+    (1..u64::MAX).contains(&applied)
+        && node.is_some_and(|node| ingress::is_open(node) && !ingress::ports(node).is_empty())
+}

@@ -1,0 +1,28 @@
+//! The addresses at which a cluster's API responds, as a server reports them.
+
+use serde::{Deserialize, Serialize};
+
+pub const PATH: &str = "/skiff/addresses";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterAddresses {
+    /// `host:port` of each server.
+    pub servers: Vec<String>,
+    #[serde(rename = "virtualIP")]
+    pub virtual_ip: Option<VirtualIpStatus>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VirtualIpStatus {
+    pub address: String,
+    /// `host:port` of the API on that address.
+    pub api: String,
+    /// The names of the running servers that have the address; normally one.
+    pub holders: Vec<String>,
+    /// The running servers that could hold it, with the holder.
+    pub candidates: Vec<String>,
+    /// Each starts with the name of the server that reports it.
+    pub problems: Vec<String>,
+}
