@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Troubleshooting", &["status", "doctor", "log-level", "timeline", "explain", "drill", "policy"]),
     ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),
     ("Cluster administration", &["upgrade", "member", "drain", "rebalance", "gateway"]),
-    ("Data", &["volume", "backup", "recover", "start-empty"]),
+    ("Data", &["volume", "storage", "backup", "recover", "start-empty"]),
     ("Credentials and keys", &["token", "kubeconfig", "ca", "token-key", "secrets-encrypt"]),
     ("Other", &["store", "completion", "help"]),
 ];

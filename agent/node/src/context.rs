@@ -6,6 +6,7 @@ use crate::options::Options;
 use crate::statics::StaticPods;
 use crate::{pod_range, volumes};
 use anyhow::Context as _;
+use skiff_ceph::NodeStorage;
 use skiff_devices::DeviceManager;
 use skiff_network::{Cidr, Config, Network, Overlay, Peer, Ranges};
 use skiff_proto::fleet::Welcome;
@@ -29,6 +30,7 @@ pub struct Agent {
     pub dataplane: DataPlane,
     pub statics: StaticPods,
     pub mounts: Arc<VolumeManager>,
+    pub storage: Arc<NodeStorage>,
     pub devices: DeviceManager,
     /// The peers that have kernel routes; `None` until the servers have listed them.
     pub routed_peers: watch::Sender<Option<Arc<Vec<Peer>>>>,
@@ -55,11 +57,20 @@ impl Agent {
         let welcome = link.welcome(dir).await?;
         pod_range::switch_to(dir, &welcome.pod_cidr)?;
 
+        let mounts = volumes::open(&options.node, &options.data_dir, &link)?;
+        let storage = NodeStorage::open(dir, &options.node, node_ips[0], mounts.dir.clone())?;
+
         let agent = Agent {
             network: start_network(&options, dir, &node_ips, &welcome).await?,
             dataplane: DataPlane::new(&options, &welcome, &runtime, &link)?,
-            statics: StaticPods::open(&link, &options.node, options.settings.pod_manifest_path.clone()),
-            mounts: volumes::open(&options.node, &options.data_dir, &link)?,
+            statics: StaticPods::open(
+                &link,
+                &options.node,
+                options.settings.pod_manifest_path.clone(),
+                storage.clone(),
+            ),
+            mounts,
+            storage,
             devices: DeviceManager::open(dir.join("devices.json"), skiff_runtime::boot_id()),
             routed_peers: watch::Sender::default(),
             applied_revision: watch::Sender::default(),

@@ -48,6 +48,7 @@ mod requests;
 pub mod settings;
 pub mod shutdown;
 mod statics;
+mod storage;
 mod streams;
 mod tables;
 mod volumes;

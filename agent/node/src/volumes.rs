@@ -20,8 +20,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 struct NodeApi {
     node: String,
     link: Link,
-    /// The channel of the last successful request.
-    cached: Mutex<Option<Channel>>,
+    /// The server and the channel of the last successful request.
+    cached: Mutex<Option<(String, Channel)>>,
 }
 
 /// Opens the volume manager. The default data directory uses the standard kubelet directory; with a custom one,
@@ -47,13 +47,18 @@ impl Cluster for NodeApi {
         body: Value,
     ) -> BoxFuture<'_, Result<(u16, Value), skiff_volumes::ApiFailure>> {
         Box::pin(async move {
-            let (mut cached, mut servers) = (self.cached.lock().await.clone(), self.link.servers().into_iter());
+            // The session's server comes first. A channel to any other may lead to a machine that is off.
+            let servers = self.link.servers();
+            let cached = self.cached.lock().await.clone().filter(|(server, _)| Some(server) == servers.first());
+            let fresh =
+                servers.into_iter().filter_map(|server| self.link.channel(&server).ok().map(|one| (server, one)));
+
             let mut reason = "no server is available".to_owned();
-            while let Some(channel) = cached.take().or_else(|| self.link.channel(&servers.next()?).ok()) {
+            for (server, channel) in cached.into_iter().chain(fresh) {
                 let response = tokio::time::timeout(REQUEST_TIMEOUT, send(channel.clone(), method, &path, &body)).await;
                 match response.context("waiting for a server").flatten() {
                     Ok(response) => {
-                        *self.cached.lock().await = Some(channel);
+                        *self.cached.lock().await = Some((server, channel));
                         return Ok(response);
                     }
                     Err(error) => reason = format!("{error:#}"),

@@ -1,7 +1,7 @@
 //! Starts and stops the agent, and lists its tasks.
 //!
 //! Tasks start in three stages: the connection to the servers, what adopted pods rely on, and the rest. The pod
-//! manager, the volume manager and the data plane process list their own.
+//! manager, the volume manager, replicated storage and the data plane process list their own.
 
 use crate::context::{Agent, open_runtime};
 use crate::kubelet::{self, Kubelet};
@@ -10,7 +10,7 @@ use crate::machine::{self, Machine};
 use crate::options::Options;
 use crate::{
     admin, cni, dead_nodes, devices, diagnostics, dns, encryption, enrol, flags_check, identity, images, node_state,
-    peers, pod_manager, probes, shutdown, streams,
+    peers, pod_manager, probes, shutdown, storage, streams,
 };
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
@@ -99,6 +99,8 @@ fn spawn_node_tasks(tasks: &AgentTasks) {
         tasks.spawn("device-plugins", move |agent| devices::serve(agent, socket.clone()));
     }
     agent.mounts.spawn_tasks(&tasks.with(()));
+    agent.storage.spawn_tasks(&tasks.with(()));
+    tasks.spawn("ceph-lease-notes", storage::note_leases);
 }
 
 fn spawn_pod_tasks(
@@ -110,10 +112,13 @@ fn spawn_pod_tasks(
     let agent = *tasks.context();
     let Agent { options, link, .. } = agent;
     let reports = Arc::new(Mutex::new(reports));
-    let admin = admin::routes(&options.data_dir, pods, agent.dataplane.clone(), link.clone());
+    let admin = admin::routes(&options.data_dir, pods, agent.dataplane.clone(), link.clone(), agent.storage.clone());
     let api = tasks.with(kubelet_api(agent, pods, settings));
 
     tasks.spawn("pod-reports", move |agent| agent.statics.forward_reports(reports.clone()));
+    tasks
+        .with(pods.streams().clone())
+        .spawn("ceph-pod-restarts", move |pods| storage::restart_broken_pods(agent, pods));
     api.spawn("usage", move |kubelet| kubelet::report_usage(kubelet, link));
     api.spawn("streams", move |kubelet| streams::serve(agent, kubelet, admin.clone()));
 
@@ -154,7 +159,8 @@ async fn maintain_firewall(agent: &'static Agent) -> TaskResult {
     }
 
     let servers = move || agent.link.servers().iter().flat_map(|server| server.parse()).collect();
-    agent.network.start_firewall(agent.ports(), servers)?.follow(tasks::report).await
+    let ports = move || [agent.ports().to_vec(), agent.storage.ports()].concat();
+    agent.network.start_firewall(ports, servers)?.follow(tasks::report).await
 }
 
 async fn repair_network(agent: &'static Agent) -> TaskResult {

@@ -26,7 +26,7 @@ mod stats;
 
 pub use cluster::{ApiFailure, Cluster};
 pub use mounts::{VolumeError, VolumeManager};
-pub use paths::{KUBELET_DIR, KubeletDir};
+pub use paths::{KUBELET_DIR, KubeletDir, is_mounted};
 pub use skiff_csi::csi::VolumeUsage;
 pub use slow::log_if_slow;
 pub use spec::{MountSpec, Ownership, Source};

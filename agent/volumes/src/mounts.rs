@@ -21,8 +21,8 @@ use skiff_csi::csi::{
 };
 use skiff_daemon::tasks::{TaskResult, Tasks};
 use skiff_json::{Map, Value, json};
-use skiff_types::meta;
 use skiff_types::read::Decode as _;
+use skiff_types::{meta, replicated};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -171,6 +171,10 @@ impl VolumeManager {
             tracing::debug!(driver = driver.name, "waiting for the attachment, which the driver requires");
             let attachment = self.attachment(volume, ATTACH_TIMEOUT).await?;
             request.publish_context = string_map(&attachment["status"]["attachmentMetadata"]);
+            if driver.name == replicated::DRIVER {
+                let revision = meta::resource_version(&attachment);
+                request.publish_context.insert(replicated::ATTACHMENT_REVISION.into(), revision.into());
+            }
             record.attachment = Some((meta::uid(&attachment).into(), volume.unique_name()));
         }
         let _guard = log_if_slow(OTHER_OPERATION, self.lock_volume(&record)).await;

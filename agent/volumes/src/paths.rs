@@ -62,7 +62,7 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), String> {
 }
 
 /// Whether a path is a mount point. The path itself is not accessed, because a hung file system would block.
-pub(crate) fn is_mounted(path: &Path) -> Result<bool, String> {
+pub fn is_mounted(path: &Path) -> Result<bool, String> {
     let fail = |error| format!("looking for a mount at {}: {error}", path.display());
     let path = match path.parent().unwrap_or(path).canonicalize() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),

@@ -5,7 +5,7 @@
 
 use crate::job::{Call, Request};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_api::meta;
+use skiff_api::{meta, replicated};
 use skiff_csi::convert::{CsiVolume, StringMap};
 use skiff_json::Value;
 use skiff_reconcile::Liveness;
@@ -33,6 +33,10 @@ pub enum Near<'a> {
 impl<'a> CsiState<'a> {
     /// Nodes that run a labelled pod. A node can only create mirror pods, which are excluded, and cannot change labels.
     fn trusted_nodes(&self, driver: &str) -> BTreeSet<String> {
+        if driver == replicated::DRIVER {
+            return self.view.storage_machines();
+        }
+
         let labels = StringMap::from([(LABEL.into(), driver.into())]);
         let pods = self.view.pods_labelled("kube-system", &labels).map(|(_, pod)| pod);
         let pods =

@@ -69,6 +69,11 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
     };
     let is_replica = matches!(kind, "ReplicaSet" | "ReplicationController");
     let is_stateful = kind == "StatefulSet" || has_exclusive_claim(view, pod) || is_recreated(view, pod);
+    let default = match (view.uses_replicated(pod), is_stateful) {
+        (true, _) if !needs_host_data(view, pod) => Failover::Fence,
+        (_, true) => cluster,
+        (_, false) => Failover::Wait,
+    };
     let chosen = match pod.failover.as_deref().and_then(|text| text.parse().ok()) {
         Some(own) => own,
         None if is_replica && !is_stateful && tolerates_forever(pod, "NoSchedule") => {
@@ -76,11 +81,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
         }
         None if is_replica && !is_stateful && needs_host_data(view, pod) => return Policy::Wait(Wait::HostPath),
         None if is_replica && !is_stateful => return Policy::Spare,
-        None => namespace_annotation(view, pod).and_then(|text| text.parse().ok()).unwrap_or(if is_stateful {
-            cluster
-        } else {
-            Failover::Wait
-        }),
+        None => namespace_annotation(view, pod).and_then(|text| text.parse().ok()).unwrap_or(default),
     };
     if let Some(volume) = view.pinning_volume(pod) {
         return Policy::Wait(Wait::LocalVolume(volume.metadata.name.clone().unwrap_or_default()));

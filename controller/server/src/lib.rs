@@ -27,6 +27,7 @@ mod scheduling;
 pub mod settings;
 mod startup;
 mod state;
+mod storage;
 mod timeline;
 mod virtual_ip;
 pub mod volumes;

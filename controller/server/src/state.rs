@@ -55,6 +55,8 @@ pub(crate) struct ServerState {
     /// Set once the API is ready.
     pub api: OnceLock<ApiServer>,
     pub backups: watch::Sender<skiff_backup::ServerStatus>,
+    /// The state of replicated storage, while this server leads.
+    pub storage: watch::Sender<Option<skiff_storage::status::Status>>,
     pub traffic: Arc<skiff_fleet::traffic::Traffic>,
     pub elections: crate::timeline::elections::Elections,
     /// Notified when `skiff recover` asks this server to continue alone.

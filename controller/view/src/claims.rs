@@ -13,8 +13,9 @@ use skiff_api::fencing::{has_one_writer, only_node, runs_once};
 use skiff_api::object::Key;
 use skiff_api::quantity::Quantity;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_types::replicated;
 use skiff_types::volume_moves::{Move, Phase};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The legacy annotation that predates `storageClassName`.
@@ -139,6 +140,23 @@ impl View {
         let claims = pod.claims.iter().map(|claim| Key::new(&pod.identity.key.namespace, &**claim));
         pod.identity.controller().is_some_and(|owner| runs_once(&owner.kind))
             || claims.filter_map(|claim| self.volume_of(&claim)).any(|volume| has_one_writer(volume))
+    }
+
+    /// Whether one of a pod's volumes is of the `replicated` class.
+    pub fn uses_replicated(&self, pod: &Pod) -> bool {
+        pod.claims.iter().any(|claim| self.is_replicated(&Key::new(&pod.identity.key.namespace, &**claim)))
+    }
+
+    /// Whether a claim is bound to a volume of the `replicated` class.
+    pub fn is_replicated(&self, claim: &Key) -> bool {
+        self.volume_of(claim).is_some_and(|volume| replicated::image_of(volume).is_some())
+    }
+
+    /// The nodes that hold copies of replicated volumes. Empty unless that storage is enabled.
+    pub fn storage_machines(&self) -> BTreeSet<String> {
+        let driver = self.csi_drivers.get(&Key::new("", replicated::DRIVER));
+        let listed = driver.and_then(|driver| skiff_api::meta::annotation(&driver.json, replicated::MACHINES));
+        listed.unwrap_or_default().split_terminator(',').map(String::from).collect()
     }
 
     pub fn claim_state(&self, key: &Key) -> ClaimState<'_> {

@@ -81,5 +81,5 @@ pub mod warnings;
 pub mod webhook;
 
 pub use kinds::Kind;
-pub use skiff_types::{base64, expand, fencing, local_volumes, meta, quantity, read, suspicion, taints};
+pub use skiff_types::{base64, expand, fencing, local_volumes, meta, quantity, read, replicated, suspicion, taints};
 pub use status::Status;

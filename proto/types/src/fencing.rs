@@ -23,6 +23,9 @@ pub const SPARE: &str = "spare";
 /// The annotation of a silent Node, which gets no new lease. It is not a condition because a 0.2 server would drop that
 /// with the node's next report, and only the leader may remove it.
 pub const LEASE_WITHHELD: &str = "skiff.dev/lease-withheld";
+/// The value of [`LEASE_WITHHELD`] once replicated storage no longer extends the node's leases either.
+pub const REVOKED: &str = "revoked";
+
 /// The annotation of a pod that must run under a lease. Each request has a new value, so that a stale condition
 /// confirms no later one.
 pub const LEASE: &str = "skiff.dev/lease";
@@ -77,6 +80,11 @@ pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// Whether a Node is marked to get no new lease. Its fenced pods are moved only while it is.
 pub fn is_lease_withheld(node: &Node) -> bool {
     annotation(node, LEASE_WITHHELD).is_some() || is_unreachable(node)
+}
+
+/// Whether a Node is marked as [`REVOKED`]. Its pods with replicated volumes are moved only while it is.
+pub fn is_lease_revoked(node: &Node) -> bool {
+    annotation(node, LEASE_WITHHELD) == Some(REVOKED)
 }
 
 /// Whether a Node is tainted as unreachable.

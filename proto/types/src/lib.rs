@@ -17,6 +17,7 @@ pub mod meta;
 pub mod node_labels;
 pub mod quantity;
 pub mod read;
+pub mod replicated;
 pub mod suspicion;
 pub mod taints;
 pub mod volume_moves;

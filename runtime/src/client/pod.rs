@@ -309,6 +309,13 @@ impl Pod {
         self.send_request(&Request::Lease { deadline_boottime_ms, freeze }, &[]).await?.reply().await.map(drop)
     }
 
+    /// Extends the lease of the pod in `dir`, if it has one. For a process that does not own the runtime.
+    pub async fn extend_lease(dir: &Path, deadline_boottime_ms: u64) -> Result<()> {
+        let id = dir.file_name().unwrap_or_default().to_string_lossy();
+        let request = Request::ExtendLease { deadline_boottime_ms };
+        Connection::request(&id, dir, &request, &[]).await?.reply().await.map(drop)
+    }
+
     /// Lets the containers run without a lease. A helper from before 0.2.0 cannot be given one again.
     pub async fn release_lease(&self) -> Result<()> {
         const A_CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;

@@ -108,6 +108,15 @@ impl Lease {
         sys::check(result as libc::c_long).map(drop)
     }
 
+    /// See [`Request::ExtendLease`](crate::wire::Request::ExtendLease).
+    pub fn extend(&mut self, new_ms: u64) -> io::Result<()> {
+        match self.phase {
+            Phase::Armed { freeze, .. } => self.renew(new_ms, freeze),
+            Phase::Frozen => self.renew(new_ms, true),
+            Phase::Released | Phase::Killed => Ok(()),
+        }
+    }
+
     /// Lets the containers run without a lease, unless they were killed.
     pub fn release(&mut self) {
         if !self.has_killed() && !matches!(std::mem::replace(&mut self.phase, Phase::Released), Phase::Released) {

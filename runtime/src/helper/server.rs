@@ -285,6 +285,11 @@ impl Server {
                 self.may_run()?;
                 (Reply::Done, Vec::new())
             }
+            Request::ExtendLease { deadline_boottime_ms } => {
+                let extended = self.change_lease(|lease| lease.extend(deadline_boottime_ms));
+                extended.map_err(|error| format!("extend the lease: {error}"))?;
+                (Reply::Done, Vec::new())
+            }
             Request::Release => {
                 self.change_lease(Lease::release);
                 (Reply::Done, Vec::new())

@@ -47,7 +47,7 @@ impl Network {
     /// `tcp_ports` (0 for none).
     pub fn start_firewall(
         &self,
-        tcp_ports: [u16; 2],
+        tcp_ports: impl Fn() -> Vec<u16> + Send + 'static,
         servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
     ) -> Result<Worker> {
         self.spawn("net-firewall", move |inner, rounds| {
@@ -57,7 +57,7 @@ impl Network {
                 let servers = servers();
                 let nodes = peers.as_deref().unwrap_or_default().iter().flat_map(|peer| peer.node_ips.iter().copied());
                 let local = servers.iter().filter(|server| config.node_ips.contains(&server.ip()));
-                let tcp = local.map(SocketAddr::port).chain(tcp_ports.into_iter().filter(|port| *port != 0));
+                let tcp = local.map(SocketAddr::port).chain(tcp_ports().into_iter().filter(|port| *port != 0));
                 let udp = match config.overlay {
                     Overlay::Auto | Overlay::Vxlan => Some(peers::UDP_PORT),
                     Overlay::Wireguard => Some(encrypted::UDP_PORT),

@@ -2,6 +2,7 @@
 
 mod backup_hooks;
 mod backup_pause;
+mod storage;
 mod upgrade;
 mod volume_moves;
 mod volumes;
@@ -13,18 +14,27 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
 use http::StatusCode;
+use skiff_ceph::NodeStorage;
 use skiff_client::cluster_id::SURVEY_PATH;
 use skiff_daemon::debug::{self, DebugRequest, ProcessReport};
 use skiff_pods::PodManager;
 use std::path::Path;
+use std::sync::Arc;
 
-pub(crate) fn routes(data_dir: &Path, pods: &PodManager, dataplane: DataPlane, link: Link) -> Router {
+pub(crate) fn routes(
+    data_dir: &Path,
+    pods: &PodManager,
+    dataplane: DataPlane,
+    link: Link,
+    storage: Arc<NodeStorage>,
+) -> Router {
     let backups = volumes::routes(data_dir, pods, link.clone());
     let survey = get(async move || Json(link.describe_servers().await));
     let debug = post(handle_debug).with_state(dataplane.clone());
     upgrade::router(dataplane)
         .merge(backups)
         .merge(volume_moves::routes(pods.volume_moves(), pods.volume_restores()))
+        .merge(storage::routes(storage, pods.volume_moves()))
         .route(SURVEY_PATH, survey)
         .route("/debug", debug)
 }

@@ -117,6 +117,7 @@ async fn run(
     let tasks = Tasks::new(shared.clone());
     tasks.spawn("dns-setup", maintain);
     tasks.with(dir.clone()).spawn("virtual-ip", super::virtual_ip::run);
+    tasks.with(dir.clone()).spawn("ceph-leases", skiff_ceph::leases::extend);
     let grace = serve(&dir, &shared, listener, agent).await?;
     tasks.shutdown().await;
 

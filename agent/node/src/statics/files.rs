@@ -29,15 +29,17 @@ struct ManifestFile {
 pub struct ManifestFiles(BTreeMap<PathBuf, ManifestFile>);
 
 impl ManifestFiles {
-    /// Rescans the directory and returns the current pods and any problems.
-    pub fn scan(&mut self, dir: &Path, node: &str) -> (ObjectMap<Pod>, Vec<String>) {
+    /// Rescans the directories and returns the current pods and any problems.
+    pub fn scan(&mut self, dirs: &[PathBuf], node: &str) -> (ObjectMap<Pod>, Vec<String>) {
         let (mut pods, mut problems) = (ObjectMap::default(), Vec::new());
-        match list(dir) {
-            Ok(paths) => {
-                self.0.retain(|path, _| paths.contains(path));
-                paths.into_iter().for_each(|path| self.0.entry(path.clone()).or_default().read(&path, node));
+        for dir in dirs {
+            match list(dir) {
+                Ok(paths) => {
+                    self.0.retain(|path, _| path.parent() != Some(dir) || paths.contains(path));
+                    paths.into_iter().for_each(|path| self.0.entry(path.clone()).or_default().read(&path, node));
+                }
+                Err(error) => problems.push(format!("listing the static pods in {}: {error}", dir.display())),
             }
-            Err(error) => problems.push(format!("listing the static pods in {}: {error}", dir.display())),
         }
         for (path, file) in &self.0 {
             let mut complain =

@@ -10,6 +10,7 @@ use super::mirror::{MIRROR, api_uid, is_mirror, local_uid};
 use super::requests::request;
 use files::ManifestFiles;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use skiff_ceph::NodeStorage;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
 use skiff_pods::{DesiredState, Key, ObjectMap, PodEvent, Report};
@@ -29,6 +30,7 @@ pub struct StaticPods {
     link: Link,
     node: String,
     dir: Option<PathBuf>,
+    storage: Arc<NodeStorage>,
     /// The desired state for the pod manager.
     level: watch::Sender<Arc<DesiredState>>,
     state: Mutex<State>,
@@ -67,11 +69,12 @@ impl State {
 impl StaticPods {
     /// Scans the directory before returning, so that a static pod from an earlier agent run is never treated as
     /// unwanted.
-    pub fn open(link: &Link, node: &str, dir: Option<PathBuf>) -> StaticPods {
+    pub fn open(link: &Link, node: &str, dir: Option<PathBuf>, storage: Arc<NodeStorage>) -> StaticPods {
         let statics = StaticPods {
             link: link.clone(),
             node: node.into(),
             dir,
+            storage,
             level: watch::Sender::default(),
             state: Mutex::default(),
             out_of_sync: Notify::new(),
@@ -80,14 +83,16 @@ impl StaticPods {
         statics
     }
 
-    /// Follows the manifest directory, if there is one.
+    /// Follows the manifest directory, if there is one, and the manifests of replicated storage.
     pub async fn watch_manifests(&self) -> TaskResult {
-        while self.dir.is_some() {
+        loop {
             tasks::report(as_result(&self.state().problems));
-            tokio::time::sleep(SCAN_INTERVAL).await;
+            tokio::select! {
+                () = tokio::time::sleep(SCAN_INTERVAL), if self.dir.is_some() => {}
+                () = self.storage.manifests_changed.notified() => {}
+            }
             self.scan();
         }
-        Ok(())
     }
 
     pub fn level(&self) -> watch::Receiver<Arc<DesiredState>> {
@@ -122,9 +127,10 @@ impl StaticPods {
     }
 
     fn scan(&self) {
-        let (Some(dir), mut state) = (&self.dir, self.state()) else { return };
+        let dirs: Vec<_> = self.storage.paths.manifest_dirs().into_iter().chain(self.dir.clone()).collect();
+        let mut state = self.state();
         let looked =
-            skiff_daemon::supervise::catch_panic("static pods", &dir.display(), || state.files.scan(dir, &self.node));
+            skiff_daemon::supervise::catch_panic("static pods", &self.node, || state.files.scan(&dirs, &self.node));
         let Ok((pods, problems)) = looked else { return };
         self.report_problems(&mut state.problems, problems);
         if state.pods != pods {

@@ -8,10 +8,12 @@ use k8s_openapi::api::core::v1::Pod;
 use skiff_api::bug;
 use skiff_runtime::{Pod as RuntimePod, boottime_ms};
 use skiff_types::fencing::LEASE;
+use skiff_types::replicated;
 use tokio::sync::watch;
 
 use crate::desired::DesiredState;
 use crate::spec::translate::identity;
+use crate::storage::volumes::claim;
 use crate::traits::PodIdentity;
 
 /// A renewal is forwarded to the helper only if it extends the deadline by this much.
@@ -49,10 +51,15 @@ pub fn request(pod: &Pod) -> Option<&String> {
 }
 
 /// Whether a frozen pod is harmless to its successor. With a network volume it is not, because its processes would
-/// still hold their locks.
-fn is_safe_to_freeze(pod: &Pod) -> bool {
+/// still hold their locks. Those on a replicated volume exist only in this node's kernel.
+fn is_safe_to_freeze(pod: &Pod, desired: &DesiredState) -> bool {
+    let is_replicated = |volume| {
+        let bound = claim(pod, volume).and_then(|(key, _)| desired.volumes.get(&key));
+        bound.is_some_and(|bound| replicated::image_of(bound).is_some())
+    };
+
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    !volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.nfs.is_some())
+    !volumes.any(|volume| volume.persistent_volume_claim.is_some() && !is_replicated(volume) || volume.nfs.is_some())
 }
 
 /// The desired state of a pod's lease.
@@ -75,9 +82,10 @@ fn intent(desired: &DesiredState, id: &PodIdentity) -> LeaseIntent {
     match listed.filter(|pod| pod.metadata.uid.as_ref() == Some(&id.uid)) {
         None if !desired.synced => LeaseIntent::Unknown,
         Some(pod) if request(pod).is_none() => LeaseIntent::Release,
-        Some(pod) if pod.metadata.deletion_timestamp.is_none() => {
-            LeaseIntent::Hold { request: request(pod).cloned().unwrap_or_default(), freeze: is_safe_to_freeze(pod) }
-        }
+        Some(pod) if pod.metadata.deletion_timestamp.is_none() => LeaseIntent::Hold {
+            request: request(pod).cloned().unwrap_or_default(),
+            freeze: is_safe_to_freeze(pod, desired),
+        },
         _ => LeaseIntent::Expire,
     }
 }

@@ -3,12 +3,13 @@
 use super::volume::moving::{active_moves, follow};
 use super::volume::plan::{Group, Plan, Planner, names};
 use crate::commands::shared::whatif::WhatIf;
-use crate::commands::shared::{KubeconfigArgs, print_text};
+use crate::commands::shared::{KubeconfigArgs, print_text, storage};
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use skiff_api::meta;
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
+use skiff_storage::request::Request;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_view::Key;
 use std::process::ExitCode;
@@ -43,6 +44,9 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
     let view = WhatIf::load(&api).await?.view;
     ensure!(view.nodes.get(&Key::new("", node)).is_some(), "there is no node {node:?}; see `skiff get nodes`");
+    if storage::is_enabled(&api).await? {
+        storage::request(&api, Request::CheckStop { node: node.clone() }).await?;
+    }
     for earlier in active_moves(&view).filter(|moving| !options.dry_run && [&moving.from, &moving.to].contains(&node)) {
         follow(&api, &earlier, None, options.progress).await?;
     }

@@ -15,6 +15,7 @@ pub mod policy;
 pub mod push;
 pub mod rebalance;
 pub mod secrets_encrypt;
+pub mod storage;
 mod timeline;
 pub mod token;
 pub mod token_key;
@@ -45,6 +46,7 @@ pub enum Verb {
     Upgrade(upgrade::Options),
     Drain(drain::Options),
     Volume(volume::Options),
+    Storage(storage::Options),
 }
 
 /// Runs a subcommand, and prints its error.
@@ -54,6 +56,7 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::LogLevel(options) => log_level::run(options).await,
         Verb::Drain(options) => drain::run(options).await,
         Verb::Volume(options) => volume::run(options).await,
+        Verb::Storage(options) => storage::run(options).await,
         Verb::Drill(options) => drill::run(options).await,
         Verb::Timeline(options) => timeline::run(options).await,
         Verb::Rebalance(options) => rebalance::run(options).await,

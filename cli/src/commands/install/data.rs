@@ -49,6 +49,11 @@ impl Data {
         volumes
     }
 
+    /// The paths of replicated storage, if the node has used it.
+    pub fn storage(&self) -> Option<skiff_ceph::Paths> {
+        skiff_ceph::Paths::of(&self.dir.join("agent")).ok().filter(|paths| paths.data.exists())
+    }
+
     pub fn backups(&self) -> Vec<PathBuf> {
         let mut files = entries(&self.backup_dir);
         files.retain(|file| file.is_file() && is_backup_name(&file.to_string_lossy()));
@@ -128,6 +133,11 @@ impl Data {
         // The format file marks a directory as Skiff's, so it stays as long as anything else does.
         let mut keep: Vec<_> = parts.iter().map(|part| self.dir.join(part).join(data_format::FILE)).collect();
         keep.push(self.backup_dir.clone());
+        if let Some(storage) = self.storage() {
+            Remover::new(&[])?.remove(&storage.run)?;
+            storage.run.parent().into_iter().for_each(remove_if_empty);
+            keep.extend((!purge && storage.has_daemons()).then(|| self.dir.join("agent/storage")));
+        }
         if !purge {
             keep.extend(USER_DIRS.map(|dir| self.dir.join(dir)).into_iter().filter(|dir| !entries(dir).is_empty()));
         } else if self.purges_backups()? {

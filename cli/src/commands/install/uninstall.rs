@@ -28,7 +28,7 @@ pub struct UninstallArgs {
     /// Also delete this machine's volumes and backups
     #[arg(long)]
     purge: bool,
-    /// Uninstall a server even if the other servers lose their quorum
+    /// Uninstall even if the other servers lose their quorum, or replicated volumes stop
     #[arg(long)]
     force: bool,
     /// Data directory [default: that of the installed service, or /var/lib/skiff]
@@ -55,6 +55,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
             Some(Departure::Leave) => leaving.push(settings),
             _ => {}
         }
+        check_storage(data, &args).await?;
         consequences(settings, data, departure.as_ref(), args.purge)?.iter().for_each(|line| tell!("{line}"));
     }
     args.confirm.ask()?;
@@ -110,6 +111,23 @@ fn installed(data_dir: Option<&Path>) -> anyhow::Result<Vec<Settings>> {
     }
     all.dedup_by_key(|(_, settings)| settings.data_dir());
     Ok(all.into_iter().map(|(_, settings)| settings).collect())
+}
+
+/// Fails if this would take a second copy of the replicated volumes offline.
+async fn check_storage(data: &Data, args: &UninstallArgs) -> anyhow::Result<()> {
+    let Some(paths) = data.storage().filter(skiff_ceph::Paths::has_daemons) else { return Ok(()) };
+
+    let reason = skiff_ceph::reason_to_stay(&paths).await.unwrap_or_else(|error| {
+        Some(format!("this machine may have the last copy of the replicated volumes, and Ceph cannot tell ({error:#})"))
+    });
+    match reason {
+        Some(reason) if args.force => tell!("Continuing because of --force: {reason}."),
+        Some(reason) => anyhow::bail!("{reason}; wait until `skiff storage status` is healthy, or pass --force"),
+        None => tell!("Replicated volumes lose a copy; afterwards, run `skiff storage add NEW --replace THIS-NODE`."),
+    }
+
+    tell!("It {} Ceph's data in {}.", if args.purge { "DELETES" } else { "keeps" }, paths.data.display());
+    Ok(())
 }
 
 /// What the user loses and keeps.

@@ -7,6 +7,7 @@ mod errors;
 mod lines;
 mod print;
 mod signals;
+pub mod storage;
 mod target;
 pub mod terminal;
 pub mod volumes;

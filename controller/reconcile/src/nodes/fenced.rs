@@ -7,7 +7,7 @@ use crate::failover::{Policy, Wait, policy};
 use crate::pods;
 use k8s_openapi::api::core::v1::Node;
 use skiff_api::bug;
-use skiff_api::fencing::{FENCES, annotation, is_lease_withheld};
+use skiff_api::fencing::{FENCES, annotation, is_lease_revoked, is_lease_withheld};
 use skiff_view::{Key, Lease, Pod};
 
 /// Plans for one pod of a lost node. True if the pod is fenced: then its tolerations do not apply.
@@ -16,13 +16,14 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
     // An older agent confirms nothing, and leases these pods on its own.
     let is_leased = match annotation(node, FENCES) {
         Some(_) => c.view.runs_once(pod),
-        None => pod.lease == Lease::Armed || bug!("moved_without_a_lease"),
+        None => pod.lease == Lease::Armed || is_fenced_by_its_volumes(c, pod) || bug!("moved_without_a_lease"),
     };
     let cause = match policy {
         Policy::Fence if is_leased => {
             // The node gets no new lease until the mark is removed, which is planned only after these writes.
             let has_expired = c.liveness.has_lapsed(name(node)) && is_lease_withheld(node);
-            if has_expired || bug!("moved_before_the_lease_ends") {
+            let is_extended = c.view.uses_replicated(pod) && !is_lease_revoked(node);
+            if has_expired && !is_extended || bug!("moved_before_the_lease_ends") {
                 move_pod(c, node, pod, plan);
             }
             return true;
@@ -36,6 +37,13 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
         plan.actions.extend(pods::event(pod, true, "NotMoved", message).once(c.view));
     }
     false
+}
+
+/// Whether a pod may move before its node has confirmed a lease. It has not been an endpoint, and if it did start, its
+/// successor's attach ends its I/O. Without this, a pod that was bound to a node just before that failed would stay.
+fn is_fenced_by_its_volumes(c: &Context<'_>, pod: &Pod) -> bool {
+    let is_replicated = |claim: &str| c.view.is_replicated(&Key::new(&pod.identity.key.namespace, claim));
+    &*pod.phase == "Pending" && !pod.claims.is_empty() && pod.claims.iter().all(|claim| is_replicated(claim))
 }
 
 /// Removes the pod's object at once, so that its controller creates another.

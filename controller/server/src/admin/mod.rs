@@ -51,6 +51,7 @@ async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Respo
         Some("backup") => backup::handle(shared, request).await,
         Some("debug") => debug::handle(&shared, request).await,
         Some("settings") => settings::sync::handle(&shared).await,
+        Some("storage") => crate::storage::handle(&shared, request).await,
         Some("token-keys") => token_keys::handle(shared, request).await,
         Some("upgrade") => upgrade::handle(shared, request).await,
         Some("volumes") => crate::volumes::handle(&shared, request).await,

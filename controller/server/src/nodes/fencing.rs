@@ -3,7 +3,7 @@
 
 use crate::ServerState;
 use futures_util::future::BoxFuture;
-use skiff_api::fencing::is_lease_withheld;
+use skiff_api::fencing::{is_lease_revoked, is_lease_withheld};
 use skiff_view::Key;
 use std::sync::Arc;
 
@@ -23,6 +23,9 @@ async fn renew_lease(shared: Arc<ServerState>, node: String) -> Option<u64> {
         return None;
     }
     let view = shared.view.read();
-    let is_marked = is_lease_withheld(view.nodes.get(&Key::new("", node.as_str()))?);
-    shared.renewals.renew(&node, term, is_marked, view.revision)
+    let object = view.nodes.get(&Key::new("", node.as_str()))?;
+    let revision = shared.renewals.renew(&node, term, is_lease_withheld(object), view.revision)?;
+
+    // An earlier leader's mark says that storage extends no lease of this node, which a renewal would make untrue.
+    (view.revision >= revision && !is_lease_revoked(object)).then_some(revision)
 }

@@ -120,6 +120,7 @@ fn metrics(server: &ServerState) -> String {
         skiff_manager::metrics(),
         placer::metrics(),
         backup::metrics(server),
+        crate::storage::metrics(server),
     ];
     families.concat()
 }

@@ -58,6 +58,7 @@ pub(super) async fn start(
         publisher: Publisher::new(object_loader(objects.clone())),
         heartbeats: Arc::new(Heartbeats::new(FailureDetector::default())),
         traffic: Arc::new(Traffic::new(jiff::Timestamp::now().as_millisecond())),
+        storage: watch::Sender::default(),
         backups: watch::Sender::new(ServerStatus { server: options.name.clone(), ..Default::default() }),
         sealing: keys,
         authority,

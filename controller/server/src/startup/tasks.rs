@@ -59,6 +59,8 @@ fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
     tasks.spawn("timeline", timeline::run);
     tasks.spawn("volume-moves", volumes::run);
+    tasks.spawn("storage", crate::storage::run);
+    tasks.spawn("storage-failover", crate::storage::fail_over);
     tasks.spawn("csr-signer", |leader| when_trusted(csr_signer::run(leader)));
     tasks.spawn("acme", |leader| when_trusted(acme::run(leader)));
     tasks.spawn("csi", |leader| skiff_csi_controller::run(leader.leading, tunnel::dial(leader.server.calls.clone())));

@@ -81,7 +81,7 @@ async fn start(server: &ServerState, body: Value) -> anyhow::Result<Value> {
         bail!("a move of {} to node {} has not ended; see `skiff volume ls`", other.volumes[0], other.to);
     }
 
-    check_servers(server).await?;
+    check_servers(server, PATH).await?;
     check_nodes(server, &moving).await?;
     mover::evict_pods(&server.client()?, &view, &moving, true).await?;
 
@@ -131,10 +131,10 @@ async fn store_new(server: &ServerState, moving: &mut Move) -> anyhow::Result<()
     .await
 }
 
-/// A leader of an older release would leave the move where it is, perhaps with the pods stopped.
-async fn check_servers(server: &ServerState) -> anyhow::Result<()> {
+/// Fails if a server does not know this path. As the leader, it would leave the work where it is.
+pub(crate) async fn check_servers(server: &ServerState, path: &str) -> anyhow::Result<()> {
     for member in server.store.members().iter().filter(|member| member.id != server.store.id()) {
-        let probe = relay::to_server(server, &member.name, "system:skiff-volumes", PATH, Body::empty());
+        let probe = relay::to_server(server, &member.name, "system:skiff-volumes", path, Body::empty());
         if let Ok(Ok(response)) = tokio::time::timeout(SERVER_TIMEOUT, probe).await {
             // This release rejects the empty body instead.
             let is_older = response.status() == StatusCode::NOT_FOUND;

@@ -11,6 +11,6 @@ pub(crate) mod node;
 mod stored;
 mod task;
 
-pub(crate) use api::handle;
 pub use api::{MoveRequest, PATH};
+pub(crate) use api::{check_servers, handle};
 pub(crate) use task::run;

@@ -9,6 +9,7 @@ mod virtual_ip;
 
 use crate::commands::backup::BackupHealth;
 use crate::commands::service::settings::DEFAULT_DATA_DIR;
+use crate::commands::shared::storage;
 use crate::commands::shared::{ClusterArgs, debug, print_text};
 use futures_util::StreamExt as _;
 use report::{CONCURRENCY, DoctorReport, call_node};
@@ -16,6 +17,7 @@ use skiff_api::meta;
 use skiff_client::{Api, ApiError};
 use skiff_json::Value;
 use skiff_node::diagnostics::NodeDiagnostics;
+use skiff_storage::status::{Health, size};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -132,7 +134,25 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
         Ok(None) => report.untested.push("backups: that needs the role cluster-admin and an upgraded server".into()),
         Err(error) => report.untested.push(format!("backups: {error:#}")),
     }
+    check_storage(api, report).await;
     format!("{} nodes, {paths} paths between them tested with ICMP, TCP, UDP and large packets", nodes.len())
+}
+
+async fn check_storage(api: &Api, report: &mut DoctorReport) {
+    let status = match debug::within(2 * API_TIMEOUT, storage::status_if_enabled(api)).await {
+        Ok(Some(status)) => status,
+        Ok(None) => return,
+        Err(error) => return report.untested.push(format!("replicated storage: {error:#}")),
+    };
+
+    let free = size(status.capacity_bytes.saturating_sub(status.reserved_bytes));
+    let summary = format!("replicated storage: {}", status.summary);
+    match status.health {
+        Health::Healthy => report.passed.push(format!("{summary} {free} is free.")),
+        Health::Degraded | Health::Unavailable => report.faults.push(summary),
+        _ => report.warnings.push(summary),
+    }
+    report.faults.extend(status.problems.iter().map(|problem| format!("replicated storage: {problem}")));
 }
 
 pub(crate) async fn check_tasks(api: &Api, report: &mut DoctorReport) {

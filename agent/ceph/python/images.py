@@ -1,0 +1,68 @@
+"""RBD images and their snapshots."""
+
+import contextlib
+from typing import Any
+
+import rbd
+from connection import ioctx
+
+# Without the exclusive lock, which does not fence, and whose dead holder would delay an attach.
+FEATURES = rbd.RBD_FEATURE_LAYERING
+
+
+def names() -> list[str]:
+    with ioctx() as pool:
+        return list(rbd.RBD().list(pool))
+
+
+def describe(name: str) -> dict[str, Any] | None:
+    """The size of an image and of each snapshot, including deleted ones on which a clone depends."""
+    with ioctx() as pool, contextlib.suppress(rbd.ImageNotFound), rbd.Image(pool, name, read_only=True) as image:
+        return {"bytes": image.size(), "snapshots": {one["name"]: one["size"] for one in image.list_snaps()}}
+    return None
+
+
+def describe_all() -> dict[str, dict[str, Any]]:
+    return {name: image for name in names() if (image := describe(name))}
+
+
+def watchers(name: str) -> list[str]:
+    """The addresses of the clients that have an image open for writing."""
+    with ioctx() as pool, rbd.Image(pool, name, read_only=True) as image:
+        return [watcher["addr"] for watcher in image.watchers_list()]
+
+
+def create(name: str, size: int) -> None:
+    with ioctx() as pool:
+        rbd.RBD().create(pool, name, size, old_format=False, features=FEATURES)
+
+
+def clone(parent: str, snapshot: str, name: str) -> None:
+    with ioctx() as pool:
+        rbd.RBD().clone(pool, parent, snapshot, pool, name, features=FEATURES)
+
+
+def grow(name: str, size: int) -> None:
+    with ioctx() as pool, rbd.Image(pool, name) as image:
+        if image.size() < size:
+            image.resize(size, allow_shrink=False)
+
+
+def rename(name: str, new_name: str) -> None:
+    with ioctx() as pool, contextlib.suppress(rbd.ImageNotFound):
+        rbd.RBD().rename(pool, name, new_name)
+
+
+def remove(name: str) -> None:
+    with ioctx() as pool, contextlib.suppress(rbd.ImageNotFound):
+        rbd.RBD().remove(pool, name)
+
+
+def create_snapshot(name: str, snapshot: str) -> None:
+    with ioctx() as pool, rbd.Image(pool, name) as image, contextlib.suppress(rbd.ImageExists):
+        image.create_snap(snapshot, rbd.RBD_SNAP_CREATE_SKIP_QUIESCE)
+
+
+def remove_snapshot(name: str, snapshot: str) -> None:
+    with ioctx() as pool, rbd.Image(pool, name) as image, contextlib.suppress(rbd.ImageNotFound):
+        image.remove_snap(snapshot)

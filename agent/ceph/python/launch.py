@@ -1,0 +1,26 @@
+"""Starts a process that is on the I/O path of volumes: launch.py MARKER PROGRAM [ARGUMENT...].
+
+The file MARKER gets the name of the container's image, from which the agent learns what has started.
+"""
+
+import ctypes
+import os
+import sys
+
+PR_SET_IO_FLUSHER = 57
+
+
+def main(marker: str, command: list[str]) -> None:
+    # Without this, an allocation could wait for the writeback of a volume, which waits for this process (prctl(2)).
+    arguments = map(ctypes.c_ulong, (1, 0, 0, 0))
+    if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_IO_FLUSHER, *arguments) != 0:
+        reason = os.strerror(ctypes.get_errno())
+        print(f"cannot set PR_SET_IO_FLUSHER ({reason}), so memory pressure may stall volumes", file=sys.stderr)
+
+    with open(marker, "w") as file:
+        file.write(os.environ["IMAGE"])
+    os.execvp(command[0], command)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], sys.argv[2:])

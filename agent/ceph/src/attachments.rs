@@ -1,0 +1,291 @@
+//! Attaches and mounts volumes on this node. An image has one attachment, which its users share.
+//!
+//! An attachment is recorded before its client starts and until that has exited, so a new agent can take it over.
+
+use crate::node::{NodeStorage, lock};
+use crate::paths::{self, PLUGIN};
+use anyhow::{Context as _, Result, anyhow, ensure};
+use serde::{Deserialize, Serialize};
+use skiff_json::json;
+use skiff_runtime::durable;
+use skiff_storage::spec::new_id;
+use skiff_storage::writer::{self, Client};
+use skiff_types::local_volumes::is_directory_name;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use tokio::sync::OwnedMutexGuard;
+
+/// Older kernels cannot recover a file system with `orphan_file`, and a new image reads as zeros.
+const MKFS: &str = "mkfs.ext4 -q -F -m 0 -b 4096 -i 8192 -O ^orphan_file -E nodiscard,assume_storage_prezeroed=1";
+/// ext4 drops a last block group that is too small to be useful.
+const UNUSED_BYTES_MAX: u64 = 16 << 20;
+const OFFLINE_RESIZE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Attachment {
+    pub id: String,
+    pub image: String,
+    source: String,
+    pub client: Option<Client>,
+    is_complete: bool,
+    /// The paths at which pods have it.
+    targets: BTreeSet<String>,
+    /// Whether the agent itself uses it.
+    is_held: bool,
+}
+
+impl Attachment {
+    fn root(&self) -> String {
+        format!("{PLUGIN}/volumes/{}", self.image)
+    }
+
+    fn data(&self) -> String {
+        format!("{}/data", self.root())
+    }
+
+    /// The UIDs of its pods. A target is `/var/lib/kubelet/pods/UID/...`.
+    pub fn pods(&self) -> impl Iterator<Item = &str> {
+        self.targets.iter().filter_map(|target| target.split('/').nth(5))
+    }
+}
+
+/// A pod's use of a volume.
+pub(crate) struct Publication {
+    pub image: String,
+    pub revision: u64,
+    pub target: String,
+    pub options: Vec<String>,
+    pub read_only: bool,
+}
+
+impl NodeStorage {
+    /// Mounts a volume for the agent's own use, and returns its data directory. This fences a writer on another node,
+    /// unless a store revision after `revision` authorized that.
+    pub async fn mount(&self, image: &str, revision: u64) -> Result<PathBuf> {
+        let _turn = self.lock_volume(image).await?;
+        let mut attachment = self.attached(image, revision, &[]).await?;
+
+        attachment.is_held = true;
+        self.save(&attachment)?;
+        Ok(self.kubelet.to_host_path(&attachment.data()))
+    }
+
+    /// Ends [`Self::mount`]. Fails if the data could not be written.
+    pub async fn unmount(&self, image: &str) -> Result<()> {
+        let _turn = self.lock_volume(image).await?;
+        let Some(mut attachment) = self.attachment(image)? else { return Ok(()) };
+
+        attachment.is_held = false;
+        self.save(&attachment)?;
+        self.flush(image).await?;
+        self.detach_if_unused(&attachment).await
+    }
+
+    pub(crate) async fn publish(&self, wanted: Publication) -> Result<()> {
+        let _turn = self.lock_volume(&wanted.image).await?;
+        let mut attachment = self.attached(&wanted.image, wanted.revision, &wanted.options).await?;
+        attachment.targets.insert(wanted.target.clone());
+        self.save(&attachment)?;
+
+        if self.is_mounted(&wanted.target)? {
+            return Ok(());
+        }
+        let options = if wanted.read_only { "bind,ro" } else { "bind" };
+        self.bridge.perform("devices.bind", json!([attachment.data(), wanted.target, options])).await
+    }
+
+    pub(crate) async fn unpublish(&self, image: &str, target: &str) -> Result<()> {
+        let _turn = self.lock_volume(image).await?;
+        let Some(mut attachment) = self.attachment(image)? else { return Ok(()) };
+
+        self.bridge.perform("devices.unmount", json!([target])).await?;
+        attachment.targets.remove(target);
+        self.save(&attachment)?;
+        self.detach_if_unused(&attachment).await
+    }
+
+    /// Grows the file system to the image's size.
+    pub(crate) async fn expand(&self, image: &str) -> Result<()> {
+        let _turn = self.lock_volume(image).await?;
+        let attachment = self.attachment(image)?.context("the volume is not attached to this node")?;
+
+        let bytes = self.image(image).await?.bytes;
+        let grown =
+            self.bridge.perform("devices.grow_mounted", json!([attachment.source, attachment.root(), bytes])).await;
+        grown.context("the volume cannot grow while it is mounted on this node; restart its pod")
+    }
+
+    /// Writes out the page cache, if the volume is mounted here.
+    pub(crate) async fn flush(&self, image: &str) -> Result<()> {
+        match self.attachment(image)?.filter(|attachment| attachment.is_complete) {
+            Some(attachment) => self.bridge.perform("devices.sync", json!([attachment.root()])).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Removes an attachment that has stopped working or has no user.
+    pub(crate) async fn check_attachment(&self, image: &str) -> Result<()> {
+        let _turn = self.lock_volume(image).await?;
+        let Some(attachment) = self.attachment(image)? else { return Ok(()) };
+
+        match self.fault(&attachment).await? {
+            // Its user would go on writing to the directory below the mount, and must get errors instead.
+            Some(_) if attachment.is_held && attachment.targets.is_empty() => Ok(()),
+            Some(fault) => self.discard(&attachment, fault).await,
+            None => self.detach_if_unused(&attachment).await,
+        }
+    }
+
+    pub(crate) fn attachments(&self) -> Result<Vec<Attachment>> {
+        let images = paths::names(&self.paths.run.join("attachments"))?;
+        images.iter().filter_map(|image| self.attachment(image).transpose()).collect()
+    }
+
+    /// Returns a working attachment.
+    async fn attached(&self, image: &str, revision: u64, options: &[String]) -> Result<Attachment> {
+        if let Some(attachment) = self.attachment(image)? {
+            let Some(fault) = self.fault(&attachment).await? else { return Ok(attachment) };
+            self.discard(&attachment, fault).await?;
+        }
+
+        let started = Instant::now();
+        let bytes = self.image(image).await?.bytes;
+        let mut attachment = Attachment { id: new_id(), image: image.into(), ..Attachment::default() };
+        self.save(&attachment)?;
+
+        let (fenced, mapped) =
+            tokio::join!(writer::fence(&self.bridge, image, revision), self.map(&attachment.id, image));
+        let fenced = fenced?;
+        let (source, client) = mapped?;
+        attachment.source = source;
+        attachment.client = Some(client.clone());
+        self.save(&attachment)?;
+
+        let was_formatted = fenced.is_formatted();
+        fenced.admit(&self.bridge, &client).await?;
+        let admitted = started.elapsed();
+
+        let used_bytes = self.file_system_bytes(&attachment, was_formatted).await?.unwrap_or(bytes);
+        self.mount_root(&attachment, options, (bytes > used_bytes).then_some((used_bytes, bytes))).await?;
+        attachment.is_complete = true;
+        tracing::info!(image, client = client.address, ?admitted, mounted = ?started.elapsed(), "attached a volume");
+        Ok(attachment)
+    }
+
+    /// Returns the size of the existing file system, or formats a new volume.
+    async fn file_system_bytes(&self, attachment: &Attachment, was_formatted: bool) -> Result<Option<u64>> {
+        let found: Option<u64> = self.bridge.call("devices.file_system_bytes", json!([attachment.source])).await?;
+        if was_formatted {
+            ensure!(found.is_some(), "the volume's file system is damaged; restore it from a snapshot or a backup");
+            return Ok(found);
+        }
+
+        if found.is_none() {
+            self.bridge.run(&MKFS.split(' ').chain([attachment.source.as_str()]).collect::<Vec<_>>()).await?;
+        }
+        writer::mark_formatted(&self.bridge, &attachment.image).await?;
+        Ok(found)
+    }
+
+    /// `growth` has the sizes of the file system and of its larger image.
+    async fn mount_root(&self, attachment: &Attachment, options: &[String], growth: Option<(u64, u64)>) -> Result<()> {
+        let Attachment { source, .. } = attachment;
+        let root = attachment.root();
+        let options = [&["errors=remount-ro".to_owned()], options].concat().join(",");
+        self.bridge.perform("devices.mount", json!([source, root, options])).await?;
+
+        let Some((used_bytes, bytes)) = growth else { return Ok(()) };
+        let Err(error) = self.bridge.perform("devices.grow_mounted", json!([source, root, bytes])).await else {
+            return Ok(());
+        };
+        if bytes - used_bytes <= UNUSED_BYTES_MAX {
+            tracing::debug!("leaving the end of the volume unused: {error:#}");
+            return Ok(());
+        }
+
+        tracing::info!(image = attachment.image, "growing the file system while it is unmounted: {error:#}");
+        self.bridge.call_within(OFFLINE_RESIZE_TIMEOUT, "devices.grow_unmounted", json!([root])).await?;
+        self.bridge.perform("devices.mount", json!([source, root, options])).await
+    }
+
+    /// Why an attachment can never work again. An error means that Ceph cannot tell now.
+    async fn fault(&self, attachment: &Attachment) -> Result<Option<&'static str>> {
+        let Some(client) = attachment.client.as_ref().filter(|_| attachment.is_complete) else {
+            return Ok(Some("attaching it did not finish"));
+        };
+        if !self.is_mapped(&attachment.id)? || !self.is_mounted(&attachment.root())? {
+            return Ok(Some("its Ceph client has exited"));
+        }
+
+        let is_writer = writer::is_writer(&self.bridge, &attachment.image, client).await?;
+        Ok((!is_writer).then_some("another client has taken it over"))
+    }
+
+    async fn detach_if_unused(&self, attachment: &Attachment) -> Result<()> {
+        if attachment.is_held || !attachment.targets.is_empty() {
+            return Ok(());
+        }
+        if let Some(fault) = self.fault(attachment).await? {
+            return self.discard(attachment, fault).await;
+        }
+
+        // The unmount writes everything out, unless another mount namespace still has the file system.
+        if let Err(error) = self.flush(&attachment.image).await {
+            tracing::warn!(image = attachment.image, "cannot write out a volume before its unmount: {error:#}");
+        }
+        if let Some(client) = &attachment.client {
+            writer::release(&self.bridge, &attachment.image, client).await?;
+        }
+        self.tear_down(attachment).await
+    }
+
+    async fn discard(&self, attachment: &Attachment, fault: &str) -> Result<()> {
+        tracing::warn!(image = attachment.image, "detaching a volume: {fault}");
+        for uid in attachment.pods() {
+            // Nothing listens until the agent has adopted its pods, so a later attempt must do this.
+            self.broken_pods.send(uid.into()).context("the agent is starting")?;
+        }
+        self.tear_down(attachment).await
+    }
+
+    async fn tear_down(&self, attachment: &Attachment) -> Result<()> {
+        for path in attachment.targets.iter().chain([&attachment.root()]) {
+            self.bridge.perform("devices.unmount", json!([path])).await?;
+        }
+        self.unmap(&attachment.id, &attachment.image).await?;
+
+        if let Err(error) = std::fs::remove_dir(self.kubelet.to_host_path(&attachment.root())) {
+            tracing::debug!(image = attachment.image, "cannot remove a mount point: {error}");
+        }
+        Ok(durable::remove(&self.record_path(&attachment.image))?)
+    }
+
+    fn is_mounted(&self, path: &str) -> Result<bool> {
+        skiff_volumes::is_mounted(&self.kubelet.to_host_path(path)).map_err(|error| anyhow!(error))
+    }
+
+    async fn lock_volume(&self, image: &str) -> Result<OwnedMutexGuard<()>> {
+        ensure!(is_directory_name(image), "{image:?} is not a valid volumeHandle");
+
+        let turn = {
+            let mut locks = lock(&self.volume_locks);
+            locks.retain(|_, turn| std::sync::Arc::strong_count(turn) > 1);
+            locks.entry(image.into()).or_default().clone()
+        };
+        Ok(turn.lock_owned().await)
+    }
+
+    fn attachment(&self, image: &str) -> Result<Option<Attachment>> {
+        paths::read_json(&self.record_path(image))
+    }
+
+    fn save(&self, attachment: &Attachment) -> Result<()> {
+        paths::write_json(&self.record_path(&attachment.image), attachment)
+    }
+
+    fn record_path(&self, image: &str) -> PathBuf {
+        self.paths.run.join("attachments").join(image)
+    }
+}

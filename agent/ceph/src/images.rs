@@ -1,0 +1,181 @@
+//! Creates, grows, snapshots and deletes volumes. The pool is never overcommitted: each volume and each snapshot
+//! reserves its full size.
+
+use crate::node::{NodeStorage, lock};
+use anyhow::{Context as _, Result, ensure};
+use serde::Deserialize;
+use skiff_json::json;
+use skiff_storage::observed::{DELETED, TEMPORARY};
+use skiff_storage::spec::new_id;
+use skiff_storage::status::size;
+use skiff_storage::writer;
+use std::collections::BTreeMap;
+
+/// The smallest ext4 with a journal and some room.
+const BYTES_MIN: u64 = 16 << 20;
+
+#[derive(Deserialize)]
+pub(crate) struct Image {
+    pub bytes: u64,
+    /// Their sizes by name. A name is unique in the pool.
+    pub snapshots: BTreeMap<String, u64>,
+}
+
+pub(crate) enum Content {
+    Empty,
+    Snapshot(String),
+    Volume(String),
+}
+
+/// A request that would overfill the pool, and has changed nothing.
+#[derive(Debug)]
+pub(crate) struct NoSpace {
+    needed: u64,
+    free: u64,
+}
+
+impl std::fmt::Display for NoSpace {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "it needs {}, and replicated storage has {} free; delete volumes or snapshots, or run `skiff storage add`",
+            size(self.needed),
+            size(self.free)
+        )
+    }
+}
+
+impl std::error::Error for NoSpace {}
+
+pub(crate) fn rounded(bytes: u64) -> u64 {
+    bytes.max(BYTES_MIN).next_multiple_of(1 << 20)
+}
+
+impl NodeStorage {
+    /// Creates an empty volume unless it exists. Only a storage machine can.
+    pub async fn create(&self, image: &str, bytes: u64) -> Result<()> {
+        self.create_with(image, rounded(bytes), Content::Empty).await
+    }
+
+    pub async fn exists(&self, image: &str) -> Result<bool> {
+        Ok(self.find(image).await?.is_some())
+    }
+
+    /// Deletes a volume. Its space is freed once no snapshot or clone depends on it.
+    pub async fn delete(&self, image: &str) -> Result<()> {
+        // A lost client would keep the image busy.
+        writer::fence(&self.bridge, image, u64::MAX).await?;
+        self.bridge.perform("images.rename", json!([image, format!("{DELETED}{}", new_id())])).await?;
+        self.bridge.perform("pool.remove", json!([writer::record_name(image)])).await?;
+
+        self.has_garbage.notify_one();
+        Ok(())
+    }
+
+    pub(crate) async fn create_with(&self, image: &str, bytes: u64, content: Content) -> Result<()> {
+        let _turn = self.reserving.lock().await;
+
+        match content {
+            _ if self.exists(image).await? => {}
+            Content::Empty => {
+                self.reserve(bytes).await?;
+                self.bridge.perform("images.create", json!([image, bytes])).await?;
+            }
+            Content::Snapshot(snapshot) => {
+                let parent = self.parent_of(&snapshot).await?.context("the snapshot does not exist in Ceph")?;
+                self.reserve(bytes).await?;
+                self.bridge.perform("images.clone", json!([parent, snapshot, image])).await?;
+            }
+            Content::Volume(parent) => {
+                self.reserve(bytes + self.image(&parent).await?.bytes).await?;
+                let snapshot = self.temporary_name();
+                let cloned = self.clone_now(&parent, &snapshot, image).await;
+                self.release_temporary(&snapshot);
+                cloned?;
+            }
+        }
+        self.bridge.perform("images.grow", json!([image, bytes])).await
+    }
+
+    /// Clones a volume as it is now. Ceph keeps the snapshot, hidden, for as long as the clone exists.
+    pub(crate) async fn clone_now(&self, parent: &str, snapshot: &str, image: &str) -> Result<()> {
+        self.flush(parent).await?;
+        self.bridge.perform("images.create_snapshot", json!([parent, snapshot])).await?;
+        self.bridge.perform("images.clone", json!([parent, snapshot, image])).await?;
+        self.bridge.perform("images.remove_snapshot", json!([parent, snapshot])).await
+    }
+
+    pub(crate) async fn grow(&self, image: &str, bytes: u64) -> Result<()> {
+        let _turn = self.reserving.lock().await;
+
+        self.reserve(bytes.saturating_sub(self.image(image).await?.bytes)).await?;
+        self.bridge.perform("images.grow", json!([image, bytes])).await
+    }
+
+    /// Returns the snapshot's size.
+    pub(crate) async fn create_snapshot(&self, image: &str, snapshot: &str) -> Result<u64> {
+        let _turn = self.reserving.lock().await;
+        let found = self.image(image).await?;
+        if let Some(bytes) = found.snapshots.get(snapshot) {
+            return Ok(*bytes);
+        }
+
+        self.reserve(found.bytes).await?;
+        self.flush(image).await?;
+        self.bridge.perform("images.create_snapshot", json!([image, snapshot])).await?;
+        Ok(found.bytes)
+    }
+
+    pub(crate) async fn delete_snapshot(&self, snapshot: &str) -> Result<()> {
+        if let Some(parent) = self.parent_of(snapshot).await? {
+            self.bridge.perform("images.remove_snapshot", json!([parent, snapshot])).await?;
+            self.has_garbage.notify_one();
+        }
+        Ok(())
+    }
+
+    /// A name for an image or a snapshot that is garbage once it is released, or the agent exits.
+    pub(crate) fn temporary_name(&self) -> String {
+        let name = temporary_prefix(&self.node) + &new_id();
+        lock(&self.temporary).insert(name.clone());
+        name
+    }
+
+    pub(crate) fn release_temporary(&self, name: &str) {
+        lock(&self.temporary).remove(name);
+        self.has_garbage.notify_one();
+    }
+
+    pub(crate) async fn image(&self, name: &str) -> Result<Image> {
+        self.find(name).await?.with_context(|| format!("Ceph has no volume {name}; restore it from a backup"))
+    }
+
+    pub(crate) async fn images(&self) -> Result<BTreeMap<String, Image>> {
+        self.bridge.call("images.describe_all", json!([])).await
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<Image>> {
+        self.spec()?;
+        self.bridge.call("images.describe", json!([name])).await
+    }
+
+    async fn parent_of(&self, snapshot: &str) -> Result<Option<String>> {
+        let mut images = self.images().await?.into_iter();
+        Ok(images.find(|(_, image)| image.snapshots.contains_key(snapshot)).map(|(name, _)| name))
+    }
+
+    async fn reserve(&self, needed: u64) -> Result<()> {
+        let ceph = self.observe().await?;
+        let reserved =
+            ceph.reserved_bytes().context("replicated storage is unavailable; see `skiff storage status`")?;
+        let free = ceph.capacity_bytes(&*self.spec()?).saturating_sub(reserved);
+
+        ensure!(needed <= free, NoSpace { needed, free });
+        Ok(())
+    }
+}
+
+/// The start of the names of a node's temporary images and snapshots.
+pub(crate) fn temporary_prefix(node: &str) -> String {
+    format!("{TEMPORARY}{}-", &skiff_csi::convert::hash(&[node])[..10])
+}

@@ -1,0 +1,147 @@
+//! The node's side of the storage lease (`skiff_storage::lease`).
+//!
+//! The agent notes the pods that it may keep. The data plane process, which outlives the agent, extends their leases
+//! through Ceph whenever that note stops being refreshed.
+
+use crate::bridge::Bridge;
+use crate::node::NodeStorage;
+use crate::paths::{self, Paths};
+use anyhow::Result;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_runtime::boottime_ms;
+use skiff_storage::lease;
+use skiff_storage::writer::{self, Client};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const FILE: &str = "leases.json";
+const NOTE_INTERVAL: Duration = Duration::from_millis(500);
+const EPOCH_INTERVAL: Duration = Duration::from_secs(1);
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+const DISABLED_INTERVAL: Duration = Duration::from_secs(3);
+/// Renewals begin when less than this remains of the leader's lease, so a healthy cluster writes none.
+const RENEW_BELOW_MS: u64 = 3500;
+
+/// The pods that the node is certain to own, because the leader's lease is valid.
+pub struct Owned {
+    pub until_ms: u64,
+    /// The runtime's directory of each pod that has a lease, by UID.
+    pub pods: BTreeMap<String, PathBuf>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Note {
+    node: String,
+    epoch: u64,
+    until_ms: u64,
+    pods: Vec<NotedPod>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct NotedPod {
+    dir: PathBuf,
+    /// By image.
+    clients: BTreeMap<String, Client>,
+}
+
+/// Runs in the agent.
+pub async fn note(storage: &NodeStorage, owned: impl Fn() -> Option<Owned>) -> TaskResult {
+    let epoch = watch::Sender::new(None);
+
+    tokio::select! {
+        ended = follow_epoch(storage, &epoch) => ended,
+        ended = write_notes(storage, &epoch, owned) => ended,
+    }
+}
+
+async fn follow_epoch(storage: &NodeStorage, epoch: &watch::Sender<Option<u64>>) -> TaskResult {
+    loop {
+        storage.wait_until_enabled().await?;
+        match lease::epoch(&storage.bridge, &storage.node).await {
+            Ok(current) => drop(epoch.send_replace(Some(current))),
+            Err(error) => tracing::debug!("cannot read the storage lease: {error:#}"),
+        }
+        sleep(EPOCH_INTERVAL).await;
+    }
+}
+
+async fn write_notes(
+    storage: &NodeStorage,
+    epoch: &watch::Sender<Option<u64>>,
+    owned: impl Fn() -> Option<Owned>,
+) -> TaskResult {
+    loop {
+        sleep(NOTE_INTERVAL).await;
+        storage.wait_until_enabled().await?;
+
+        // The epoch comes first: any later move of these pods then needs a revocation of it.
+        let Some(epoch) = *epoch.borrow() else { continue };
+        let Some(owned) = owned() else { continue };
+
+        let attachments = storage.attachments()?;
+        let noted = owned.pods.into_iter().map(|(uid, dir)| {
+            let used = attachments.iter().filter(|attachment| attachment.pods().any(|pod| pod == uid));
+            NotedPod { dir, clients: used.filter_map(|one| Some((one.image.clone(), one.client.clone()?))).collect() }
+        });
+        let pods: Vec<_> = noted.filter(|pod| !pod.clients.is_empty()).collect();
+
+        let note = Note { node: storage.node.clone(), epoch, until_ms: owned.until_ms, pods };
+        tasks::report(paths::write_json(&storage.paths.run.join(FILE), &note));
+    }
+}
+
+/// Runs in the data plane process.
+pub async fn extend(agent_dir: PathBuf) -> TaskResult {
+    let paths = Paths::of(&agent_dir)?;
+    let bridge = Bridge::new(&paths);
+
+    loop {
+        sleep(if paths.run.exists() { RENEW_INTERVAL } else { DISABLED_INTERVAL }).await;
+
+        let note = paths::read_json::<Note>(&paths.run.join(FILE))?;
+        let due = note.filter(|note| note.until_ms < boottime_ms() + RENEW_BELOW_MS);
+        tasks::report(match due {
+            Some(note) => extend_once(&bridge, &note).await,
+            None => Ok(()),
+        });
+    }
+}
+
+async fn extend_once(bridge: &Bridge, note: &Note) -> Result<()> {
+    // A node whose pods are gone must not keep them from moving.
+    let checks = note
+        .pods
+        .iter()
+        .map(async |pod| anyhow::Ok((extend_pod(pod, 0).await && is_writer(bridge, pod).await?).then_some(pod)));
+    let confirmed = join_all(checks).await.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>>>()?;
+    if confirmed.is_empty() {
+        return Ok(());
+    }
+
+    if let Some(deadline_ms) = lease::renew(bridge, &note.node, note.epoch, boottime_ms).await? {
+        join_all(confirmed.into_iter().map(|pod| extend_pod(pod, deadline_ms))).await;
+    }
+    Ok(())
+}
+
+async fn is_writer(bridge: &Bridge, pod: &NotedPod) -> Result<bool> {
+    for (image, client) in &pod.clients {
+        if !writer::is_writer(bridge, image, client).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether the pod's helper has responded. A deadline in the past changes nothing.
+async fn extend_pod(pod: &NotedPod, deadline_ms: u64) -> bool {
+    let extended = timeout(RENEW_INTERVAL, skiff_runtime::Pod::extend_lease(&pod.dir, deadline_ms)).await;
+    tracing::debug!(dir = %pod.dir.display(), deadline_ms, ?extended, "extending a lease through Ceph");
+    matches!(extended, Ok(Ok(())))
+}

@@ -1,0 +1,199 @@
+//! The state of replicated storage on a node, and the requests that servers make of it.
+
+use crate::bridge::Bridge;
+use crate::config::{MONITOR_PORT, OSD_PORTS};
+use crate::host;
+use crate::paths::{self, Paths};
+use anyhow::{Context as _, Result, ensure};
+use skiff_json::{Value, json};
+use skiff_runtime::{boottime_ms, durable};
+use skiff_storage::lease::Observer;
+use skiff_storage::observed::{CephState, NodeReport, Survey};
+use skiff_storage::request::SyncRequest;
+use skiff_storage::spec::{Phase, Spec};
+use skiff_volumes::KubeletDir;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, broadcast, watch};
+
+/// A restarted daemon is reported after this time. Until then, Ceph may still list its predecessor as running.
+const STARTED_FOR: Duration = Duration::from_secs(4);
+
+pub struct NodeStorage {
+    pub paths: Paths,
+    /// Notified when a manifest in [`Paths::manifest_dirs`] has changed.
+    pub manifests_changed: Notify,
+    /// The UIDs of pods whose volume has stopped working. A new sandbox attaches it again.
+    pub broken_pods: broadcast::Sender<String>,
+    pub(crate) node: String,
+    pub(crate) address: IpAddr,
+    pub(crate) kubelet: KubeletDir,
+    pub(crate) bridge: Bridge,
+    pub(crate) spec: watch::Sender<Option<Arc<Spec>>>,
+    /// The spec that the daemons were last brought in line with, and whether that is complete.
+    pub(crate) outcome: Mutex<Option<(Arc<Spec>, Outcome)>>,
+    pub(crate) observed_nodes: Mutex<Vec<String>>,
+    pub(crate) observer: Observer,
+    /// By image.
+    pub(crate) volume_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// Held from a check of the pool's free space until that space is taken.
+    pub(crate) reserving: tokio::sync::Mutex<()>,
+    /// The temporary images and snapshots that are in use.
+    pub(crate) temporary: Mutex<BTreeSet<String>>,
+    pub(crate) has_garbage: Notify,
+}
+
+pub(crate) type Outcome = Result<bool, String>;
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl NodeStorage {
+    pub fn open(agent_dir: &Path, node: &str, address: IpAddr, kubelet: KubeletDir) -> Result<Arc<NodeStorage>> {
+        let paths = Paths::of(agent_dir)?;
+        let spec = paths::read_json::<Spec>(&paths.spec()).unwrap_or_else(|error| {
+            tracing::error!("replicated storage waits for its settings from a server: {error:#}");
+            None
+        });
+        if paths.data.exists() {
+            skiff_runtime::private::dir(&paths.run)?;
+            skiff_runtime::private::dir(&paths.run.join("started"))?;
+        }
+
+        Ok(Arc::new(NodeStorage {
+            bridge: Bridge::new(&paths),
+            paths,
+            manifests_changed: Notify::new(),
+            broken_pods: broadcast::Sender::new(256),
+            node: node.into(),
+            address,
+            kubelet,
+            spec: watch::Sender::new(spec.map(Arc::new)),
+            outcome: Mutex::default(),
+            observed_nodes: Mutex::default(),
+            observer: Observer::default(),
+            volume_locks: Mutex::default(),
+            reserving: tokio::sync::Mutex::default(),
+            temporary: Mutex::default(),
+            has_garbage: Notify::new(),
+        }))
+    }
+
+    pub(crate) fn spec(&self) -> Result<Arc<Spec>> {
+        let spec = self.spec.borrow().clone().filter(|spec| spec.phase != Phase::Disabling);
+        spec.context("replicated storage is not enabled on this node; see `skiff storage status`")
+    }
+
+    pub async fn wait_until_enabled(&self) -> Result<()> {
+        let is_running = |spec: &Option<Arc<Spec>>| spec.as_ref().is_some_and(|spec| spec.phase == Phase::Running);
+        self.spec.subscribe().wait_for(is_running).await?;
+        Ok(())
+    }
+
+    pub(crate) fn machine_id(&self) -> Result<String> {
+        durable::read(&self.paths.data.join("machine-id"))?.context("replicated storage is starting on this node")
+    }
+
+    /// The TCP ports that other nodes must reach.
+    pub fn ports(&self) -> Vec<u16> {
+        let has_daemons = self.spec().is_ok_and(|spec| spec.has_daemon_on(&self.node));
+        OSD_PORTS.chain([MONITOR_PORT]).filter(|_| has_daemons).collect()
+    }
+
+    /// Takes the spec unless it is older than the node's own, and reports.
+    pub fn sync(&self, SyncRequest { spec, nodes }: SyncRequest) -> Result<NodeReport> {
+        let is_foreign = self.spec.borrow().as_ref().is_some_and(|own| own.fsid != spec.fsid);
+        ensure!(
+            !is_foreign || !self.paths.has_daemons(),
+            "it has the data of another Ceph cluster in {}; move that directory away and restart its agent",
+            self.paths.data.display()
+        );
+
+        *lock(&self.observed_nodes) = nodes;
+        self.spec.send_if_modified(|own| {
+            let is_newer = own.as_ref().is_none_or(|own| is_foreign || own.generation < spec.generation);
+            if is_newer {
+                *own = Some(Arc::new(spec));
+            }
+            is_newer
+        });
+        self.report()
+    }
+
+    fn report(&self) -> Result<NodeReport> {
+        let spec = self.spec.borrow().clone().context("the node has no spec")?;
+        let (applied, outcome) = lock(&self.outcome).clone().unwrap_or((spec.clone(), Ok(false)));
+
+        let mut started = BTreeMap::new();
+        for daemon in spec.daemons().filter(|daemon| daemon.node == self.node) {
+            let image = self.paths.started(&daemon.id, STARTED_FOR)?;
+            started.extend(image.map(|image| (daemon.id.clone(), image)));
+        }
+
+        Ok(NodeReport {
+            generation: spec.generation,
+            address: Some(self.address),
+            started,
+            is_settled: applied == spec && outcome == Ok(true),
+            problem: outcome.err(),
+        })
+    }
+
+    /// Checks whether the node could hold a copy, on `disk` or in a file.
+    pub async fn survey(&self, disk: Option<&str>, spare_bytes: u64) -> Result<Survey> {
+        let has_daemons = self.paths.has_daemons();
+        let mut problems = Vec::from_iter(host::check_port(self.address).err().filter(|_| !has_daemons));
+
+        let mut disk_bytes = None;
+        if let Some(disk) = disk {
+            match host::check_disk(disk).await {
+                Ok(bytes) => disk_bytes = Some(bytes),
+                Err(error) => problems.push(error),
+            }
+        }
+
+        Ok(Survey {
+            address: self.address,
+            available_memory_bytes: host::available_memory_bytes()?,
+            spare_bytes,
+            disk_bytes,
+            problems: problems.iter().map(|error| format!("{error:#}")).collect(),
+            spec: self.spec().ok().filter(|_| has_daemons).map(|spec| Spec::clone(&spec)),
+        })
+    }
+
+    pub async fn observe(&self) -> Result<CephState> {
+        self.bridge.observe().await
+    }
+
+    /// Runs monitor commands in order.
+    pub async fn command(&self, commands: Vec<Value>) -> Result<()> {
+        for command in commands {
+            self.bridge.call::<Value>("connection.command", json!([command])).await?;
+        }
+        Ok(())
+    }
+
+    /// Marks an OSD down unless it responds to this node. Returns whether it was marked.
+    pub async fn mark_down_if_silent(&self, uuid: &str) -> Result<bool> {
+        self.bridge.call("pool.mark_down_if_silent", json!([uuid])).await
+    }
+
+    /// See [`Observer::revoke`].
+    pub async fn revoke(&self, node: &str) -> Result<bool> {
+        self.observer.revoke(&self.bridge, node, boottime_ms).await
+    }
+}
+
+/// Why this machine must stay online now, if it must. It asks Ceph, so it needs neither a server nor the agent.
+pub async fn reason_to_stay(paths: &Paths) -> Result<Option<String>> {
+    let bridge = Bridge::new(paths);
+    let Some(spec) = paths::read_json::<Spec>(&paths.spec())? else { return Ok(None) };
+    let Some(own) = spec.daemons().find(|daemon| paths.daemon(&daemon.id).exists()) else { return Ok(None) };
+
+    Ok(bridge.observe().await?.reason_to_stay(&spec, &own.node))
+}

@@ -1,0 +1,116 @@
+//! The background tasks of replicated storage on a node. Each sleeps until storage is enabled.
+
+use crate::images::temporary_prefix;
+use crate::node::{NodeStorage, lock};
+use crate::paths::{self, PLUGIN};
+use crate::{csi, daemons};
+use anyhow::Result;
+use futures_util::future::join_all;
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
+use skiff_json::json;
+use skiff_runtime::boottime_ms;
+use skiff_storage::observed::{DELETED, TEMPORARY};
+use skiff_storage::writer;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const OBSERVE_INTERVAL: Duration = Duration::from_secs(2);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(300);
+const COLLECT_RETRY: Duration = Duration::from_secs(5);
+
+impl NodeStorage {
+    pub fn spawn_tasks(self: &Arc<Self>, tasks: &Tasks) {
+        let tasks = tasks.with(self.clone());
+
+        tasks.spawn("ceph-daemons", daemons::run);
+        tasks.spawn("ceph-csi", csi::serve);
+        tasks.spawn("ceph-attachments", check_attachments);
+        tasks.spawn("ceph-lease-observer", observe_leases);
+        tasks.spawn("ceph-garbage", collect_garbage);
+    }
+}
+
+async fn check_attachments(storage: Arc<NodeStorage>) -> TaskResult {
+    loop {
+        storage.wait_until_enabled().await?;
+
+        let attachments = storage.attachments()?;
+        let checks = join_all(attachments.iter().map(|attachment| storage.check_attachment(&attachment.image))).await;
+        tasks::report(checks.into_iter().collect::<Result<()>>());
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn observe_leases(storage: Arc<NodeStorage>) -> TaskResult {
+    loop {
+        storage.wait_until_enabled().await?;
+
+        let nodes = lock(&storage.observed_nodes).clone();
+        let reads =
+            join_all(nodes.iter().map(|node| storage.observer.observe(&storage.bridge, node, boottime_ms))).await;
+        tasks::report(reads.into_iter().collect::<Result<()>>());
+        sleep(OBSERVE_INTERVAL).await;
+    }
+}
+
+async fn collect_garbage(storage: Arc<NodeStorage>) -> TaskResult {
+    loop {
+        storage.wait_until_enabled().await?;
+
+        let pause = tasks::report(collect_once(&storage).await).map_or(COLLECT_RETRY, |()| COLLECT_INTERVAL);
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = storage.has_garbage.notified() => {}
+        }
+    }
+}
+
+async fn collect_once(storage: &NodeStorage) -> Result<()> {
+    let bridge = &storage.bridge;
+
+    for (name, image) in storage.images().await? {
+        for snapshot in image.snapshots.keys().filter(|snapshot| is_abandoned(storage, snapshot)) {
+            bridge.perform("images.remove_snapshot", json!([name, snapshot])).await?;
+        }
+
+        if is_abandoned(storage, &name) {
+            storage.unmount(&name).await?;
+            storage.delete(&name).await?;
+        } else if name.starts_with(DELETED) && image.snapshots.is_empty() {
+            bridge.perform("images.remove", json!([name])).await?;
+            // It may have been the last clone of another deleted volume.
+            storage.has_garbage.notify_one();
+        }
+    }
+
+    // These are listed first, because an attachment is recorded before its directory is made.
+    let exports = storage.kubelet.to_host_path(PLUGIN).join("exports");
+    for id in paths::names(&exports)? {
+        if storage.attachments()?.iter().all(|attachment| attachment.id != id) {
+            paths::remove_all(&exports.join(id))?;
+        }
+    }
+
+    writer::expire_entries(bridge, &storage.machine_id()?, |address| {
+        let Ok(attachments) = storage.attachments() else { return true };
+        attachments.iter().flat_map(|attachment| &attachment.client).any(|client| client.address == address)
+    })
+    .await?;
+
+    // The first barrier looks up its objects, which should not delay a failover.
+    bridge.perform("pool.barrier", json!([])).await
+}
+
+/// Whether a temporary image or snapshot is this node's and no longer in use, or of a node that has left the cluster.
+fn is_abandoned(storage: &NodeStorage, name: &str) -> bool {
+    if name.starts_with(&temporary_prefix(&storage.node)) {
+        return !lock(&storage.temporary).contains(name);
+    }
+
+    let nodes = lock(&storage.observed_nodes);
+    name.starts_with(TEMPORARY)
+        && !nodes.is_empty()
+        && !nodes.iter().any(|node| name.starts_with(&temporary_prefix(node)))
+}

@@ -1,0 +1,59 @@
+//! Provides Ceph's image: the one that the user names, or one built from Debian's packages.
+
+use super::wait::WaitArgs;
+use anyhow::{Context as _, ensure};
+use skiff_api::meta;
+use skiff_client::Api;
+use skiff_runtime::image::ImageName;
+use std::process::Stdio;
+use tokio::io::AsyncWriteExt as _;
+
+pub const DOCKERFILE: &str = include_str!("Dockerfile");
+const ALTERNATIVE: &str = "build `skiff storage dockerfile` elsewhere, and pass the result with --image";
+
+#[derive(clap::Args, Debug)]
+pub struct ImageArgs {
+    /// An image made from `skiff storage dockerfile` [default: build one here, which needs root and the internet]
+    #[arg(long)]
+    image: Option<String>,
+}
+
+impl ImageArgs {
+    pub fn is_given(&self) -> bool {
+        self.image.is_some()
+    }
+
+    /// Returns the image's name.
+    pub async fn provide(&self, api: &Api, wait: &WaitArgs) -> anyhow::Result<String> {
+        if let Some(image) = &self.image {
+            ImageName::parse(image).context("--image")?;
+            return Ok(image.clone());
+        }
+
+        ensure!(nix::unistd::geteuid().is_root(), "building Ceph's image needs root; use sudo, or {ALTERNATIVE}");
+        let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        for node in meta::list_at(&api.get("/api/v1/nodes").await?, &["items"]) {
+            let theirs = meta::label(node, "kubernetes.io/arch").unwrap_or(own);
+            ensure!(theirs == own, "this machine is {own}, and node {} is {theirs}; {ALTERNATIVE}", meta::name(node));
+        }
+
+        build(wait).await
+    }
+}
+
+/// Each build has a tag of its own, so that daemons change only one at a time.
+async fn build(wait: &WaitArgs) -> anyhow::Result<String> {
+    let name = format!("skiff.local/ceph:{}", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S"));
+
+    let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
+    command.args(["build", "--no-cache", "--push", "--tag", &name]).args(wait.cluster.arguments());
+    command.args(wait.progress.quiet.then_some("--quiet")).arg("-").stdin(Stdio::piped()).stdout(std::io::stderr());
+
+    let mut child = command.kill_on_drop(true).spawn().context("starting `skiff build`")?;
+    child.stdin.take().context("the build has no stdin")?.write_all(DOCKERFILE.as_bytes()).await?;
+    ensure!(
+        child.wait().await?.success(),
+        "Ceph's image was not built, and nothing was changed; try again, or {ALTERNATIVE}"
+    );
+    Ok(name)
+}

@@ -1,0 +1,218 @@
+//! Serves `skiff storage`. A request only checks and stores the spec, and the leader carries it out.
+
+use super::{machines, stored};
+use crate::ServerState;
+use crate::volumes::check_servers;
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::try_join_all;
+use http::Method;
+use skiff_json::{Value, json};
+use skiff_storage::observed::{CephState, DELETED, TEMPORARY, even_capacity_bytes};
+use skiff_storage::request::{Machine, PATH, Request};
+use skiff_storage::spec::{Phase, Spec};
+use skiff_storage::status::{Health, Status, size};
+use skiff_storage_controller::{World, edit, status};
+use skiff_types::replicated::{DRIVER, image_of};
+use skiff_view::Key;
+use skiff_view::claims::claim_of;
+
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) async fn handle(server: &ServerState, request: http::Request<Body>) -> Result<Response, skiff_api::Status> {
+    let response = match *request.method() {
+        _ if request.uri().path() != PATH => return Err(skiff_api::Status::no_such_resource()),
+        Method::GET => current_status(server).await.map(|status| json!(status)),
+        Method::POST => {
+            let body = to_bytes(request.into_body(), REQUEST_BYTES_MAX).await.map_err(anyhow::Error::from);
+            let request = body.and_then(|body| Ok(skiff_json::from_slice(&body)?));
+            let request = request.map_err(|error| skiff_api::Status::bad_request(error.to_string()))?;
+            Box::pin(change(server, request)).await.map(|lines| json!(lines))
+        }
+        _ => return Err(skiff_api::Status::no_such_resource()),
+    };
+
+    let response = response.map_err(|error| skiff_api::Status::failure(409, "Conflict", format!("{error:#}")))?;
+    Ok(Json(response).into_response())
+}
+
+async fn current_status(server: &ServerState) -> Result<Status> {
+    Ok(match stored::load(&server.client()?).await? {
+        Some((spec, _)) => status::describe(&machines::gather(server, spec).await),
+        None if server.view.read().storage_machines().is_empty() => status::disabled(),
+        None => Status {
+            health: Health::Degraded,
+            summary: "Ceph keeps running, but the cluster has lost its settings.".into(),
+            problems: vec!["the Secret kube-system/skiff-storage is missing; run `skiff storage enable`".into()],
+            ..Status::default()
+        },
+    })
+}
+
+async fn change(server: &ServerState, request: Request) -> Result<Vec<String>> {
+    let client = server.client()?;
+    let (current, version) = stored::load(&client).await?.unzip();
+
+    let next = match (request, current.clone()) {
+        (Request::Enable { machines, size_bytes, image }, current) => {
+            let (spec, is_new) = enable(server, current, machines, size_bytes, image.as_deref()).await?;
+            if is_new && image.is_none() {
+                return Ok(describe(&spec));
+            }
+            spec
+        }
+        (Request::CheckStop { .. }, None) => return Ok(Vec::new()),
+        (_, None) => bail!("replicated storage is not enabled; see `skiff storage status`"),
+        (Request::CheckStop { node }, Some(spec)) => {
+            return check_stop(server, &spec, &node).await.map(|()| Vec::new());
+        }
+        (Request::Disable { dry_run }, Some(spec)) => {
+            check_unused(server, &current_world(server, spec.clone()).await?)?;
+            if dry_run { spec } else { Spec { phase: Phase::Disabling, ..spec } }
+        }
+        (request, Some(spec)) => reconfigure(server, current_world(server, spec).await?, request).await?,
+    };
+
+    let lines = describe(&next);
+    if current.as_ref() != Some(&next) {
+        stored::store(&client, next, version.as_deref()).await?;
+    }
+    Ok(lines)
+}
+
+async fn current_world(server: &ServerState, spec: Spec) -> Result<World> {
+    let world = machines::gather(server, spec).await;
+    ensure!(
+        !world.is_outdated(),
+        "the machines have newer settings than the cluster; run `skiff storage enable` first"
+    );
+    Ok(world)
+}
+
+fn describe(spec: &Spec) -> Vec<String> {
+    let machines = spec.staying().map(|osd| {
+        let place = osd.disk.as_deref().unwrap_or("a file in its data directory");
+        format!("node {}: {} in {place}", osd.daemon.node, size(osd.size_bytes))
+    });
+    machines.chain([format!("room for up to {} of volumes", size(even_capacity_bytes(spec)))]).collect()
+}
+
+/// Returns the spec, and whether it is that of a new Ceph cluster. One that the machines already run is taken over.
+async fn enable(
+    server: &ServerState,
+    current: Option<Spec>,
+    named: Vec<Machine>,
+    size_bytes: Option<u64>,
+    image: Option<&str>,
+) -> Result<(Spec, bool)> {
+    ensure!(
+        current.as_ref().is_none_or(|spec| spec.phase != Phase::Disabling),
+        "replicated storage is still being disabled; see `skiff storage status`"
+    );
+    check_servers(server, PATH).await?;
+
+    let mut live = machines::node_names(server);
+    live.retain(|node| machines::is_live(server, node));
+    let all = try_join_all(live.into_iter().map(|node| machines::survey(server, Machine { node, disk: None }))).await?;
+
+    if let Some(mut spec) = edit::recover(current, &all)? {
+        edit::repeat(&mut spec, &named, size_bytes, image)?;
+        return Ok((spec, false));
+    }
+
+    ensure!(
+        volumes(server).is_empty(),
+        "the cluster has replicated volumes, but no running machine has their data; start those machines"
+    );
+    let candidates = match named.is_empty() {
+        true => edit::choose(all),
+        false => try_join_all(named.into_iter().map(|machine| machines::survey(server, machine))).await?,
+    };
+    Ok((edit::create(&candidates, size_bytes, image.unwrap_or_default())?, true))
+}
+
+async fn reconfigure(server: &ServerState, World { mut spec, ceph, .. }: World, request: Request) -> Result<Spec> {
+    ensure!(
+        spec.phase == Phase::Running,
+        "replicated storage is not running yet, or any more; see `skiff storage status`"
+    );
+    let ceph = ceph.map_err(|error| anyhow!("Ceph does not respond ({error}); start its machines first"))?;
+
+    match request {
+        Request::Update { image } => spec.image = image,
+        Request::Remove { node } => {
+            edit::remove(&mut spec, &node)?;
+            edit::check_remaining(&spec, &ceph)?;
+        }
+        Request::Add { machine, size_bytes, replace } => {
+            // A repeated command finds its change under way.
+            let is_under_way = |node: &String| spec.daemons().any(|one| one.node == *node && one.is_leaving());
+            let replace = replace.filter(|old| !is_under_way(old));
+            replace.iter().try_for_each(|old| edit::remove(&mut spec, old))?;
+
+            if !edit::holds_copy(&spec, &machine, size_bytes)? {
+                edit::add(&mut spec, &machines::survey(server, machine).await?, size_bytes)?;
+            }
+            if replace.is_some() {
+                edit::check_remaining(&spec, &ceph)?;
+            }
+        }
+        other => bail!("{other:?} changes no machine"),
+    }
+    Ok(spec)
+}
+
+/// The replicated volumes and snapshots in the API.
+fn volumes(server: &ServerState) -> Vec<String> {
+    let view = server.view.read();
+    let volumes = view.persistent_volumes.iter().filter(|(_, volume)| image_of(volume).is_some());
+    let volumes = volumes.map(|(key, volume)| match claim_of(volume) {
+        Some(claim) if view.is_replicated(&claim) => format!("the claim {claim}"),
+        _ => format!("the PersistentVolume {}", key.name),
+    });
+
+    let snapshots = view.snapshot_contents.iter().filter(|(_, content)| content.json["spec"]["driver"] == DRIVER);
+    volumes.chain(snapshots.map(|(key, _)| format!("the VolumeSnapshotContent {}", key.name))).collect()
+}
+
+fn check_unused(server: &ServerState, world: &World) -> Result<()> {
+    let volumes = volumes(server);
+    ensure!(
+        volumes.is_empty(),
+        "replicated storage still holds {}; run `skiff volume move CLAIM --class local-path`, or delete them",
+        volumes.join(", ")
+    );
+
+    let images = world.ceph.iter().flat_map(|ceph| ceph.images.iter().flatten()).map(|(name, _)| name.as_str());
+    let orphans: Vec<_> = images.filter(|name| !name.starts_with(DELETED) && !name.starts_with(TEMPORARY)).collect();
+    ensure!(
+        orphans.is_empty(),
+        "Ceph has volumes without a PersistentVolume: {}; see \"Volumes without a claim\" in docs/tasks/replicated-storage.md",
+        orphans.join(", ")
+    );
+    Ok(())
+}
+
+async fn check_stop(server: &ServerState, spec: &Spec, node: &str) -> Result<()> {
+    if spec.phase != Phase::Running || !spec.has_daemon_on(node) {
+        return Ok(());
+    }
+
+    let view = server.view.read();
+    let is_cordoned = |name: &str| {
+        view.nodes.get(&Key::new("", name)).and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
+    };
+    if let Some(other) = spec.daemons().map(|daemon| &daemon.node).find(|other| *other != node && is_cordoned(other)) {
+        bail!(
+            "node {other} also holds a copy of the replicated volumes, and is drained; run `kubectl uncordon {other}` first"
+        );
+    }
+
+    let ceph = machines::call_any::<CephState>(server, spec, "observe", &Value::Null).await;
+    match ceph.context("the state of replicated storage is unknown")?.reason_to_stay(spec, node) {
+        Some(reason) => bail!("{reason}; wait until `skiff storage status` is healthy"),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,88 @@
+//! Calls the storage routes of nodes.
+
+use crate::ServerState;
+use crate::volumes::node;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use skiff_json::{Value, json};
+use skiff_storage::request::{Machine, SyncRequest};
+use skiff_storage::spec::{Phase, Spec};
+use skiff_storage_controller::World;
+use skiff_storage_controller::edit::Candidate;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(25);
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// If Ceph does not respond to two machines, the fault is not theirs.
+const MACHINES_TRIED: usize = 2;
+
+pub fn is_live(server: &ServerState, node: &str) -> bool {
+    server.heartbeats.silence(node, Instant::now()).is_some_and(|silence| silence < SILENCE_MAX)
+}
+
+pub fn node_names(server: &ServerState) -> Vec<String> {
+    server.view.read().nodes.iter().map(|(key, _)| key.name.clone()).collect()
+}
+
+pub async fn call<T: DeserializeOwned>(server: &ServerState, node: &str, route: &str, body: &Value) -> Result<T> {
+    let path = format!("/storage/{route}");
+    let mut response = Box::pin(node::call::<Value>(server, node, &path, body));
+    let started = Instant::now();
+
+    loop {
+        ensure!(is_live(server, node), "node {node} sends no heartbeats; see `skiff get nodes`");
+        ensure!(started.elapsed() < CALL_TIMEOUT, "node {node} did not respond within {} s", CALL_TIMEOUT.as_secs());
+
+        if let Ok(response) = tokio::time::timeout(POLL_INTERVAL, &mut response).await {
+            return skiff_json::from_value(response?).with_context(|| format!("decoding the response of node {node}"));
+        }
+    }
+}
+
+/// Calls Ceph through a storage machine.
+pub async fn call_any<T: DeserializeOwned>(server: &ServerState, spec: &Spec, route: &str, body: &Value) -> Result<T> {
+    let mut seen = BTreeSet::new();
+    let nodes: Vec<_> =
+        spec.daemons().map(|daemon| &daemon.node).filter(|node| seen.insert(*node) && is_live(server, node)).collect();
+
+    let mut failure = anyhow!("no storage machine sends heartbeats");
+    for node in nodes.into_iter().take(MACHINES_TRIED) {
+        match call(server, node, route, body).await {
+            Ok(response) => return Ok(response),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// Sends every node the spec, and collects their state and Ceph's.
+pub async fn gather(server: &ServerState, spec: Spec) -> World {
+    let names = node_names(server);
+    let reports = names.iter().map(|node| async {
+        let nodes = if spec.has_daemon_on(node) { names.clone() } else { Vec::new() };
+        let report = call(server, node, "sync", &json!(SyncRequest { spec: spec.for_node(node), nodes })).await;
+        (node.clone(), is_live(server, node).then(|| report.map_err(|error| format!("{error:#}"))))
+    });
+    let nodes = join_all(reports).await.into_iter().collect();
+
+    let ceph = match spec.phase {
+        Phase::Disabling => Err(anyhow!("replicated storage is being disabled")),
+        _ => call_any(server, &spec, "observe", &Value::Null).await,
+    };
+    World { spec, nodes, ceph: ceph.map_err(|error| format!("{error:#}")) }
+}
+
+pub async fn survey(server: &ServerState, machine: Machine) -> Result<Candidate> {
+    let node = &machine.node;
+    ensure!(node_names(server).contains(node), "there is no node {node:?}; see `skiff get nodes`");
+    let survey = call(server, node, "survey", &json!(machine.disk)).await?;
+
+    let before = UNIX_EPOCH.elapsed()?.as_secs_f64();
+    let theirs: f64 = call(server, node, "clock", &Value::Null).await?;
+    let after = UNIX_EPOCH.elapsed()?.as_secs_f64();
+
+    Ok(Candidate { machine, survey, skew_seconds: (before - theirs).max(theirs - after).max(0.0) })
+}

@@ -1,0 +1,92 @@
+//! The leader's task that carries out the plan, and the metrics of its last round.
+
+use super::{machines, stored};
+use crate::ServerState;
+use crate::state::Leader;
+use anyhow::Result;
+use skiff_apiserver::{Client, UserInfo};
+use skiff_daemon::metrics::single;
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_json::json;
+use skiff_storage::status::Health;
+use skiff_storage_controller::plan::{self, Action};
+use skiff_storage_controller::status;
+use std::time::{Duration, Instant};
+
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(5);
+const IDLE_INTERVAL: Duration = Duration::from_secs(20);
+
+pub async fn run(leader: Leader) -> TaskResult {
+    let server = &leader.server;
+    let client =
+        leader.leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leader.leading.term);
+    server.storage.send_replace(None);
+    leader.leading.wait_for_view().await?;
+
+    loop {
+        let seen = inputs(server);
+        let pause = match seen {
+            Some(_) => tasks::report(round(server, &client).await).unwrap_or(BUSY_INTERVAL),
+            None => {
+                server.storage.send_replace(None);
+                tasks::report_success();
+                Duration::MAX
+            }
+        };
+
+        let started = Instant::now();
+        while started.elapsed() < pause && inputs(server) == seen {
+            tokio::time::sleep(BUSY_INTERVAL).await;
+        }
+    }
+}
+
+/// What starts a round early: the spec's version, and the number of nodes. `None` if storage is not enabled.
+fn inputs(server: &ServerState) -> Option<(String, usize)> {
+    let view = server.view.read();
+    Some((stored::version(&view)?, view.nodes.len()))
+}
+
+/// Takes one step, and returns the pause before the next.
+async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
+    let Some((spec, version)) = stored::load(client).await? else { return Ok(BUSY_INTERVAL) };
+    stored::sync_driver(client, &server.view.read(), &spec).await?;
+
+    let world = machines::gather(server, spec).await;
+    let status = status::describe(&world);
+    let is_healthy = status.health == Health::Healthy && world.nodes.values().all(|one| matches!(one, Some(Ok(_))));
+    if server.storage.send_replace(Some(status.clone())).is_none_or(|last| last.health != status.health) {
+        tracing::info!(health = ?status.health, "replicated storage: {}", status.summary);
+    }
+
+    let Some(step) = plan::next(&world) else { return Ok(if is_healthy { IDLE_INTERVAL } else { UNHEALTHY_INTERVAL }) };
+    match step.action {
+        Action::Wait => return Ok(BUSY_INTERVAL),
+        Action::Store(spec) => stored::store(client, *spec, Some(&version)).await?,
+        Action::Run(commands) => machines::call_any::<()>(server, &world.spec, "command", &json!(commands)).await?,
+        Action::DeleteSpec => stored::delete(client).await?,
+    }
+
+    tracing::info!("replicated storage: {}", step.activity);
+    Ok(BUSY_INTERVAL)
+}
+
+pub fn metrics(server: &ServerState) -> String {
+    let is_leader = server.store.leadership().borrow().is_leader();
+    let status = server.storage.borrow().clone();
+    let Some(status) = status.filter(|one| is_leader && ![Health::Disabled, Health::Starting].contains(&one.health))
+    else {
+        return String::new();
+    };
+
+    let gauges = [
+        ("skiff_storage_copies", "Copies online of the least protected data.", status.copies as u64),
+        ("skiff_storage_rebuilt_percent", "Progress of a rebuild, or 100.", status.rebuilt_percent.unwrap_or(100)),
+        ("skiff_storage_capacity_bytes", "Total size of the volumes that fit.", status.capacity_bytes),
+        ("skiff_storage_reserved_bytes", "Total size of volumes and snapshots.", status.reserved_bytes),
+        ("skiff_storage_used_bytes", "Disk space that one copy uses.", status.used_bytes),
+        ("skiff_storage_problems", "Problems that `skiff storage status` lists.", status.problems.len() as u64),
+    ];
+    gauges.map(|(name, help, value)| single(name, help, value as f64)).concat()
+}

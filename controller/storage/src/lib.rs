@@ -1,0 +1,12 @@
+//! The decisions about replicated storage, as functions of its spec and of what Ceph and the nodes report.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+pub mod edit;
+pub mod plan;
+pub mod status;
+#[cfg(test)]
+mod tests;
+mod world;
+
+pub use world::World;

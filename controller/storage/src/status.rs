@@ -1,0 +1,152 @@
+//! Describes the state of replicated storage in plain words.
+
+use crate::plan;
+use crate::world::World;
+use skiff_storage::observed::CephState;
+use skiff_storage::spec::{COPIES, Membership, Osd, Phase};
+use skiff_storage::status::{Health, MachineState, MachineStatus, Status, size};
+
+/// Ceph's health checks that need an operator, with the next step.
+const CHECKS: [(&str, &str); 6] = [
+    ("MON_CLOCK_SKEW", "run NTP on all machines"),
+    ("MON_DISK_LOW", "free space in the data directory"),
+    ("MON_DISK_CRIT", "free space in the data directory"),
+    ("OSD_NEARFULL", "delete snapshots, or run `skiff storage add`"),
+    ("OSD_BACKFILLFULL", "delete snapshots, or run `skiff storage add`"),
+    ("OSD_FULL", "writes have stopped; run `skiff storage add`"),
+];
+
+pub fn disabled() -> Status {
+    Status {
+        summary: "Replicated storage is not enabled; `skiff storage enable` sets it up.".into(),
+        ..Status::default()
+    }
+}
+
+pub fn describe(world: &World) -> Status {
+    let spec = &world.spec;
+    let activity = plan::next(world).map(|step| step.activity);
+    if spec.phase == Phase::Disabling {
+        return Status { activity, problems: node_problems(world).collect(), ..disabled() };
+    }
+
+    let ceph = world.ceph.clone().unwrap_or_default();
+    let rebuilt_percent = rebuilt_percent(&ceph);
+    let (health, summary) = health(world, &ceph, rebuilt_percent);
+    let mut status = Status {
+        health,
+        summary,
+        copies: ceph.copies().min(COPIES),
+        rebuilt_percent,
+        capacity_bytes: ceph.capacity_bytes(spec),
+        reserved_bytes: ceph.reserved_bytes().unwrap_or(0),
+        used_bytes: ceph.osds.values().map(|osd| osd.used_bytes).sum::<u64>() / ceph.copies().max(1) as u64,
+        image: spec.image.clone(),
+        activity,
+        machines: spec.osds.iter().map(|osd| machine(world, &ceph, osd)).collect(),
+        problems: Vec::new(),
+    };
+
+    status.problems = problems(world, &status).into_iter().chain(node_problems(world)).collect();
+    status
+}
+
+fn health(world: &World, ceph: &CephState, rebuilt_percent: Option<u64>) -> (Health, String) {
+    let copies = ceph.copies();
+    let is_all_up = world.spec.daemons().all(|daemon| ceph.is_up(&daemon.id));
+
+    match rebuilt_percent {
+        _ if world.spec.phase == Phase::Starting => (Health::Starting, "Ceph is starting.".into()),
+        _ if world.ceph.is_err() => (Health::Unavailable, "Ceph does not respond, so volumes may be waiting.".into()),
+        _ if !ceph.is_active() => {
+            (Health::Unavailable, "Volumes are waiting, because some data has fewer than 2 copies online.".into())
+        }
+        Some(percent) if copies >= COPIES => {
+            (Health::Rebuilding, format!("All data has 3 copies, and is moving between machines: {percent} % done."))
+        }
+        Some(percent) => (
+            Health::Rebuilding,
+            format!("Volumes work. Some data has {copies} of 3 copies, and is being rebuilt: {percent} % done."),
+        ),
+        None if copies < COPIES => (
+            Health::Degraded,
+            format!("Volumes work with {copies} of 3 copies. They stop if another storage machine is lost."),
+        ),
+        None if !is_all_up => (Health::Degraded, "All data has 3 copies, but a machine is not up.".into()),
+        None => (Health::Healthy, "All data has 3 copies. Any one machine can be lost.".into()),
+    }
+}
+
+/// The share of objects that have all their copies in place. `None` unless data has somewhere to go.
+fn rebuilt_percent(ceph: &CephState) -> Option<u64> {
+    let objects: u64 = ceph.groups.iter().map(|group| group.objects).sum();
+    let pending: u64 = ceph.groups.iter().map(|group| group.pending.min(group.objects)).sum();
+
+    let is_rebuilding = ceph.groups.iter().any(|group| !group.is_clean && group.assigned.len() >= COPIES);
+    is_rebuilding.then(|| ((objects - pending) * 100 / objects.max(1)).min(99))
+}
+
+fn machine(world: &World, ceph: &CephState, Osd { daemon, disk, size_bytes }: &Osd) -> MachineStatus {
+    let monitor = world.spec.monitors.iter().find(|monitor| monitor.daemon.node == daemon.node);
+    // Without a quorum, only the agents can tell which machines run.
+    let is_up = if world.ceph.is_ok() { ceph.is_up(&daemon.id) } else { world.started_image(daemon).is_some() };
+
+    MachineStatus {
+        node: daemon.node.clone(),
+        state: match daemon.membership {
+            Membership::Joining => MachineState::Joining,
+            Membership::Leaving => MachineState::Leaving,
+            Membership::Member if is_up => MachineState::Up,
+            Membership::Member => MachineState::Down,
+        },
+        monitor: monitor.map(|monitor| ceph.is_up(&monitor.daemon.id)),
+        disk: disk.clone(),
+        size_bytes: *size_bytes,
+        used_bytes: ceph.osds.get(&daemon.id).map_or(0, |osd| osd.used_bytes),
+    }
+}
+
+fn problems(world: &World, status: &Status) -> Vec<String> {
+    let mut problems = Vec::new();
+    if world.is_outdated() {
+        problems.push("the machines have newer storage settings than the cluster; run `skiff storage enable`".into());
+    }
+
+    let ceph = match &world.ceph {
+        _ if status.health == Health::Starting => return problems,
+        Ok(ceph) => ceph,
+        Err(error) => {
+            problems.push(format!("two of Ceph's three monitors must run; start their machines ({error})"));
+            return problems;
+        }
+    };
+
+    for MachineStatus { node, state, monitor, .. } in &status.machines {
+        let what = match state {
+            MachineState::Down => "copy",
+            MachineState::Up if *monitor == Some(false) => "monitor",
+            _ => continue,
+        };
+        problems.push(format!(
+            "the {what} on node {node} is offline; start the machine and check its ceph pods in kube-system, or if it \
+             is gone, run `skiff storage add NEW --replace {node}`"
+        ));
+    }
+
+    problems.extend(CHECKS.iter().filter_map(|(code, fix)| Some(format!("Ceph: {}; {fix}", ceph.checks.get(*code)?))));
+    if ceph.groups.iter().any(|group| group.is_inconsistent) {
+        problems.push("Ceph found a damaged copy; the logs of the pods ceph-osd name the disk to replace".into());
+    }
+    if status.reserved_bytes > status.capacity_bytes {
+        let excess = size(status.reserved_bytes - status.capacity_bytes);
+        problems.push(format!("full volumes would exceed the pool by {excess}; run `skiff storage add`"));
+    }
+    problems
+}
+
+fn node_problems(world: &World) -> impl Iterator<Item = String> {
+    world.nodes.iter().filter_map(|(node, report)| match report.as_ref()? {
+        Ok(report) => Some(format!("node {node}: {}", report.problem.as_ref()?)),
+        Err(error) => Some(error.clone()),
+    })
+}

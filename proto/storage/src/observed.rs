@@ -1,0 +1,153 @@
+//! What Ceph and the nodes report, and the capacity that follows from it.
+
+use crate::spec::{COPIES, Spec};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// The prefix of the image of a deleted volume.
+pub const DELETED: &str = "skiff-deleted-";
+/// The prefix of the images and snapshots that a node uses for a backup or a clone.
+pub const TEMPORARY: &str = "skiff-temporary-";
+
+/// Ceph warns at 85 % of an OSD, stops rebuilding at 90 % and stops writes at 95 %.
+const USABLE_PERCENT: u64 = 80;
+/// An OSD's own database and log.
+const OVERHEAD_BYTES: u64 = 512 << 20;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CephState {
+    pub monitors: BTreeSet<String>,
+    pub quorum: BTreeSet<String>,
+    /// By UUID.
+    pub osds: BTreeMap<String, OsdState>,
+    /// Empty without the pool.
+    pub groups: Vec<PlacementGroup>,
+    /// The bytes that each image and its snapshots may come to use. `None` if the pool cannot be read.
+    pub images: Option<BTreeMap<String, u64>>,
+    /// The messages of Ceph's health checks, by their code.
+    pub checks: BTreeMap<String, String>,
+    /// The Ceph release that all OSDs run, if the cluster does not require it yet.
+    pub new_release: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OsdState {
+    pub id: i64,
+    pub is_up: bool,
+    /// Whether Ceph assigns data to it.
+    pub has_weight: bool,
+    pub used_bytes: u64,
+}
+
+/// A share of the pool whose objects are on the same OSDs. The default is one that does not respond.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PlacementGroup {
+    pub is_active: bool,
+    pub is_clean: bool,
+    pub is_inconsistent: bool,
+    /// The running OSDs that should hold it.
+    pub assigned: Vec<i64>,
+    /// The running OSDs that hold all of it.
+    pub complete: Vec<i64>,
+    pub objects: u64,
+    /// The copies of objects that remain to be made.
+    pub pending: u64,
+}
+
+impl CephState {
+    /// The number of copies of the least protected data.
+    pub fn copies(&self) -> usize {
+        self.groups.iter().map(|group| group.complete.len()).min().unwrap_or(0)
+    }
+
+    pub fn is_active(&self) -> bool {
+        !self.groups.is_empty() && self.groups.iter().all(|group| group.is_active)
+    }
+
+    /// Whether all data has all its copies, in their final places.
+    pub fn is_clean(&self) -> bool {
+        self.copies() >= COPIES && self.groups.iter().all(|group| group.is_clean)
+    }
+
+    /// Whether a monitor is in the quorum, or an OSD is up.
+    pub fn is_up(&self, daemon: &str) -> bool {
+        self.quorum.contains(daemon) || self.osds.get(daemon).is_some_and(|osd| osd.is_up)
+    }
+
+    pub fn reserved_bytes(&self) -> Option<u64> {
+        Some(self.images.as_ref()?.values().sum())
+    }
+
+    /// The total size of volumes that fits. Ceph does not spread data evenly, so the fullest OSD counts.
+    pub fn capacity_bytes(&self, spec: &Spec) -> u64 {
+        let limits = spec.staying().filter_map(|osd| {
+            let id = self.osds.get(&osd.daemon.id)?.id;
+            let held = self.groups.iter().filter(|group| group.assigned.contains(&id)).count();
+            (usable_bytes(osd.size_bytes) * self.groups.len() as u64).checked_div(held as u64)
+        });
+        limits.fold(even_capacity_bytes(spec), u64::min)
+    }
+
+    /// Why a node must stay online now, if it must.
+    pub fn reason_to_stay(&self, spec: &Spec, node: &str) -> Option<String> {
+        if !spec.has_daemon_on(node) {
+            return None;
+        }
+
+        let is_own = |id: &str| spec.daemons().any(|daemon| daemon.node == node && daemon.id == id);
+        let own_osds: Vec<_> = self.osds.iter().filter(|(uuid, _)| is_own(uuid)).map(|(_, osd)| osd.id).collect();
+        let elsewhere = |group: &PlacementGroup| group.complete.iter().filter(|id| !own_osds.contains(id)).count();
+        if self.groups.iter().any(|group| elsewhere(group) < COPIES - 1) {
+            return Some(format!("without node {node}, replicated volumes would have fewer than two copies and stop"));
+        }
+
+        let other_monitors = self.quorum.iter().filter(|name| !is_own(name)).count();
+        (other_monitors * 2 <= self.monitors.len())
+            .then(|| format!("without node {node}, Ceph's monitors would have no quorum"))
+    }
+}
+
+fn usable_bytes(size_bytes: u64) -> u64 {
+    (size_bytes / 100 * USABLE_PERCENT).saturating_sub(OVERHEAD_BYTES)
+}
+
+/// The capacity if data were spread ideally. A machine holds at most one copy, however large it is.
+pub fn even_capacity_bytes(spec: &Spec) -> u64 {
+    let mut sizes: Vec<_> = spec.staying().map(|osd| usable_bytes(osd.size_bytes)).collect();
+    sizes.sort_by_key(|size| std::cmp::Reverse(*size));
+
+    let without_largest = |count: usize| sizes.iter().skip(count).sum::<u64>() / (COPIES - count) as u64;
+    (0..COPIES).map(without_largest).min().unwrap_or(0)
+}
+
+/// The response to a node's `POST /storage/sync`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeReport {
+    /// The generation of the node's spec.
+    pub generation: u64,
+    pub address: Option<IpAddr>,
+    /// The image with which each daemon was last started, by its ID.
+    pub started: BTreeMap<String, String>,
+    /// Whether the node has done all that its spec asks for.
+    pub is_settled: bool,
+    pub problem: Option<String>,
+}
+
+/// The response to a node's `POST /storage/survey`, whose body is a disk's path or null.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Survey {
+    pub address: IpAddr,
+    pub available_memory_bytes: u64,
+    /// The space in the data directory that can be taken without causing disk pressure.
+    pub spare_bytes: u64,
+    pub disk_bytes: Option<u64>,
+    pub problems: Vec<String>,
+    /// The spec under which the node holds data.
+    pub spec: Option<Spec>,
+}
