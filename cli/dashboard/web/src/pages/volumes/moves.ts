@@ -1,4 +1,4 @@
-// Reads the moves of `local-path` volumes from the annotations of PersistentVolumes.
+// Reads the moves of volumes from the annotations of PersistentVolumes.
 import { plain } from "../../format";
 import type { PersistentVolume, State } from "../../kube";
 
@@ -10,6 +10,8 @@ interface Move {
   id: number;
   from: string;
   to: string;
+  /** The new class, if it changes. The node on the replicated side only mounts the volume for the copy. */
+  class?: string;
   volumes: { name: string }[];
   phase: string;
   error?: string;
@@ -22,8 +24,13 @@ export interface MoveView extends State {
   target?: string;
 }
 
-function describe({ from, to, phase, error = "" }: Move): Omit<MoveView, "id"> | undefined {
-  const moving = { label: `Moving to ${to}`, tone: "info", target: to } as const;
+function describe(move: Move): Omit<MoveView, "id"> | undefined {
+  const { phase, error = "" } = move;
+  const target = move.class === "replicated" ? undefined : move.to;
+  const to = target ?? "replicated storage";
+  const from = move.class === "local-path" ? "replicated storage" : move.from;
+
+  const moving = { label: `Moving to ${to}`, tone: "info", target } as const;
   switch (phase) {
     case "Copying":
       return { ...moving, detail: "Copying while its pods run" };
