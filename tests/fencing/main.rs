@@ -8,6 +8,7 @@ mod node;
 #[path = "../../controller/store/tests/sim/rng.rs"]
 mod rng;
 mod server;
+mod storage;
 mod timeline;
 mod world;
 

@@ -8,6 +8,8 @@ from connection import ioctx
 
 # Without the exclusive lock, which does not fence, and whose dead holder would delay an attach.
 FEATURES = rbd.RBD_FEATURE_LAYERING
+# The metadata of an image that has had a file system. Clones inherit it.
+FORMATTED = "skiff.formatted"
 
 
 def names() -> list[str]:
@@ -18,12 +20,26 @@ def names() -> list[str]:
 def describe(name: str) -> dict[str, Any] | None:
     """The size of an image and of each snapshot, including deleted ones on which a clone depends."""
     with ioctx() as pool, contextlib.suppress(rbd.ImageNotFound), rbd.Image(pool, name, read_only=True) as image:
-        return {"bytes": image.size(), "snapshots": {one["name"]: one["size"] for one in image.list_snaps()}}
+        snapshots = {one["name"]: one["size"] for one in image.list_snaps()}
+        return {"bytes": image.size(), "snapshots": snapshots, "wasFormatted": FORMATTED in dict(image.metadata_list())}
     return None
 
 
 def describe_all() -> dict[str, dict[str, Any]]:
     return {name: image for name in names() if (image := describe(name))}
+
+
+def is_blank(name: str) -> bool:
+    """Whether nothing was ever written to an image or its parent."""
+    extents: list[int] = []
+    with ioctx() as pool, rbd.Image(pool, name, read_only=True) as image:
+        image.diff_iterate(0, image.size(), None, lambda offset, *_: extents.append(offset), include_parent=True)
+    return not extents
+
+
+def mark_formatted(name: str) -> None:
+    with ioctx() as pool, rbd.Image(pool, name) as image:
+        image.metadata_set(FORMATTED, "true")
 
 
 def watchers(name: str) -> list[str]:

@@ -2,6 +2,7 @@
 //!
 //! An attachment is recorded before its client starts and until that has exited, so a new agent can take it over.
 
+use crate::images::Image;
 use crate::node::{NodeStorage, lock};
 use crate::paths::{self, PLUGIN};
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -20,6 +21,8 @@ use tokio::sync::OwnedMutexGuard;
 const MKFS: &str = "mkfs.ext4 -q -F -m 0 -b 4096 -i 8192 -O ^orphan_file -E nodiscard,assume_storage_prezeroed=1";
 /// ext4 drops a last block group that is too small to be useful.
 const UNUSED_BYTES_MAX: u64 = 16 << 20;
+/// After a reboot, pods start together with the bridge. Failing at once would use up their short retry delays.
+const BRIDGE_START_TIMEOUT: Duration = Duration::from_secs(20);
 const OFFLINE_RESIZE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -151,7 +154,11 @@ impl NodeStorage {
         }
 
         let started = Instant::now();
-        let bytes = self.image(image).await?.bytes;
+        while !self.bridge.is_running().await && started.elapsed() < BRIDGE_START_TIMEOUT {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+
+        let Image { bytes, was_formatted, .. } = self.image(image).await?;
         let mut attachment = Attachment { id: new_id(), image: image.into(), ..Attachment::default() };
         self.save(&attachment)?;
 
@@ -163,7 +170,6 @@ impl NodeStorage {
         attachment.client = Some(client.clone());
         self.save(&attachment)?;
 
-        let was_formatted = fenced.is_formatted();
         fenced.admit(&self.bridge, &client).await?;
         let admitted = started.elapsed();
 
@@ -177,15 +183,16 @@ impl NodeStorage {
     /// Returns the size of the existing file system, or formats a new volume.
     async fn file_system_bytes(&self, attachment: &Attachment, was_formatted: bool) -> Result<Option<u64>> {
         let found: Option<u64> = self.bridge.call("devices.file_system_bytes", json!([attachment.source])).await?;
-        if was_formatted {
-            ensure!(found.is_some(), "the volume's file system is damaged; restore it from a snapshot or a backup");
-            return Ok(found);
-        }
 
         if found.is_none() {
+            // A clone has its parent's mark, even if its snapshot is older than the file system.
+            let is_new = !was_formatted || self.bridge.call("images.is_blank", json!([attachment.image])).await?;
+            ensure!(is_new, "the volume's file system is damaged; restore it from a snapshot or a backup");
             self.bridge.run(&MKFS.split(' ').chain([attachment.source.as_str()]).collect::<Vec<_>>()).await?;
         }
-        writer::mark_formatted(&self.bridge, &attachment.image).await?;
+        if !was_formatted {
+            self.bridge.perform("images.mark_formatted", json!([attachment.image])).await?;
+        }
         Ok(found)
     }
 

@@ -15,8 +15,10 @@ use std::collections::BTreeMap;
 const BYTES_MIN: u64 = 16 << 20;
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Image {
     pub bytes: u64,
+    pub was_formatted: bool,
     /// Their sizes by name. A name is unique in the pool.
     pub snapshots: BTreeMap<String, u64>,
 }

@@ -1,7 +1,8 @@
 //! Scheduling constraints from a pod's PVCs.
 //!
 //! A bound PVC is accessible from certain nodes. A PVC that waits for its first consumer is "open": that pod may go
-//! anywhere, and from that decision on, other pods that share the PVC follow it.
+//! anywhere, and from that decision on, other pods that share the PVC follow it. So do pods that share a replicated
+//! volume, which one node mounts at a time.
 
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, TopologySelectorLabelRequirement, TopologySelectorTerm,
@@ -117,6 +118,9 @@ impl Storage {
             storage
                 .csi_volumes
                 .extend(source.filter(|csi| csi.driver != DRIVER).map(|csi| (csi.driver.clone(), key.clone())));
+            if view.is_replicated(&key) {
+                storage.open.push(key.clone());
+            }
             match view.claim_state(&key) {
                 ClaimState::WaitsForPod(class) => {
                     if class.provisioner == NO_PROVISIONER && pod.node.is_none() {

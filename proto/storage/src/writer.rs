@@ -36,7 +36,6 @@ struct Writer {
     revision: u64,
     /// Set before the client is blocklisted, so that its node finds out even if no other client follows.
     is_withdrawn: bool,
-    is_formatted: bool,
 }
 
 pub fn record_name(image: &str) -> String {
@@ -85,11 +84,6 @@ pub async fn fence(ceph: &impl Blocklist, image: &str, revision: u64) -> Result<
 }
 
 impl Fenced {
-    /// Whether the volume has had a file system. It is then never formatted again.
-    pub fn is_formatted(&self) -> bool {
-        self.0.value.is_formatted
-    }
-
     /// Records the new client, which may then start its I/O.
     pub async fn admit(mut self, ceph: &impl Records, client: &Client) -> Result<()> {
         self.0.value.client = Some(client.clone());
@@ -101,12 +95,6 @@ impl Fenced {
 pub async fn is_writer(ceph: &impl Records, image: &str, client: &Client) -> Result<bool> {
     let writer = load(ceph, image).await?.value;
     Ok(writer.client.as_ref() == Some(client) && !writer.is_withdrawn)
-}
-
-pub async fn mark_formatted(ceph: &impl Records, image: &str) -> Result<()> {
-    let mut record = load(ceph, image).await?;
-    record.value.is_formatted = true;
-    record.store(ceph).await
 }
 
 /// Lets any attachment follow. The client stays recorded, so every attach fences in the same way.

@@ -177,7 +177,9 @@ pub fn qos_class(pod: &Pod) -> &'static str {
 
 /// The OOM score adjustment. Containers with smaller memory requests are killed first.
 pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i32 {
+    let class = pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_deref());
     match qos_class(pod) {
+        _ if class == Some("system-node-critical") && super::critical::is_static(pod) => -997,
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {

@@ -82,7 +82,7 @@ mod tests {
     use super::super::{Nodes, TTL, UNREACHABLE};
     use super::*;
     use crate::testing::{World, merge, object, owned_by};
-    use skiff_api::fencing::{FAILOVER, LEASE, LEASED};
+    use skiff_api::fencing::{FAILOVER, LEASE, LEASE_WITHHELD, LEASED, REVOKED};
     use skiff_json::{Value, json};
 
     #[test]
@@ -122,5 +122,33 @@ mod tests {
         check("terminating", json!({}), deleted(30), true, moves);
         check("held by a finalizer", json!({}), deleted(0), true, "patch pods d/db-0/status status.phase=Failed");
         check("finished", json!({}), json!({"status": {"phase": "Succeeded"}}), true, "");
+    }
+
+    #[test]
+    fn a_pod_with_a_replicated_volume_moves_only_after_the_revocation() {
+        let moves = |mark: &str, patch: Value| {
+            let node = json!({"metadata": {"annotations": {TTL: "0", LEASE_WITHHELD: mark}}, "spec": {"podCIDR": "10.42.0.0/24"}});
+            let nodes = ["n", "x", "y"].map(|name| object("v1", "Node", name, node.clone()));
+            let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv"}}));
+            let volume = json!({"spec": {"claimRef": {"namespace": "d", "name": "data"},
+                "csi": {"driver": skiff_api::replicated::DRIVER, "volumeHandle": "pv"}}});
+            let volume = object("v1", "PersistentVolume", "pv", volume);
+
+            let pod = json!({
+                "metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "db"), "annotations": {LEASE: "5"}},
+                "spec": {"nodeName": "n", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]},
+                "status": {"phase": "Running", "conditions": [{"type": LEASED, "status": "True", "message": "5"}]}});
+            let mut pod = object("v1", "Pod", "db-0", pod);
+            merge(&mut pod, patch);
+
+            let world = World::of(nodes.into_iter().chain([claim, volume, pod])).with_lost_nodes(&["n"]).lapsed();
+            world.lines(&world.plan(&Nodes, "n")).iter().any(|line| line.starts_with("delete pods"))
+        };
+
+        assert!(moves(REVOKED, json!({})));
+        assert!(moves(REVOKED, json!({"status": {"phase": "Pending", "conditions": []}})));
+        assert!(!moves("true", json!({})));
+        assert!(!moves(REVOKED, json!({"status": {"conditions": []}})));
+        assert!(!moves(REVOKED, json!({"metadata": {"annotations": {FAILOVER: "wait"}}})));
     }
 }

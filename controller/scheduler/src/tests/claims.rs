@@ -193,3 +193,21 @@ fn pod_needs_csi_driver_with_capacity() {
     check(&["open"], &[on("n2"), tracks(), has("n2", "1Mi")], &["did not have enough free storage"]);
     check(&["open"], &[on("n2"), on("n3"), tracks(), has("n2", "1Mi"), has("n3", "1Gi")], &["p0 n3"]);
 }
+
+/// Otherwise a rolling update would wait forever for the volume that its old pod has.
+#[test]
+fn pods_sharing_a_replicated_volume_stay_together() {
+    let driver = skiff_api::replicated::DRIVER;
+    let mut replicated = volume("n1", "c");
+    replicated["spec"]["csi"]["driver"] = driver.into();
+    replicated["spec"]["nodeAffinity"] = Value::Null;
+    let mut storage = vec![("persistentvolumeclaims", "c", claim("", "v")), ("persistentvolumes", "v", replicated)];
+    storage.extend(["n1", "n2", "n3"].map(|node| ("csinodes", node, json!({"spec": {"drivers": [{"name": driver}]}}))));
+
+    let mut old = with_claim("old", "c");
+    old["spec"]["nodeName"] = "n2".into();
+    let mut scheduler = Scheduler::default();
+    scheduler.reset(&world(&[old, with_claim("new", "c")], &storage));
+
+    assert_eq!(decide(&mut scheduler), ["new n2"]);
+}

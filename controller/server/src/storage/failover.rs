@@ -140,7 +140,10 @@ impl SilentNode {
         let mut calls = Vec::new();
         for node in others.iter().take(count) {
             calls.push(Box::pin(async move {
-                ensure!(machines::call::<bool>(server, node, route, &json!(argument)).await?, "Ceph still hears from its node");
+                ensure!(
+                    machines::call::<bool>(server, node, route, &json!(argument)).await?,
+                    "Ceph still hears from its node"
+                );
                 Ok(())
             }));
         }
