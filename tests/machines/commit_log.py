@@ -111,6 +111,23 @@ class CommitLog:
         self._last_active[connection] = time.monotonic()
         self._spawn(self._write, connection)
 
+    @contextlib.contextmanager
+    def writing_through(self, connection):
+        self.write_through(connection)
+        try:
+            yield
+        finally:
+            connection.interrupt()
+
+    def wait_for_failure(self, connection):
+        """Waits until the connection to a replaced server fails. It must not get a commit through first."""
+        wait_until(
+            "the old server's client fails",
+            lambda: connection not in self._last_active or stale_commits(self.commits),
+            120,
+        )
+        self.check()
+
     def _write(self, connection):
         with contextlib.suppress(OSError), contextlib.closing(connection):
             while not self._stop.is_set():

@@ -31,6 +31,23 @@ def _loop_devices():
     return found
 
 
+@contextlib.contextmanager
+def filled(directory):
+    """Allocates every free block of a test's file system without writing it, which takes no space on the host."""
+    filler = os.open(directory, os.O_TMPFILE | os.O_WRONLY)
+    try:
+        device = os.fstat(filler).st_dev
+        assert f"{os.major(device)}:{os.minor(device)}" not in dict(_mounts("self")), f"{directory} is on the host"
+
+        for shift in range(34, 11, -1):
+            with contextlib.suppress(OSError):
+                os.posix_fallocate(filler, os.fstat(filler).st_size, 1 << shift)
+        assert os.fstatvfs(filler).f_bavail < 256, f"{directory} is not full"
+        yield
+    finally:
+        os.close(filler)
+
+
 class StorageMachine(Machine):
     is_isolated = False
 
@@ -153,14 +170,5 @@ class DiskMachine(StorageMachine):
 
     @contextlib.contextmanager
     def disk_full(self):
-        """Allocates every free block without writing it, which takes no space on the host."""
-        with self._own_disk() as root:
-            filler = os.open(".", os.O_TMPFILE | os.O_WRONLY, dir_fd=root)
-        try:
-            for shift in range(34, 11, -1):
-                with contextlib.suppress(OSError):
-                    os.posix_fallocate(filler, os.fstat(filler).st_size, 1 << shift)
-            assert os.fstatvfs(filler).f_bavail < 256, f"the disk of {self.name} is not full"
+        with self._own_disk(), filled(self.var_lib):
             yield
-        finally:
-            os.close(filler)

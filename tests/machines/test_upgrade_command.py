@@ -58,8 +58,8 @@ def start_cluster(bench, release, servers):
     """Servers and one agent, each with its own installed binary, and a web pod on every node."""
     boot = bench.boot
 
-    def boot_with_binary(name):
-        machine = boot(name)
+    def boot_with_binary(name, *kind):
+        machine = boot(name, *kind)
         (machine.var_lib / "bin").mkdir()
         os.link(release("first"), machine.var_lib / "bin/skiff")
         return machine
