@@ -389,6 +389,9 @@ impl Link {
                 Err(e) if e.is::<NodeRemoved>() => self.handle_rejection(addr, &e).await,
                 Err(e) => stays = self.note_failure(addr, &e, &mut reported_at),
             }
+
+            // Servers may have joined during the session, and the next index could then be the same, dead server.
+            turn = self.addresses().iter().position(|server| server == addr).unwrap_or(turn);
             turn += usize::from(!stays);
             tokio::time::sleep(RETRY).await;
         }
