@@ -165,7 +165,10 @@ impl<'a> Candidate<'a> {
             Step::Keep => claim.sees_holder || Instant::now() < self.renew_at || self.may_keep().await?,
             Step::TakeOver => true,
             Step::Preempt => self.healthier_since.is_some_and(|since| since.elapsed() > PREEMPT_AFTER),
-            Step::TakeVacant => self.awake_since.elapsed() > CLAIM_TIMEOUT && self.may_take().await?,
+            Step::TakeVacant => {
+                let has_all_claims = others.len() + 1 == self.server.store.members().len();
+                (has_all_claims || self.awake_since.elapsed() > CLAIM_TIMEOUT) && self.may_take().await?
+            }
         })
     }
 

@@ -124,7 +124,7 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
     if let Some(summary) = from_pods::run(api, &reachable, report).await {
         report.passed.push(summary);
     }
-    match debug::within(API_TIMEOUT, api.addresses()).await {
+    match debug::within(API_TIMEOUT, virtual_ip::settled(api)).await {
         Ok(addresses) => virtual_ip::check(addresses, report),
         Err(error) => report.untested.push(format!("the virtual IP: {error:#}")),
     }
