@@ -4,10 +4,11 @@ use super::incremental::{self, has_kind};
 use super::index::{Index, RepositoryRecord};
 use super::node_job;
 use crate::ServerState;
-use skiff_backup::{Place, list_folder};
+use jiff::Timestamp;
+use skiff_backup::{Place, Stored, list_folder};
 use skiff_restic::remote::Job;
 use skiff_restic::{Repository, SNAPSHOTS, Storage};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -37,18 +38,26 @@ pub(super) fn run(server: &Arc<ServerState>) -> anyhow::Result<()> {
     index.save(server)
 }
 
-/// The backups whose snapshots must stay. One that a user has taken out of the folder counts until it would have
-/// expired there.
-fn kept_backups(index: &Index, mut listed: BTreeSet<String>, retention: usize) -> BTreeSet<String> {
-    let reason = |name: &str| name.split('-').next().map(str::to_owned);
-    let recent = index.folder.iter().filter(|(name, inventory)| {
-        let newer = index.folder.iter().filter(|(_, other)| other.sequence > inventory.sequence);
-        !listed.contains(*name) && newer.filter(|(other, _)| reason(other) == reason(name)).count() < retention
-    });
+/// The backups whose snapshots must stay. One that is missing from the folder, which may be unmounted, counts for as
+/// long as retention would have kept or held it there.
+fn kept_backups(index: &Index, listed: BTreeSet<String>, retention: usize) -> BTreeSet<String> {
+    let mut newest_first = Vec::from_iter(&index.folder);
+    newest_first.sort_by_key(|(_, inventory)| std::cmp::Reverse(inventory.sequence));
 
-    let recent: Vec<_> = recent.map(|(name, _)| name).collect();
-    listed.extend(recent.into_iter().chain(index.bucket.keys()).cloned());
-    listed
+    let mut by_reason: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (name, inventory) in newest_first {
+        let backup = Stored { location: name.clone(), server: None, bytes: inventory.bytes, modified: Timestamp::MIN };
+        by_reason.entry(name.split('-').next()).or_default().push(backup);
+    }
+
+    let keep = retention.max(1);
+    let mut kept = listed;
+    for backups in by_reason.values() {
+        kept.extend(backups.iter().take(keep).map(|backup| backup.location.clone()));
+        kept.extend(index.protected.held(&Vec::from_iter(backups), &index.folder, keep).into_keys());
+    }
+    kept.extend(index.bucket.keys().cloned());
+    kept
 }
 
 /// Returns whether the repository remains.
@@ -111,7 +120,32 @@ fn prune(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_backup::Inventory;
+    use skiff_backup::{Inventory, Summary, Volume, VolumeCopy};
+
+    #[test]
+    fn a_held_backup_keeps_its_snapshots_while_the_folder_is_unmounted() {
+        let mut index = Index::default();
+        let mut take = |name: &str, copy| {
+            let volume = Volume {
+                name: "db".into(),
+                claim: None,
+                node: "n1".into(),
+                directory: "db".into(),
+                copy,
+                snapshot: None,
+            };
+            let summary = Summary { volumes: vec![volume], ..Summary::default() };
+            index.folder.insert(name.into(), index.protected.note(&summary, false, 9));
+            Vec::from_iter(kept_backups(&index, BTreeSet::new(), 1))
+        };
+        let failed = || VolumeCopy::Failed("the node is down".into());
+
+        take("manual-1", VolumeCopy::Consistent);
+        take("manual-2", failed());
+        take("manual-3", failed());
+        assert_eq!(take("scheduled-4", failed()), ["manual-1", "manual-3", "scheduled-4"]);
+        assert_eq!(take("manual-5", VolumeCopy::Consistent), ["manual-5", "scheduled-4"]);
+    }
 
     #[test]
     fn a_backup_keeps_its_snapshots_while_it_is_listed_uploaded_or_recent() {
