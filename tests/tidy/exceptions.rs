@@ -98,6 +98,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/admin/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
     // The kubelet's summary.
     ("agent/node/src/kubelet/io.rs", &[]),
+    ("cli/src/commands/admin/volume/ls.rs", &["pvcRef", "usedBytes"]),
     // Volume snapshots, which are custom resources.
     ("controller/csi/src/snapshots.rs", &[]),
     ("controller/csi/src/reclaim.rs", &["status.readyToUse", "spec.source.volumeHandle"]),

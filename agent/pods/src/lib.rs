@@ -57,6 +57,7 @@ pub use steps::images::{ImageLocks, RegistryImages};
 pub use storage::disk_usage::DiskUsage;
 pub use storage::etc_files::ResolvConf;
 pub use storage::local_volumes::{LocalVolumeError, LocalVolumes};
+pub use storage::move_record::{Effect as MoveEffect, MoveRecord, State as MoveState};
 pub use storage::moves::VolumeMoves;
 pub use storage::restores::VolumeRestores;
 pub use storage::var_log::VarLog;

@@ -283,7 +283,7 @@ mod tests {
             (&encrypted, &wrong, "another key"),
             (&encrypted[..encrypted.len() - 1], &right, "truncated or corrupt"),
             (&encrypted[..60], &right, "truncated or corrupt"),
-            (&archive(FORMAT + 1, Ok(Summary::default())), &none, "has format 3"),
+            (&archive(FORMAT + 1, Ok(Summary::default())), &none, "has format 4"),
             (&archive(FORMAT, Err(anyhow!("disk failed"))), &none, "disk failed"),
             (b"apiVersion: v1", &none, "not a Skiff backup"),
         ] {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The newest version of the archive's layout. A reader rejects a higher one.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// The store's snapshot.
 pub const SNAPSHOT: &str = "store.snapshot";
@@ -43,13 +43,18 @@ pub struct Manifest {
 
 impl Manifest {
     /// The oldest format that holds a backup, so that older releases read all that they can.
-    pub fn format_for(is_incremental: bool) -> u32 {
-        if is_incremental { 2 } else { 1 }
+    pub fn format_for(is_incremental: bool, has_replicated_storage: bool) -> u32 {
+        match (has_replicated_storage, is_incremental) {
+            (true, _) => 3,
+            (false, true) => 2,
+            (false, false) => 1,
+        }
     }
 
     /// Whether the volumes are in repositories. In other backups, only optional images can be.
-    pub fn is_incremental(&self) -> bool {
-        self.format >= Manifest::format_for(true)
+    pub fn is_incremental(&self, summary: &Summary) -> bool {
+        self.format == Manifest::format_for(true, false)
+            || summary.volumes.iter().any(|volume| volume.snapshot.is_some())
     }
 }
 
@@ -62,7 +67,7 @@ pub struct Summary {
     /// The requested images of which the server lacked some blobs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_images: Vec<String>,
-    /// Every `local-path` volume of the cluster.
+    /// Every `local-path` and replicated volume of the cluster.
     pub volumes: Vec<Volume>,
     /// The backup folder or `s3://` URL that had the repositories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,7 +108,7 @@ impl Summary {
     }
 }
 
-/// A `local-path` volume.
+/// A `local-path` or replicated volume.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
@@ -111,8 +116,9 @@ pub struct Volume {
     pub name: String,
     /// The PVC as `namespace/name`.
     pub claim: Option<String>,
+    /// Empty for a replicated volume.
     pub node: String,
-    /// Its name in the node's `agent/volumes`.
+    /// Its name in the node's `agent/volumes`, or its image.
     pub directory: String,
     pub copy: VolumeCopy,
     /// The copy, if it is in a repository and not in the archive.
@@ -137,6 +143,10 @@ impl Volume {
         format!("volumes/{}.tar", self.name)
     }
 
+    pub fn is_replicated(&self) -> bool {
+        self.node.is_empty()
+    }
+
     pub fn is_included(&self) -> bool {
         matches!(self.copy, VolumeCopy::Consistent | VolumeCopy::WhileInUse)
     }
@@ -144,6 +154,11 @@ impl Volume {
 
 impl std::fmt::Display for Volume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} on node {}", self.claim.as_ref().unwrap_or(&self.name), self.node)
+        let name = self.claim.as_ref().unwrap_or(&self.name);
+        if self.is_replicated() {
+            write!(f, "{name} on replicated storage")
+        } else {
+            write!(f, "{name} on node {}", self.node)
+        }
     }
 }

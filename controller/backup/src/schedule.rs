@@ -71,7 +71,7 @@ pub struct ClusterStatus {
     /// The responding server's time.
     pub now: Timestamp,
     pub servers: Vec<ServerStatus>,
-    /// The claim of each bound `local-path` volume, by PersistentVolume.
+    /// The claim of each bound `local-path` or replicated volume, by PersistentVolume.
     pub claims: BTreeMap<String, String>,
 }
 

@@ -11,7 +11,7 @@ use skiff_csi::calls::sanitize;
 use skiff_csi::convert::StringMap;
 use skiff_csi::csi::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
 use skiff_json::json;
-use skiff_view::claims::claim_of;
+use skiff_view::claims::{claim_of, is_held};
 use skiff_view::{Document, Identity, Key};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,8 @@ struct Disk<'a> {
 
 fn disks<'a>(world: &CsiState<'a>) -> BTreeMap<String, Disk<'a>> {
     let mut disks = BTreeMap::<String, Disk<'a>>::new();
-    for volume in world.volumes() {
+    // A move or a restore attaches the volume itself, so the pods that follow it need a later attachment.
+    for volume in world.volumes().filter(|volume| !is_held(volume.object)) {
         let object = world.view.csi_drivers.get(&Key::new("", volume.driver()));
         let is_attached = object.is_none_or(|object| object.json["spec"]["attachRequired"] != false);
         let is_bound_to_it =

@@ -85,6 +85,6 @@ pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
 pub use external::{acme, gateway, harmless, unserved};
 pub use liveness::{Liveness, NodeLiveness, Stage};
-pub use nodes::NODE_LOST;
+pub use nodes::{NODE_LOST, is_ready as is_node_ready};
 pub use order::chains;
 pub use queries::queries;

@@ -14,7 +14,7 @@ use skiff_api::object::Key;
 use skiff_api::quantity::Quantity;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
 use skiff_types::replicated;
-use skiff_types::volume_moves::{Move, Phase};
+pub use skiff_types::volume_moves::is_held;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -72,8 +72,8 @@ pub fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
 
 /// The node terms from which a volume is accessible. One must match. None means all nodes.
 pub fn node_terms(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
-    // Its pods wait until the move has decided which node has the data.
-    if Move::of(volume).is_some_and(|moving| moving.phase == Phase::Stopping) {
+    // Its pods wait until a move or a restore has decided where the data is.
+    if is_held(volume) {
         return Some(Vec::new());
     }
 
@@ -173,6 +173,12 @@ impl View {
             Some(class) if waits_for_pod(class) => ClaimState::WaitsForPod(class),
             _ => ClaimState::Unbound,
         }
+    }
+
+    /// The VolumeAttachments of a PersistentVolume.
+    pub fn attachments_of(&self, volume: &str) -> impl Iterator<Item = &Key> {
+        let all = self.volume_attachments.iter();
+        all.filter(move |(_, found)| found.json["spec"]["source"]["persistentVolumeName"] == volume).map(|(key, _)| key)
     }
 
     /// The unbound claims.

@@ -20,6 +20,7 @@ pub mod read;
 pub mod replicated;
 pub mod suspicion;
 pub mod taints;
+pub mod volume_classes;
 pub mod volume_moves;
 pub mod volume_restores;
 pub mod yaml;

@@ -1,9 +1,12 @@
-//! The state of a move of `local-path` volumes, and the messages with which servers and nodes carry it out.
+//! The state of a move of volumes, and the messages with which servers and nodes carry it out.
 //!
 //! Volumes that one pod uses move together. The first of them holds the state in an annotation, so one conditional
 //! write changes its node and decides the move. See docs/decisions/0045.
 
-use crate::local_volumes::DRIVER;
+use crate::local_volumes::{DRIVER, LocalVolume};
+use crate::quantity::Quantity;
+use crate::replicated;
+use crate::volume_classes::Class;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
@@ -13,13 +16,19 @@ use std::collections::BTreeMap;
 pub const MOVE: &str = "skiff.dev/move";
 /// The annotation with the ID of the move that brought a volume to its node.
 pub const LAST_MOVE: &str = "skiff.dev/last-move";
+/// Annotates a replicated volume while a restore replaces its data.
+pub const RESTORING: &str = "skiff.dev/restoring";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Move {
     /// A store revision, so a later move has a higher ID.
     pub id: u64,
+    /// For a replicated copy, `from` and `to` name the node that mounts it. They can then be equal.
     pub from: String,
     pub to: String,
+    /// The new class, if the move changes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<Class>,
     pub volumes: Vec<MovedVolume>,
     pub phase: Phase,
     /// Why the move is rolled back.
@@ -59,6 +68,48 @@ impl Move {
     pub fn includes(&self, volume: &str) -> bool {
         self.volumes.iter().any(|moved| moved.name == volume)
     }
+
+    /// The volume as the target stores it. Each move has its own image, so that a late rollback deletes no other.
+    pub fn copy_of(&self, volume: &MovedVolume) -> MovedVolume {
+        let directory = match self.class {
+            None => volume.directory.clone(),
+            Some(Class::LocalPath) => volume.name.clone(),
+            Some(Class::Replicated) => format!("{:.60}-{}", volume.name, self.id),
+        };
+        MovedVolume { directory, ..volume.clone() }
+    }
+
+    /// Names the source in messages.
+    pub fn origin(&self) -> String {
+        place(&self.from, self.class == Some(Class::LocalPath))
+    }
+
+    /// Names the target in messages.
+    pub fn destination(&self) -> String {
+        place(&self.to, self.class == Some(Class::Replicated))
+    }
+
+    /// Whether a PersistentVolume still names the source's copy.
+    pub fn is_at_source(&self, moved: &MovedVolume, volume: &PersistentVolume) -> bool {
+        match self.class {
+            Some(Class::LocalPath) => replicated::image_of(volume) == Some(&moved.directory),
+            _ => LocalVolume::of(volume) == Some(LocalVolume { node: &self.from, directory: &moved.directory }),
+        }
+    }
+}
+
+fn place(node: &str, is_replicated: bool) -> String {
+    if is_replicated { "replicated storage".into() } else { format!("node {node}") }
+}
+
+/// Whether a volume has the annotation [`RESTORING`].
+pub fn is_restoring(volume: &PersistentVolume) -> bool {
+    volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(RESTORING))
+}
+
+/// Whether a volume's pods must wait for a move or a restore.
+pub fn is_held(volume: &PersistentVolume) -> bool {
+    is_restoring(volume) || Move::of(volume).is_some_and(|moving| moving.phase == Phase::Stopping)
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -66,6 +117,7 @@ impl Move {
 pub struct MovedVolume {
     /// The PersistentVolume.
     pub name: String,
+    /// Its directory, or the image of a replicated volume.
     pub directory: String,
     /// The claim's namespace and name. The name is empty for a volume without a claim.
     pub namespace: String,
@@ -78,12 +130,25 @@ pub struct MovedVolume {
 impl MovedVolume {
     /// `None` for a volume that is not of `local-path`.
     pub fn of(volume: &PersistentVolume) -> Option<MovedVolume> {
+        MovedVolume::stored_in(volume, LocalVolume::of(volume)?.directory)
+    }
+
+    /// `None` for a volume that is not replicated.
+    pub fn of_replicated(volume: &PersistentVolume) -> Option<MovedVolume> {
+        MovedVolume::stored_in(volume, replicated::image_of(volume)?)
+    }
+
+    pub fn size_bytes(&self) -> u64 {
+        Quantity::parse(&self.size).map_or(0, |size| size.value().unsigned_abs())
+    }
+
+    fn stored_in(volume: &PersistentVolume, directory: &str) -> Option<MovedVolume> {
         let spec = volume.spec.clone()?;
         let claim = spec.claim_ref.unwrap_or_default();
 
         Some(MovedVolume {
             name: volume.metadata.name.clone()?,
-            directory: crate::local_volumes::LocalVolume::of(volume)?.directory.into(),
+            directory: directory.into(),
             namespace: claim.namespace.unwrap_or_default(),
             claim: claim.name.unwrap_or_default(),
             size: spec.capacity.unwrap_or_default().remove("storage").unwrap_or_default().0,
@@ -99,13 +164,16 @@ impl std::fmt::Display for MovedVolume {
     }
 }
 
-/// Whether an update of a PersistentVolume is a move's switch, which alone may change its node.
+/// Whether an update of a PersistentVolume is a move's switch, which alone may change its node or its driver.
 pub fn is_switch(new: &Value, old: &Value) -> bool {
     let last_move = |volume| crate::meta::annotation(volume, LAST_MOVE);
 
-    old["spec"]["csi"]["driver"] == DRIVER
-        && last_move(new).is_some_and(|id| Some(id) != last_move(old))
-        && crate::meta::equal_except(&new["spec"]["csi"], &old["spec"]["csi"], &["volumeAttributes"])
+    let is_move = match [old, new].map(|volume| crate::meta::str_at(volume, &["spec", "csi", "driver"])) {
+        [DRIVER, DRIVER] => crate::meta::equal_except(&new["spec"]["csi"], &old["spec"]["csi"], &["volumeAttributes"]),
+        [DRIVER, replicated::DRIVER] | [replicated::DRIVER, DRIVER] => true,
+        _ => false,
+    };
+    is_move && last_move(new).is_some_and(|id| Some(id) != last_move(old))
 }
 
 /// The body of a node's `POST /moves`. Every step can be repeated.

@@ -1,4 +1,4 @@
-//! The messages with which a client restores `local-path` volumes on a running node.
+//! The messages with which a client restores volumes on a running node.
 //!
 //! The client uploads each copy, and then repeats [`Action::Install`] while it stops the pods. If the client dies, the
 //! pods start again on their old data, and the node deletes the copies after a while.
@@ -35,4 +35,26 @@ pub struct RestoreStatus {
     pub present: BTreeSet<String>,
     /// The volumes that a pod is using.
     pub in_use: BTreeSet<String>,
+}
+
+/// The body of a node's `POST /volumes/replicated`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplicatedRequest {
+    pub action: ReplicatedAction,
+    pub volume: MovedVolume,
+}
+
+/// An action with a store revision attaches the volume, which fences its writers. Every action can be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ReplicatedAction {
+    /// Responds whether the image exists.
+    Find,
+    /// Responds with the [`Amount`] of the volume's data.
+    Measure,
+    /// Creates the image, on a machine that holds a copy of the storage.
+    Create,
+    /// Copies the volume's data into the node's trash.
+    SetAside { revision: u64 },
+    /// Replaces the volume's data with an uploaded copy.
+    Fill { copy: String, revision: u64 },
 }

@@ -17,7 +17,7 @@ mod storage;
 
 pub use keys::Password;
 pub use repository::Repository;
-pub use save::{SaveOptions, Saved};
+pub use save::{INCONSISTENT, SaveOptions, Saved};
 pub use storage::{PACKS, SNAPSHOTS, Storage, WHOLE_FILE};
 
 #[cfg(test)]

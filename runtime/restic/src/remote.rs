@@ -23,6 +23,7 @@ const ERROR_CHARS_MAX: usize = 500;
 #[derive(Serialize, Deserialize)]
 pub enum Job {
     Save { directory: String, claim: String, options: SaveOptions },
+    SaveReplicated { image: String, claim: String, is_idle: bool, options: SaveOptions },
     Prune { repack: bool },
 }
 

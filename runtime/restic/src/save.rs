@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 /// The tag of a snapshot that is not of one moment.
-const INCONSISTENT: &str = "inconsistent";
+pub const INCONSISTENT: &str = "inconsistent";
 /// The nice value of the threads that hash, compress and encrypt.
 const WORKER_NICENESS: i32 = 10;
 

@@ -37,6 +37,19 @@ pub fn write(first: &Pass, pause: &dyn Pause, output: &mut dyn Write) -> io::Res
     tar.finish().map(|()| is_consistent)
 }
 
+/// Writes the archive of a tree that does not change.
+pub fn write_still(pass: &Pass, output: &mut dyn Write) -> io::Result<()> {
+    let mut tar = Builder::new(output);
+    append_changed(&mut tar, pass)?;
+    if pass.has_missed_files() {
+        return Err(io::Error::other("a file was deleted during the backup"));
+    }
+
+    append_bytes(&mut tar, REMOVED, &[])?;
+    append_bytes(&mut tar, ATTRIBUTES, &attributes(pass)?)?;
+    tar.finish()
+}
+
 fn entry_type(stat: &Stat) -> Option<EntryType> {
     TYPES.iter().find(|(format, _)| *format == stat.format()).map(|(_, entry_type)| *entry_type)
 }

@@ -31,7 +31,7 @@ pub use entry::{Entry, Extra, Stat, Time};
 pub use packer::{Packer, pack, piped, unpack};
 pub use pass::{Pass, Pause};
 pub use receiver::Receiver;
-pub use sender::Sender;
+pub use sender::{Sender, WRITE_DURATION_MAX};
 pub use stream::Xattr;
 pub use usage::{Usage, usage};
 

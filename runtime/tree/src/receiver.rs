@@ -29,6 +29,7 @@ impl Receiver {
         let (number, old) = match (stream::read(input)?.1, last) {
             (Change::Begin(0), _) => (0, None),
             (Change::Begin(number), Some((last, index))) if number == last + 1 => (number, Some(index)),
+            (Change::Fail(reason), _) => return Err(io::Error::other(format!("reading the source: {reason}"))),
             _ => return Err(invalid("it does not continue the previous pass")),
         };
         if number == 0 {

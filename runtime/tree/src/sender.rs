@@ -30,11 +30,28 @@ impl Sender {
     ///
     /// An error is also written to the stream, and the next pass then sends everything again.
     pub fn send(&mut self, is_last: bool, output: &mut dyn Write) -> io::Result<()> {
+        let settled_before = if is_last { Ok(UNIX_EPOCH) } else { settle(&self.root, self.write_duration_max) };
+        self.send_pass(settled_before, output)
+    }
+
+    /// Writes one pass from a snapshot or another mount of the same file system. That has every write that began before
+    /// `settled_before`.
+    pub fn send_from(&mut self, root: &Path, settled_before: SystemTime, output: &mut dyn Write) -> io::Result<()> {
+        root.clone_into(&mut self.root);
+        self.send_pass(Ok(settled_before), output)
+    }
+
+    /// Reports to the receiver why there is no pass.
+    pub fn fail(reason: &str, output: &mut dyn Write) -> io::Result<()> {
+        stream::write(output, b"", Change::Fail(reason.into()))?;
+        output.flush()
+    }
+
+    fn send_pass(&mut self, settled_before: io::Result<SystemTime>, output: &mut dyn Write) -> io::Result<()> {
         let (last_number, old) = self.last.take().unzip();
         let number = last_number.map_or(0, |last| last + 1);
         stream::write(output, b"", Change::Begin(number))?;
 
-        let settled_before = if is_last { Ok(UNIX_EPOCH) } else { settle(&self.root, self.write_duration_max) };
         let scanned = settled_before.and_then(|settled_before| scan(&self.root, old, settled_before, output));
         let end = match &scanned {
             Ok(index) => Change::End(index.digest.to_be_bytes().into()),

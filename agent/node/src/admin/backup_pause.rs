@@ -48,8 +48,24 @@ pub fn begin<'a>(runtime: &'a Handle, pods: &'a PodDirectory, claim: &'a Key) ->
     }
 }
 
+/// Takes a snapshot between the hooks. It is atomic, so no pod is frozen. Also returns the failures of the hooks.
+pub fn between_hooks<T>(
+    runtime: &Handle,
+    pods: &PodDirectory,
+    claim: &Key,
+    snapshot: impl FnOnce() -> T,
+) -> (T, Vec<String>) {
+    let _turn = PAUSE.lock().unwrap_or_else(PoisonError::into_inner);
+    let writers = writers(pods, claim);
+
+    let mut problems = run_hooks(runtime, pods, &writers, "pre");
+    let taken = snapshot();
+    problems.extend(run_hooks(runtime, pods, &writers, "post"));
+    (taken, problems)
+}
+
 /// The running pods that can write to a claim.
-fn writers(pods: &PodDirectory, claim: &Key) -> Vec<(Key, PodSnapshot)> {
+pub fn writers(pods: &PodDirectory, claim: &Key) -> Vec<(Key, PodSnapshot)> {
     let writes = |pod: &PodSnapshot| {
         let mut volumes = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         volumes.any(|volume| skiff_pods::claim_of(&pod.object, volume) == Some((claim.clone(), false)))

@@ -2,6 +2,8 @@
 
 mod backup_hooks;
 mod backup_pause;
+mod replicated;
+mod replicated_moves;
 mod storage;
 mod upgrade;
 mod volume_moves;
@@ -28,11 +30,14 @@ pub(crate) fn routes(
     link: Link,
     storage: Arc<NodeStorage>,
 ) -> Router {
-    let backups = volumes::routes(data_dir, pods, link.clone());
+    let replicated = replicated::ReplicatedVolumes::new(storage.clone(), pods);
+    let backups = volumes::routes(data_dir, pods, replicated.clone(), link.clone());
     let survey = get(async move || Json(link.describe_servers().await));
     let debug = post(handle_debug).with_state(dataplane.clone());
     upgrade::router(dataplane)
         .merge(backups)
+        .merge(replicated::routes(replicated.clone()))
+        .merge(replicated_moves::routes(data_dir, replicated, pods.volume_moves()))
         .merge(volume_moves::routes(pods.volume_moves(), pods.volume_restores()))
         .merge(storage::routes(storage, pods.volume_moves()))
         .route(SURVEY_PATH, survey)

@@ -51,6 +51,13 @@ async fn step(State(moves): Moves, Json(request): Json<StepRequest>) -> Response
 
 async fn send(State(moves): Moves, Path((id, directory, is_last)): Pass) -> Response<Body> {
     let write_pass = on_thread(move || moves.send(id, &directory, is_last)).await?;
+    Ok(stream_pass(id, write_pass))
+}
+
+pub(super) fn stream_pass(
+    id: u64,
+    write_pass: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
+) -> Body {
     let (reader, writer) = tokio::io::duplex(2 * BUFFER_BYTES);
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, SyncIoBridge::new(writer));
 
@@ -59,7 +66,7 @@ async fn send(State(moves): Moves, Path((id, directory, is_last)): Pass) -> Resp
             tracing::info!(id, "stopped sending a volume: {error}");
         }
     });
-    Ok(Body::from_stream(ReaderStream::with_capacity(reader, BUFFER_BYTES)))
+    Body::from_stream(ReaderStream::with_capacity(reader, BUFFER_BYTES))
 }
 
 async fn receive(State(moves): Moves, Path((id, directory, is_last)): Pass, body: Body) -> Response<Json<()>> {
@@ -74,7 +81,7 @@ async fn upload(State(restores): Restores, Path(copy): Path<String>, body: Body)
     read_body(copy, body, move |copy, input| restores.upload(copy, input)).await
 }
 
-async fn read_body(
+pub(super) async fn read_body(
     volume: String,
     body: Body,
     read: impl FnOnce(&str, &mut dyn io::Read) -> anyhow::Result<()> + Send + 'static,

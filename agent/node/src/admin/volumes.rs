@@ -1,6 +1,7 @@
-//! Serves `local-path` volumes to a server that takes a backup.
+//! Serves `local-path` and replicated volumes to a server that takes a backup.
 
 use super::backup_pause;
+use super::replicated::ReplicatedVolumes;
 use super::volume_moves::{Response, on_thread};
 use crate::link::Link;
 use anyhow::Context as _;
@@ -11,7 +12,7 @@ use axum::{Json, Router};
 use futures_util::TryStreamExt as _;
 use skiff_pods::{Key, LocalVolumes, PodDirectory, PodManager, VolumeMoves};
 use skiff_restic::remote::{Connection, Job};
-use skiff_restic::{Password, Repository, Saved};
+use skiff_restic::{INCONSISTENT, Password, Repository, Saved};
 use skiff_tree::{Pass, Pause};
 use skiff_types::local_volumes::is_directory_name;
 use std::io::{self, BufWriter, Write};
@@ -27,22 +28,25 @@ struct Volumes {
     dir: PathBuf,
     pods: PodDirectory,
     moves: Arc<VolumeMoves>,
+    replicated: Arc<ReplicatedVolumes>,
     link: Link,
     runtime: Handle,
 }
 
 /// `GET /volumes/DIRECTORY/NAMESPACE/CLAIM` returns the volume's archive. Its last line is a JSON `Result`: whether the
 /// copy is consistent, or why it failed. The routes below `/repository` serve incremental backups.
-pub fn routes(data_dir: &Path, pods: &PodManager, link: Link) -> Router {
+pub fn routes(data_dir: &Path, pods: &PodManager, replicated: Arc<ReplicatedVolumes>, link: Link) -> Router {
     let volumes = Volumes {
         dir: data_dir.join("agent/volumes"),
         pods: pods.streams().clone(),
         moves: pods.volume_moves(),
+        replicated,
         link,
         runtime: Handle::current(),
     };
     Router::new()
         .route("/volumes/{directory}/{namespace}/{claim}", get(archive))
+        .route("/replicated/archive/{image}/{namespace}/{claim}", get(archive_replicated))
         .route("/repository/password", post(password))
         .route("/repository/job", post(job))
         .with_state(volumes)
@@ -52,12 +56,30 @@ async fn archive(
     State(volumes): State<Volumes>,
     UrlPath((directory, namespace, claim)): UrlPath<(String, String, String)>,
 ) -> Body {
+    stream_archive(directory, move |directory, output| volumes.pack(directory, (namespace, claim), output))
+}
+
+async fn archive_replicated(
+    State(volumes): State<Volumes>,
+    UrlPath((image, namespace, claim)): UrlPath<(String, String, String)>,
+) -> Body {
+    stream_archive(image, move |image, output| {
+        volumes.read_snapshot(image, &(namespace, claim), false, |list, is_consistent| {
+            skiff_tree::archive::write_still(&list()?, output).map(|()| is_consistent)
+        })
+    })
+}
+
+fn stream_archive(
+    directory: String,
+    pack: impl FnOnce(&str, &mut dyn Write) -> io::Result<bool> + Send + 'static,
+) -> Body {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let mut output = BufWriter::new(SyncIoBridge::new(writer));
 
     // Not a task of the runtime, which would delay the agent's exit until the copy ends.
     std::thread::spawn(move || {
-        let result = volumes.pack(&directory, (namespace, claim), &mut output);
+        let result = pack(&directory, &mut output);
         let result = result.map_err(|error| format!("{error:#}").chars().take(500).collect::<String>());
         if let Err(error) = write!(output, "\n{}", skiff_json::json!(result)).and_then(|()| output.flush()) {
             tracing::info!(volume = directory, "the server stopped reading the volume's backup: {error}");
@@ -95,7 +117,42 @@ impl Volumes {
                 let volume = self.path(&directory)?;
                 repository.save(&|| Pass::first(&volume), Some(&pause), &options).map(Some)
             }
+            Job::SaveReplicated { image, claim, is_idle, mut options } => {
+                let (namespace, name) = claim.split_once('/').unwrap_or_default();
+                self.read_snapshot(&image, &(namespace.into(), name.into()), is_idle, |list, is_consistent| {
+                    options.tags.extend((!is_consistent).then(|| INCONSISTENT.into()));
+                    Ok(Some(Saved { is_consistent, ..repository.save(list, None, &options)? }))
+                })
+            }
         }
+    }
+
+    /// Takes a snapshot of a replicated volume. `read` gets a function that lists it, and whether the hooks succeeded.
+    fn read_snapshot<T>(
+        &self,
+        image: &str,
+        claim: &Key,
+        is_idle: bool,
+        read: impl FnOnce(&dyn Fn() -> io::Result<Pass>, bool) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let failed = |error: anyhow::Error| io::Error::other(format!("{error:#}; see `skiff storage status`"));
+        let take = || self.replicated.snapshot(image, claim, is_idle);
+        let (moment, problems) = backup_pause::between_hooks(&self.runtime, &self.pods, claim, take);
+        let is_consistent = self.report(claim, &problems);
+
+        let moment = moment.map_err(failed)?;
+        let root = self.replicated.open(&moment).map_err(failed)?;
+        read(&|| Pass::list(&root, moment.settled_before), is_consistent)
+    }
+
+    /// Reports the reasons why a copy is not consistent. Returns whether there are none.
+    fn report(&self, claim: &Key, problems: &[String]) -> bool {
+        if !problems.is_empty() {
+            let message = format!("The backup of {}/{} is not consistent: {}", claim.0, claim.1, problems.join("; "));
+            tracing::warn!("{message}");
+            self.link.warn("BackupInconsistent", message);
+        }
+        problems.is_empty()
     }
 
     /// Returns whether the copy is of one moment.
@@ -132,15 +189,6 @@ impl Pause for ClaimPause<'_> {
         let ClaimPause { volumes, claim } = self;
         let resume = backup_pause::begin(&volumes.runtime, &volumes.pods, claim);
 
-        Box::new(move || {
-            let problems = resume();
-            if !problems.is_empty() {
-                let message =
-                    format!("The backup of {}/{} is not consistent: {}", claim.0, claim.1, problems.join("; "));
-                tracing::warn!("{message}");
-                volumes.link.warn("BackupInconsistent", message);
-            }
-            problems.is_empty()
-        })
+        Box::new(move || volumes.report(claim, &resume()))
     }
 }

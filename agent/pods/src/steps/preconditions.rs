@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_types::local_volumes::{LocalVolume, was_used};
+use skiff_types::{replicated, volume_moves};
 use skiff_volumes::log_if_slow;
 use tracing::Instrument as _;
 
@@ -29,6 +30,11 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
 
     let mut local_directories = Vec::new();
     for volume in volumes {
+        if let Some(image) = replicated::image_of(volume).filter(|_| volume_moves::is_held(volume)) {
+            let message = format!("The volume {image:?} is being moved or restored; see `skiff volume ls`");
+            return Err(Blocked { reason: "FailedMount", message });
+        }
+
         let Some(local) = LocalVolume::of(volume).filter(|local| local.node == ctx.config.node_name) else { continue };
         local_directories.push(local.directory);
         let directories = LocalVolumes::new(&ctx.config.volumes_dir);

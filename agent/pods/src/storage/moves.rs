@@ -178,7 +178,8 @@ impl VolumeMoves {
         Ok(Arc::new(Session { id, volume: volume.clone(), role, received_bytes: 0.into(), is_ended: false.into() }))
     }
 
-    fn is_in_use(&self, volume: &MovedVolume) -> bool {
+    /// Whether a pod with the volume's claim may have processes on this node.
+    pub fn is_in_use(&self, volume: &MovedVolume) -> bool {
         self.ctx.running.uses(&(volume.namespace.clone(), volume.claim.clone()))
     }
 

@@ -1,7 +1,8 @@
-//! A node's part in restoring `local-path` volumes while it runs.
+//! A node's part in restoring volumes while it runs.
 //!
 //! A copy is built in `.restoring/COPY`, and is called `data` there once it is complete and synced. It replaces the
 //! volume only while no pod can run on that. If the agent dies halfway, the volume is missing and its pods wait.
+//! A replicated volume is mounted by the caller, and filled from the copy.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +14,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use skiff_daemon::tasks::TaskResult;
 use skiff_runtime::{durable, private};
-use skiff_types::local_volumes::is_directory_name;
+use skiff_tree::{Receiver, Sender};
+use skiff_types::local_volumes::{CLASS, is_directory_name};
 use skiff_types::volume_moves::MovedVolume;
 use skiff_types::volume_restores::{Action, RestoreRequest, RestoreStatus};
 
@@ -26,6 +28,7 @@ use crate::storage::{quota, space};
 
 const RESTORING: &str = ".restoring";
 const DATA: &str = "data";
+const REPLACED: &str = "replaced by a restore";
 /// How long pods are kept from starting after the client's last request to install.
 const HOLD: Duration = Duration::from_secs(10);
 /// How long a copy waits for its client.
@@ -155,7 +158,7 @@ impl VolumeRestores {
 
     fn install(&self, copy: &str, volume: &MovedVolume) -> anyhow::Result<()> {
         let dir = self.copy_dir(copy)?;
-        VolumeTrash::new(&self.dir).put(volume, "replaced by a restore")?;
+        VolumeTrash::new(&self.dir).put(volume, REPLACED)?;
         fs::rename(dir.join(DATA), self.dir.join(&volume.directory))?;
         File::open(&self.dir)?.sync_all()?;
 
@@ -163,6 +166,48 @@ impl VolumeRestores {
         tracing::info!(claim = %volume, volume = volume.name, "restored the volume from a backup");
         Ok(fs::remove_dir(dir)?)
     }
+
+    /// Copies the data of a mounted replicated volume into the trash, from which it returns as a `local-path` volume.
+    pub fn set_aside(&self, data: &Path, volume: &MovedVolume) -> anyhow::Result<()> {
+        if self.ctx.config.trash_retention.is_zero() {
+            return Ok(());
+        }
+
+        let usage = skiff_tree::usage(data)?;
+        let spare = space::spare(&self.ctx.config, trash::MARGIN_PERCENT)?;
+        ensure!(
+            usage.bytes < spare.bytes && usage.files < spare.files,
+            "its disk is too full to keep the replaced data; free some space, or choose another node with --to"
+        );
+
+        let dir = self.copy_dir(&format!("replaced-{:08x}", rand::random::<u32>()))?;
+        private::dir(&dir)?;
+        let volume = MovedVolume { class: CLASS.into(), ..volume.clone() };
+        let saved = copy_tree(data, &dir.join(DATA), &dir)
+            .and_then(|()| VolumeTrash::new(&self.dir).put_from(&dir.join(DATA), &volume, REPLACED));
+        Ok(saved.and(remove_if_present(&dir))?)
+    }
+
+    /// Replaces the data of a mounted replicated volume with an uploaded copy.
+    pub fn fill(&self, data: &Path, copy: &str) -> anyhow::Result<()> {
+        let dir = self.copy_dir(copy)?;
+        ensure!(dir.join(DATA).try_exists()?, "the uploaded copy is gone");
+
+        copy_tree(&dir.join(DATA), data, &dir)?;
+        Ok(remove_if_present(&dir)?)
+    }
+}
+
+/// Replaces `target` with a verified copy of `source`. Meanwhile `kept` does not expire.
+fn copy_tree(source: &Path, target: &Path, kept: &Path) -> io::Result<()> {
+    let renew = || {
+        activity().copies.insert(kept.to_owned(), (Instant::now(), None));
+        Ok(())
+    };
+    skiff_tree::piped(
+        |output| Sender::new(source).send(true, output),
+        |input| Receiver::new(target).receive(input, &renew),
+    )
 }
 
 /// Renames the path first, so that nothing uses a partly deleted copy.

@@ -44,8 +44,12 @@ impl VolumeTrash {
 
     /// Moves a volume's directory here, if it exists.
     pub fn put(&self, volume: &MovedVolume, reason: &str) -> io::Result<()> {
+        self.put_from(&self.volumes_dir.join(&volume.directory), volume, reason)
+    }
+
+    /// Moves a copy of a volume here, from a path on the same disk.
+    pub fn put_from(&self, path: &Path, volume: &MovedVolume, reason: &str) -> io::Result<()> {
         let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
-        let path = self.volumes_dir.join(&volume.directory);
         if !path.try_exists()? {
             return Ok(());
         }

@@ -23,7 +23,7 @@ pub struct CreateArgs {
     /// Include the images of the cluster's registry
     #[arg(long, requires = "file")]
     images: bool,
-    /// Include the local-path volumes of all nodes; their pods pause, by default for at most 2 s
+    /// Include the local-path and replicated volumes; pods of local-path volumes pause, by default for at most 2 s
     #[arg(long, requires = "file")]
     volumes: bool,
     /// Encrypt the file to this age public key (skiff backup keygen); repeatable

@@ -59,7 +59,7 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     }
     ensure!(
         !args.live.is_used(),
-        "--name, --to, --dry-run and a kubeconfig apply to a running cluster; add --namespace or --volume NAMESPACE/CLAIM"
+        "--name, --to, --class, --dry-run and a kubeconfig apply to a running cluster; add --namespace or --volume NAMESPACE/CLAIM"
     );
 
     let data_dir = data_location::or_installed(args.data_dir.as_deref());
@@ -124,6 +124,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
         tell!("the backup has no images; push or import again those that this server did not have: {images}");
     }
     print_next_steps(&backup, data_dir, args.node.as_deref().filter(|node| *node != host));
+    print_replicated_steps(&backup, &args.source.file);
     Ok(())
 }
 
@@ -140,6 +141,10 @@ fn select_volumes<'b>(
         [Some(&volume.name), Some(&volume.directory), volume.claim.as_ref()].contains(&Some(name))
     };
     for name in &args.volume {
+        ensure!(
+            !backup.summary.volumes.iter().any(|volume| volume.is_replicated() && has_name(volume, name)),
+            "{name} is a replicated volume; restore it on the running cluster with --volume NAMESPACE/CLAIM alone"
+        );
         ensure!(
             own.iter().any(|volume| has_name(volume, name)),
             "the backup has no copy of the volume {name} of node {node}; try an older one from `skiff backup list`"
@@ -233,6 +238,8 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
 
 fn volume_state(volume: &Volume, is_restored: bool, is_here: bool) -> String {
     match (is_restored, is_here, volume.is_included()) {
+        (.., true) if volume.is_replicated() => "in the backup; see below".into(),
+        _ if volume.is_replicated() => "not in the backup, so it is gone if that storage is lost".into(),
         (true, ..) => "restored".into(),
         (_, true, true) => "kept as it is on this machine; --volumes-only replaces it with the backup's".into(),
         (_, true, false) => "kept as it is on this machine".into(),
@@ -253,7 +260,29 @@ fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
     tell!("  1. Start this server, with any other flags that it had: skiff install server{flags}");
     tell!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");
     tell!("  3. Join more servers (skiff token create --server), and remove lost nodes (kubectl delete node NAME)");
-    if backup.summary.volumes.iter().any(Volume::is_included) {
+    if backup.summary.volumes.iter().any(|volume| volume.is_included() && !volume.is_replicated()) {
         tell!("Restore a lost machine's volumes on its replacement, before that joins.");
     }
+}
+
+fn print_replicated_steps(backup: &Backup, file: &Path) {
+    let volumes: Vec<_> = backup.summary.volumes.iter().filter(|volume| volume.is_replicated()).collect();
+    if volumes.is_empty() {
+        return;
+    }
+
+    tell!(
+        "\nReplicated volumes keep their newest data if the storage has survived. Their pods wait until its machines"
+    );
+    tell!("have joined again; see `skiff storage status`.");
+    let claims = volumes.iter().filter(|volume| volume.is_included()).filter_map(|volume| volume.claim.as_ref());
+    let flags: String = claims.map(|claim| format!(" --volume {claim}")).collect();
+    if flags.is_empty() {
+        return;
+    }
+
+    tell!("Only if the storage is lost, once this server runs (add the same --identity and --s3 flags):");
+    tell!("  a. skiff backup restore {}{flags} --class local-path --to NODE", file.display());
+    tell!("  b. skiff storage disable, and with three machines skiff storage enable");
+    tell!("  c. For each claim: skiff volume move NAMESPACE/CLAIM --class replicated");
 }

@@ -40,7 +40,7 @@ fn verify_snapshots(data: &Data) -> anyhow::Result<bool> {
     let Some(images) = &data.backup.summary.image_snapshot else { return Ok(false) };
     match verify(images, "the images".into()) {
         // Such a file is a complete backup on its own.
-        Err(error) if !data.backup.manifest.is_incremental() => {
+        Err(error) if !data.backup.manifest.is_incremental(&data.backup.summary) => {
             eprintln!("warning: {error:#}");
             Ok(false)
         }

@@ -19,7 +19,7 @@ pub struct ScheduleArgs {
     /// Folder for backups [default: backups in the data directory]
     #[arg(long, value_name = "DIR")]
     backup_dir: Option<PathBuf>,
-    /// Back up the local-path volumes of all nodes incrementally, into restic repositories in the folder or the bucket
+    /// Back up the local-path and replicated volumes incrementally, into restic repositories in the folder or bucket
     #[arg(long)]
     backup_incremental: bool,
     /// Leave out the images of the cluster's registry, which are otherwise backed up incrementally
@@ -28,7 +28,7 @@ pub struct ScheduleArgs {
     /// Copy the registry's images in full into each backup file
     #[arg(long)]
     backup_images: bool,
-    /// Copy the local-path volumes of all nodes in full into each backup file
+    /// Copy the local-path and replicated volumes in full into each backup file
     #[arg(long)]
     backup_volumes: bool,
     /// Encrypt backups to this age public key (skiff backup keygen); repeatable

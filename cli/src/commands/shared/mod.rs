@@ -6,6 +6,7 @@ pub mod discovery;
 mod errors;
 mod lines;
 mod print;
+pub mod replicated;
 mod signals;
 pub mod storage;
 mod target;

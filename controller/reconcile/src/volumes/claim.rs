@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use skiff_api::local_volumes::{self, DRIVER, LocalVolume, NO_PROVISIONER};
 use skiff_json::{Value, json};
+use skiff_types::volume_classes::{CHANGING, FORMER_CLASS};
 use skiff_view::claims::{class_of, is_for, node_terms, satisfies, storage, volume_name, waits_for_pod};
 use skiff_view::{Identity, Key};
 use std::sync::Arc;
@@ -90,8 +91,38 @@ impl ClaimState<'_> {
             Some(_) if !self.has(COMPLETED) => self.change(json!({"metadata": {"annotations": {COMPLETED: "yes"}}})),
             Some(_) => match self.growth(volume) {
                 Some(capacity) => self.change_volume(volume, json!({"spec": {"capacity": capacity}})),
-                None => self.set_bound_status(volume),
+                None => {
+                    self.set_bound_status(volume);
+                    if self.plan.actions.is_empty() {
+                        self.follow_class(volume);
+                    }
+                }
             },
+        }
+    }
+
+    /// Gives the PVC the class that its volume has moved to. A condition permits that update, and is removed after it.
+    fn follow_class(&mut self, volume: &PersistentVolume) {
+        let has_moved = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FORMER_CLASS));
+        let class = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+        let Some(class) = class.filter(|_| has_moved) else { return };
+
+        let current = self.claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+        let conditions = self.claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let (changing, others): (Vec<_>, Vec<_>) = conditions.partition(|condition| condition.type_ == CHANGING);
+        let mut conditions: Vec<_> = others.into_iter().map(|condition| json!(condition)).collect();
+
+        if current == Some(class) {
+            if !changing.is_empty() {
+                self.set_status(json!({"conditions": conditions}));
+            }
+        } else if changing.iter().any(|condition| condition.reason.as_ref() == Some(class)) {
+            self.change(
+                json!({"metadata": {"annotations": {FORMER_CLASS: current}}, "spec": {"storageClassName": class}}),
+            );
+        } else {
+            conditions.push(json!({"type": CHANGING, "status": "True", "reason": class}));
+            self.set_status(json!({"conditions": conditions}));
         }
     }
 

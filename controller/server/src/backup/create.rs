@@ -1,6 +1,7 @@
 //! Writes a backup of the running cluster: its keys, a snapshot of the store, and on request images and volumes.
 
 use super::incremental::Run;
+use super::reader;
 use super::worker::{STALL_MAX, wait};
 use crate::ServerState;
 use crate::nodes::tunnel;
@@ -11,6 +12,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_apiserver::Select;
 use skiff_backup::{BLOBS, Contents, Manifest, PASSWORDS, SERVER_FILES, SNAPSHOT, Summary, Volume, VolumeCopy, Writer};
 use skiff_types::local_volumes::LocalVolume;
+use skiff_types::replicated::image_of;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
@@ -70,8 +72,12 @@ fn manifest(shared: &ServerState, contents: Contents, is_incremental: bool) -> M
         ("tls-san", options.tls_san.clone()),
         ("registry-name", options.registry_names.clone()),
     ];
+
+    let view = shared.view.read();
+    let has_replicated_storage = !view.storage_machines().is_empty()
+        || view.persistent_volumes.values().any(|volume| image_of(volume).is_some());
     Manifest {
-        format: Manifest::format_for(is_incremental),
+        format: Manifest::format_for(is_incremental, has_replicated_storage),
         version: skiff_daemon::process::version().into(),
         created: jiff::Timestamp::now(),
         server: options.name.clone(),
@@ -159,17 +165,18 @@ fn summarize(shared: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summ
     })
 }
 
-/// Lists the cluster's `local-path` volumes.
+/// Lists the cluster's `local-path` and replicated volumes.
 pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>> {
     let kind = skiff_api::kinds::by_resource("", "v1", "persistentvolumes").context("volumes are not served")?;
     let describe = |object| {
         let volume: PersistentVolume = skiff_json::from_value(object).ok()?;
-        let (local, claim) = (LocalVolume::of(&volume)?, volume.spec.as_ref()?.claim_ref.as_ref());
+        let local = LocalVolume::of(&volume);
+        let claim = volume.spec.as_ref()?.claim_ref.as_ref();
         Some(Volume {
             name: volume.metadata.name.clone()?,
             claim: claim.and_then(|claim| Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))),
-            node: local.node.into(),
-            directory: local.directory.into(),
+            node: local.as_ref().map_or("", |local| local.node).into(),
+            directory: local.map(|local| local.directory).or(image_of(&volume))?.into(),
             copy: VolumeCopy::NotRequested,
             snapshot: None,
         })
@@ -183,7 +190,11 @@ fn copy_volume(
     volume: &Volume,
     archive: &mut Writer<impl Write>,
 ) -> anyhow::Result<VolumeCopy> {
-    let body = match wait(request_volume(shared.clone(), volume.clone()))? {
+    let node = match reader::choose(shared, volume) {
+        Ok(reader) => reader.node,
+        Err(error) => return Ok(VolumeCopy::Failed(format!("{error:#}"))),
+    };
+    let body = match wait(request_volume(shared.clone(), node.clone(), volume.clone()))? {
         Ok(body) => body.into_data_stream().map_err(io::Error::other),
         Err(error) => return Ok(VolumeCopy::Failed(format!("{error:#}"))),
     };
@@ -191,9 +202,8 @@ fn copy_volume(
     let mut last_chunk = Instant::now();
     let checks = tokio::time::interval_at(tokio::time::Instant::now() + NODE_TIMEOUT, NODE_TIMEOUT);
     let body = Box::pin(body.timeout_repeating(checks).filter_map(|chunk| {
-        let is_live = || {
-            shared.heartbeats.silence(&volume.node, Instant::now()).is_some_and(|silence| silence < NODE_TIMEOUT / 2)
-        };
+        let is_live =
+            || shared.heartbeats.silence(&node, Instant::now()).is_some_and(|silence| silence < NODE_TIMEOUT / 2);
         if chunk.is_err() && last_chunk.elapsed() < STALL_MAX && is_live() {
             return None;
         }
@@ -211,9 +221,10 @@ fn copy_volume(
     })
 }
 
-async fn request_volume(shared: Arc<ServerState>, volume: Volume) -> anyhow::Result<Body> {
-    let path = format!("/volumes/{}/{}", volume.directory, volume.claim.as_deref().unwrap_or("-/-"));
-    let request = tunnel::request(&shared, &volume.node, http::Request::get(path).body(Body::empty())?);
+async fn request_volume(shared: Arc<ServerState>, node: String, volume: Volume) -> anyhow::Result<Body> {
+    let route = if volume.is_replicated() { "/replicated/archive" } else { "/volumes" };
+    let path = format!("{route}/{}/{}", volume.directory, volume.claim.as_deref().unwrap_or("-/-"));
+    let request = tunnel::request(&shared, &node, http::Request::get(path).body(Body::empty())?);
     let response = tokio::time::timeout(NODE_TIMEOUT, request).await.context("the node did not respond")??;
     if !response.status().is_success() {
         bail!("the node responded with {}", response.status());

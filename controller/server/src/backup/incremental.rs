@@ -1,9 +1,10 @@
 //! Saves the volumes and the images of a backup as snapshots in restic repositories.
 //!
-//! Each volume has a repository for each node that has had it. The node encrypts the data, and this server stores it.
+//! Each volume has a repository for each node that has read it. The node encrypts the data, and this server stores it.
 //! The passwords go into the backup file and nowhere else. See docs/decisions/0046.
 
 use super::index::{Index, RepositoryRecord};
+use super::reader::{self, Reader};
 use super::{node_job, status};
 use crate::ServerState;
 use skiff_backup::{BLOBS, Place, Recipient, Series, Snapshot, Summary, Volume, VolumeCopy};
@@ -109,21 +110,25 @@ impl<'a> Run<'a> {
 
     fn save_volume(&mut self, volume: &Volume) -> anyhow::Result<(Snapshot, bool)> {
         let server = self.server;
-        let name = format!("{}/{:.200}", volume.node, volume.name);
+        let Reader { node, is_idle } = reader::choose(server, volume)?;
+        let name = format!("{node}/{:.200}", volume.name);
 
-        self.save(Some(&volume.node), &name, |storage, password, mut options| {
+        self.save(Some(&node), &name, |storage, password, mut options| {
             options.tags.extend(volume.claim.clone());
             let claim = volume.claim.clone().unwrap_or_default();
-            let job = Job::Save { directory: volume.directory.clone(), claim, options };
+            let job = match volume.is_replicated() {
+                true => Job::SaveReplicated { image: volume.directory.clone(), claim, is_idle, options },
+                false => Job::Save { directory: volume.directory.clone(), claim, options },
+            };
 
-            let mut result = node_job::run(server, &volume.node, &*storage, password, &job);
+            let mut result = node_job::run(server, &node, &*storage, password, &job);
             for _ in 0..RESUMES_MAX {
                 let is_cut = result.as_ref().is_err_and(|error| has_kind(error, ErrorKind::ConnectionAborted));
-                if !is_cut || !wait_for_node(server, &volume.node) {
+                if !is_cut || !wait_for_node(server, &node) {
                     break;
                 }
-                tracing::info!(volume = volume.name, node = volume.node, "resuming the volume's backup");
-                result = node_job::run(server, &volume.node, &*storage, password, &job);
+                tracing::info!(volume = volume.name, node, "resuming the volume's backup");
+                result = node_job::run(server, &node, &*storage, password, &job);
             }
             result?.ok_or_else(|| anyhow::anyhow!("the node reported no snapshot"))
         })

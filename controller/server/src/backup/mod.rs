@@ -7,6 +7,7 @@ mod folder;
 mod incremental;
 mod index;
 mod node_job;
+mod reader;
 mod recover_check;
 pub mod restored;
 mod scheduled;

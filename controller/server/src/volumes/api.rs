@@ -1,5 +1,5 @@
-//! Serves `POST` below [`PATH`]: `move` and `cancel`, and a node's `survey/NODE`, `undelete/NODE`, `restore/NODE` and
-//! `upload/NODE/COPY`.
+//! Serves `POST` below [`PATH`]: `move` and `cancel`, and a node's `survey/NODE`, `undelete/NODE`, `restore/NODE`,
+//! `replicated/NODE` and `upload/NODE/COPY`.
 
 use super::{mover, node, stored};
 use crate::ServerState;
@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
 use skiff_types::local_volumes::LocalVolume;
-use skiff_types::volume_moves::{Amount, Move, MovedVolume, Phase, Survey};
+use skiff_types::volume_classes::Class;
+use skiff_types::volume_moves::{Amount, Move, MovedVolume, Phase, Survey, is_restoring};
 use skiff_view::{Key, View};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,11 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct MoveRequest {
     /// PersistentVolumes of one node.
     pub volumes: Vec<String>,
+    /// Empty for a move to the class `replicated`.
     pub to: String,
+    /// The new class of a single volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<Class>,
     pub dry_run: bool,
 }
 
@@ -48,7 +53,7 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resu
     let body: Value = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
 
     let response = match path.split('/').collect::<Vec<_>>()[..] {
-        ["", action @ ("survey" | "undelete" | "restore"), node] => {
+        ["", action @ ("survey" | "undelete" | "restore" | "replicated"), node] => {
             node::call(server, node, &format!("/volumes/{action}"), &body).await
         }
         ["", "move"] => start(server, body).await,
@@ -74,11 +79,14 @@ async fn current_view(server: &ServerState) -> anyhow::Result<Arc<View>> {
 async fn start(server: &ServerState, body: Value) -> anyhow::Result<Value> {
     let request: MoveRequest = skiff_json::from_value(body)?;
     let view = current_view(server).await?;
-    let mut moving = describe(&view, &request.volumes, &request.to)?;
-    ensure!(moving.from != moving.to, "the volume is on node {} already", moving.to);
+    let mut moving = match request.class {
+        Some(class) => describe_class_change(server, &view, &request, class)?,
+        None => describe(&view, &request.volumes, &request.to)?,
+    };
+    ensure!(moving.class.is_some() || moving.from != moving.to, "the volume is on node {} already", moving.to);
     ensure!(view.nodes.get(&Key::new("", &moving.to)).is_some(), "there is no node {}", moving.to);
     if let Some(other) = request.volumes.iter().find_map(|name| active_move(&view, name)) {
-        bail!("a move of {} to node {} has not ended; see `skiff volume ls`", other.volumes[0], other.to);
+        bail!("a move of {} to {} has not ended; see `skiff volume ls`", other.volumes[0], other.destination());
     }
 
     check_servers(server, PATH).await?;
@@ -113,7 +121,42 @@ fn describe(view: &View, names: &[String], to: &str) -> anyhow::Result<Move> {
     }
 
     let from = from.context("no volume is named")?.into();
-    Ok(Move { id: 0, from, to: to.into(), volumes, phase: Phase::Copying, error: String::new() })
+    Ok(Move { id: 0, from, to: to.into(), class: None, volumes, phase: Phase::Copying, error: String::new() })
+}
+
+fn describe_class_change(
+    server: &ServerState,
+    view: &View,
+    request: &MoveRequest,
+    class: Class,
+) -> anyhow::Result<Move> {
+    let [name] = &request.volumes[..] else { bail!("one volume changes its class at a time") };
+    if class == Class::Replicated {
+        let moving = describe(view, &request.volumes, "")?;
+        let volume = &moving.volumes[0];
+        let has_one_writer = volume.access_modes.iter().all(|mode| mode.starts_with("ReadWriteOnce"));
+        ensure!(has_one_writer, "{volume} cannot move: the class supports only ReadWriteOnce and ReadWriteOncePod");
+        return Ok(Move { to: node::storage_machine(server, view, &moving.from)?, class: Some(class), ..moving });
+    }
+
+    let stored =
+        view.persistent_volumes.get(&Key::new("", name)).with_context(|| format!("there is no volume {name}"))?;
+    let volume = MovedVolume::of_replicated(stored).with_context(|| format!("{name} is not a replicated volume"))?;
+    ensure!(!is_restoring(stored), "the restore of {volume} is not complete; repeat `skiff backup restore` first");
+
+    let target = Some(LocalVolume { node: &request.to, directory: name });
+    let is_free = view.persistent_volumes.values().all(|other| LocalVolume::of(other) != target);
+    ensure!(is_free, "another PersistentVolume also has the directory {name}");
+
+    Ok(Move {
+        id: 0,
+        from: node::snapshot_reader(server, view, &Key::new(&volume.namespace, &volume.claim))?,
+        to: request.to.clone(),
+        class: Some(class),
+        volumes: vec![volume],
+        phase: Phase::Copying,
+        error: String::new(),
+    })
 }
 
 fn active_move(view: &View, volume: &str) -> Option<Move> {
@@ -123,10 +166,16 @@ fn active_move(view: &View, volume: &str) -> Option<Move> {
 async fn store_new(server: &ServerState, moving: &mut Move) -> anyhow::Result<()> {
     moving.id = server.store.revision();
     stored::update(&server.client()?, &moving.volumes[0].name, |volume| {
+        // A new state would replace the only reference to that image.
+        let has_image = |other: &Move| other.phase == Phase::RolledBack && other.class == Some(Class::Replicated);
+        if let Some(other) = Move::of(volume).filter(has_image) {
+            bail!("node {} has yet to delete the copy of an earlier move; wait for it, or delete that node", other.to);
+        }
+
         let is_idle = Move::of(volume).is_none_or(|other| !other.phase.is_active());
-        let is_there = LocalVolume::of(volume).is_some_and(|local| local.node == moving.from);
+        let is_there = moving.is_at_source(&moving.volumes[0], volume);
         ensure!(is_idle && is_there, "another move has started meanwhile; see `skiff volume ls`");
-        stored::with_state(json!({}), Some(moving))
+        stored::with_state(volume, json!({}), Some(moving))
     })
     .await
 }
@@ -144,13 +193,22 @@ pub(crate) async fn check_servers(server: &ServerState, path: &str) -> anyhow::R
     Ok(())
 }
 
+/// The client checks the space for a change of class, and the first pass fails if that is too little.
 async fn check_nodes(server: &ServerState, moving: &Move) -> anyhow::Result<()> {
+    if moving.class == Some(Class::LocalPath) {
+        return Ok(());
+    }
+
     let directories: Vec<_> = moving.volumes.iter().map(|volume| &volume.directory).collect();
     let source: Survey = node::call(server, &moving.from, "/volumes/survey", &directories).await?;
     for volume in &moving.volumes {
         if let Some(problem) = source.problems.get(&volume.directory) {
             bail!("{volume} cannot move: {problem}");
         }
+    }
+
+    if moving.class.is_some() {
+        return Ok(());
     }
 
     let target: Survey = node::call(server, &moving.to, "/volumes/survey", &json!([])).await?;
@@ -172,9 +230,9 @@ async fn cancel(server: &ServerState, volume: &str) -> anyhow::Result<Value> {
 
     stored::update(&server.client()?, &active.volumes[0].name, |volume| {
         let undecided = Move::of(volume).filter(|moving| moving.id == active.id && moving.phase != Phase::Switched);
-        let undecided =
-            undecided.with_context(|| format!("the volume is on node {} already; move it back instead", active.to))?;
-        stored::with_state(json!({}), Some(&cancelled(undecided)))
+        let undecided = undecided
+            .with_context(|| format!("the volume is on {} already; move it back instead", active.destination()))?;
+        stored::with_state(volume, json!({}), Some(&cancelled(undecided)))
     })
     .await?;
     Ok(json!(cancelled(active)))

@@ -1,4 +1,4 @@
-//! Moves of `local-path` volumes between nodes, and the routes of `skiff volume`.
+//! Moves of volumes between nodes and classes, and the routes of `skiff volume`.
 //!
 //! ```text
 //!   Copying -> Stopping -> Switched -> (no annotation)

@@ -1,6 +1,7 @@
 //! Carries out one phase of a move, and stores the next. A phase can be repeated from its start at any time.
 
-use super::{node, stored};
+use super::node::{self, Side};
+use super::stored;
 use crate::state::Leader;
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -8,8 +9,9 @@ use skiff_apiserver::{Client, DeleteOptions, UserInfo};
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
-use skiff_types::local_volumes::{LocalVolume, USED, hostname_of, location_spec};
-use skiff_types::volume_moves::{LAST_MOVE, Move, Phase, Step};
+use skiff_types::local_volumes::{USED, hostname_of, location_spec};
+use skiff_types::volume_classes::{Class, image_spec};
+use skiff_types::volume_moves::{LAST_MOVE, Move, MovedVolume, Phase, Step, is_restoring};
 use skiff_view::{Key, Resource, View};
 use std::time::{Duration, Instant};
 
@@ -36,19 +38,20 @@ impl Mover {
 
     /// Before the switch, an error rolls the move back. Afterwards, and during a rollback, the phase is retried.
     pub async fn run_phase(self) -> TaskResult {
-        let Move { from, to, phase, error, .. } = &self.moving;
+        let Move { phase, error, .. } = &self.moving;
 
         let attempted = match phase {
             Phase::Copying => self.copy_while_running().await,
             Phase::Stopping => self.stop_and_switch().await,
             Phase::Switched => return self.finish().await,
             Phase::RollingBack => {
-                self.end_on(from, Step::Abort).await?;
-                self.record_event(true, "VolumeMoveFailed", format!("The volume stays on node {from}: {error}")).await;
+                self.end_on(Side::Source, Step::Abort).await?;
+                let message = format!("The volume stays on {}: {error}", self.moving.origin());
+                self.record_event(true, "VolumeMoveFailed", message).await;
                 return self.enter(Phase::RolledBack).await;
             }
             Phase::RolledBack => {
-                self.end_on(to, Step::Abort).await?;
+                self.end_on(Side::Target, Step::Abort).await?;
                 return self.enter(Phase::Failed).await;
             }
             Phase::Failed => return Ok(()),
@@ -62,7 +65,8 @@ impl Mover {
 
     async fn copy_while_running(&self) -> TaskResult {
         self.check_volumes()?;
-        self.record_event(false, "VolumeMoveStarted", format!("Copying the volume to node {}", self.moving.to)).await;
+        self.record_event(false, "VolumeMoveStarted", format!("Copying the volume to {}", self.moving.destination()))
+            .await;
 
         let mut attempt = 1;
         while let Err(error) = self.copy_from_start().await {
@@ -77,8 +81,8 @@ impl Mover {
     }
 
     async fn copy_from_start(&self) -> TaskResult {
-        self.step(&self.moving.from, Step::BeginSending).await?;
-        self.step(&self.moving.to, Step::BeginReceiving).await?;
+        self.step(Side::Source, Step::BeginSending).await?;
+        self.step(Side::Target, Step::BeginReceiving).await?;
 
         let mut previous = Duration::MAX;
         loop {
@@ -97,14 +101,14 @@ impl Mover {
     async fn stop_and_switch(&self) -> TaskResult {
         let from = &self.moving.from;
         self.check_volumes()?;
-        self.step(from, Step::Hold).await?;
+        self.step(Side::Source, Step::Hold).await?;
 
         let view = self.leader.leading.view.read();
         evict_pods(&self.client, &view, &self.moving, true).await?;
         evict_pods(&self.client, &view, &self.moving, false).await?;
 
         let started = Instant::now();
-        while !self.step(from, Step::Hold).await? {
+        while !self.step(Side::Source, Step::Hold).await? || self.is_attached() {
             let pods = stored::pods(&self.leader.leading.view.read(), &self.moving);
             let grace_seconds = pods.values().filter_map(|pod| pod.deletion_grace_seconds).max().unwrap_or(0);
             let limit = Duration::from_secs(grace_seconds.unsigned_abs()).saturating_add(EXIT_MARGIN);
@@ -115,24 +119,35 @@ impl Mover {
         node::copy(&self.leader.server, &self.moving, true).await?;
         self.check_volumes()?;
         let next = Move { phase: Phase::Switched, ..self.moving.clone() };
-        self.store(Some(&next), |volume| self.switch_patch(volume)).await
+        self.store(Some(&next), |volume| self.switch_patch(&self.moving.volumes[0], volume)).await
+    }
+
+    /// Whether any node may still have a replicated volume mounted for a pod.
+    fn is_attached(&self) -> bool {
+        let view = self.leader.leading.view.read();
+        Side::Source.is_replicated(&self.moving) && view.attachments_of(&self.moving.volumes[0].name).next().is_some()
     }
 
     async fn finish(&self) -> TaskResult {
         let Move { from, to, volumes, .. } = &self.moving;
         let view = self.leader.leading.view.read();
 
-        for other in volumes.iter().filter(|volume| node_of(&view, &volume.name) == Some(from)) {
-            stored::update(&self.client, &other.name, |volume| self.switch_patch(volume)).await?;
+        let is_left = |moved: &&MovedVolume| {
+            let volume = view.persistent_volumes.get(&Key::new("", &moved.name));
+            volume.is_some_and(|volume| self.moving.is_at_source(moved, volume))
+        };
+        for other in volumes.iter().filter(is_left) {
+            stored::update(&self.client, &other.name, |volume| self.switch_patch(other, volume)).await?;
         }
         self.delete_misplaced_pods().await?;
 
         // Without the target, the source's copy is the last one.
-        let has_target = view.nodes.get(&Key::new("", to)).is_some();
-        self.end_on(to, Step::Commit).await?;
-        self.end_on(from, if has_target { Step::Commit } else { Step::Abort }).await?;
+        let has_target = Side::Target.is_replicated(&self.moving) || view.nodes.get(&Key::new("", to)).is_some();
+        self.end_on(Side::Target, Step::Commit).await?;
+        self.end_on(Side::Source, if has_target { Step::Commit } else { Step::Abort }).await?;
 
-        self.record_event(false, "VolumeMoved", format!("Moved the volume from node {from} to node {to}")).await;
+        let message = format!("Moved the volume from {} to {}", self.moving.origin(), self.moving.destination());
+        self.record_event(false, "VolumeMoved", message).await;
         tracing::info!(from, to, "moved the volume");
         self.store(None, |_| Ok(json!({}))).await
     }
@@ -143,10 +158,12 @@ impl Mover {
         let pods = stored::pods(&self.leader.leading.view.read(), &self.moving);
 
         for (key, pod) in pods {
-            if pod.node.as_deref() == Some(&self.moving.from)
-                && !pod.is_deleting()
-                && pod.identity.controller().is_some()
-            {
+            let is_misplaced = match self.moving.class {
+                None => pod.node.as_deref() == Some(&self.moving.from),
+                Some(Class::LocalPath) => pod.node.as_deref() != Some(&self.moving.to),
+                Some(Class::Replicated) => false,
+            };
+            if is_misplaced && !pod.is_deleting() && pod.identity.controller().is_some() {
                 let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), ..Default::default() };
                 match self.client.delete(&kind, &key.namespace, &key.name, &options).await {
                     Err(status) if !matches!(status.code, 404 | 409) => return Err(status.into()),
@@ -159,40 +176,63 @@ impl Mover {
 
     fn check_volumes(&self) -> TaskResult {
         let view = self.leader.leading.view.read();
-        let Move { from, to, volumes, .. } = &self.moving;
+        let Move { to, volumes, .. } = &self.moving;
         ensure!(view.nodes.get(&Key::new("", to)).is_some(), "node {to} was deleted");
 
         for moved in volumes {
             let volume = view.persistent_volumes.get(&Key::new("", &moved.name));
             let volume = volume.filter(|volume| volume.metadata.deletion_timestamp.is_none());
-            let expected = LocalVolume { node: from, directory: &moved.directory };
             ensure!(
-                volume.and_then(|volume| LocalVolume::of(volume)) == Some(expected),
+                volume.is_some_and(|volume| self.moving.is_at_source(moved, volume)),
                 "{moved} was deleted or moved"
             );
         }
         Ok(())
     }
 
-    fn switch_patch(&self, volume: &PersistentVolume) -> anyhow::Result<Value> {
+    fn switch_patch(&self, moved: &MovedVolume, volume: &PersistentVolume) -> anyhow::Result<Value> {
         let to = &self.moving.to;
-        let local = LocalVolume::of(volume).context("the volume was replaced")?;
+        let directory = self.moving.copy_of(moved).directory;
         let view = self.leader.leading.view.read();
         let hostname = view.nodes.get(&Key::new("", to)).and_then(|node| hostname_of(node)).unwrap_or(to);
 
+        ensure!(!is_restoring(volume), "{moved} is being restored");
+        let spec = if Side::Target.is_replicated(&self.moving) {
+            let has_same_size = MovedVolume::of(volume).is_some_and(|current| current.size == moved.size);
+            ensure!(has_same_size, "{moved} was resized meanwhile; repeat the move");
+            image_spec(&directory)
+        } else {
+            location_spec(&directory, to, hostname)
+        };
+
         let annotations = json!({LAST_MOVE: self.moving.id.to_string(), USED: "true"});
-        Ok(json!({"metadata": {"annotations": annotations}, "spec": location_spec(local.directory, to, hostname)}))
+        let mut patch = json!({"metadata": {"annotations": annotations}, "spec": spec});
+        if let Some(class) = self.moving.class {
+            class.add_to_patch(&mut patch, volume);
+        }
+        Ok(patch)
     }
 
-    async fn step(&self, node: &str, step: Step) -> anyhow::Result<bool> {
-        node::step(&self.leader.server, node, &self.moving, step).await
+    async fn step(&self, side: Side, step: Step) -> anyhow::Result<bool> {
+        node::step(&self.leader.server, side, &self.moving, step).await
     }
 
     /// Ends the move on a node, unless that has left the cluster.
-    async fn end_on(&self, node: &str, step: Step) -> TaskResult {
+    async fn end_on(&self, side: Side, step: Step) -> TaskResult {
+        let node = side.node(&self.moving);
+        let discards_copy = matches!((side, step), (Side::Source, Step::Commit) | (Side::Target, Step::Abort));
+
         if self.leader.leading.view.read().nodes.get(&Key::new("", node)).is_some() {
-            let ended = self.step(node, step).await;
+            let ended = self.step(side, step).await;
             ended.with_context(|| format!("the move ends when node {node} responds, or is deleted"))?;
+        } else if discards_copy && side.is_replicated(&self.moving) {
+            let image = side.volume(&self.moving, &self.moving.volumes[0]).directory;
+            let message = format!(
+                "Node {node} was deleted during the move, so the unused image {image} may remain. To free its space, \
+                 run `kubectl exec -n kube-system ceph-client-NODE -- rbd rm volumes/{image}`"
+            );
+            tracing::warn!("{message}");
+            self.record_event(true, "VolumeCopyLeft", message).await;
         }
         Ok(())
     }
@@ -210,7 +250,7 @@ impl Mover {
         tracing::debug!(finished = ?self.moving.phase, next = ?next.map(|next| next.phase), "storing the move's state");
         stored::update(&self.client, &self.moving.volumes[0].name, |volume| {
             ensure!(Move::of(volume).as_ref() == Some(&self.moving), "the move has changed meanwhile");
-            stored::with_state(patch(volume)?, next)
+            stored::with_state(volume, patch(volume)?, next)
         })
         .await
     }
@@ -235,10 +275,6 @@ impl Mover {
             self.leader.leading.events.record(&self.client, &note, "skiff-volumes").await;
         }
     }
-}
-
-fn node_of<'v>(view: &'v View, volume: &str) -> Option<&'v str> {
-    Some(LocalVolume::of(view.persistent_volumes.get(&Key::new("", volume))?)?.node)
 }
 
 /// Evicts the pods of a move's volumes, within their disruption budgets.

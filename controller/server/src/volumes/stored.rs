@@ -4,12 +4,14 @@ use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_apiserver::{Client, PatchType};
 use skiff_json::{Value, json};
-use skiff_types::volume_moves::{MOVE, Move};
+use skiff_types::volume_moves::{MOVE, Move, Phase};
 use skiff_view::{Key, Pod, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const ATTEMPTS: usize = 10;
+/// Keeps a deleted volume, and with it the state of its move, until the image that is not current has been deleted.
+const FINALIZER: &str = "skiff.dev/move";
 
 /// Applies the merge patch that `change` derives from the current volume, and repeats that after a conflict.
 pub async fn update(
@@ -33,8 +35,16 @@ pub async fn update(
 }
 
 /// Adds the next state of a move to a patch. `None` removes the state.
-pub fn with_state(mut patch: Value, state: Option<&Move>) -> anyhow::Result<Value> {
+pub fn with_state(volume: &PersistentVolume, mut patch: Value, state: Option<&Move>) -> anyhow::Result<Value> {
     patch["metadata"]["annotations"][MOVE] = json!(state.map(skiff_json::to_string).transpose()?);
+
+    let patched: Option<Vec<String>> = skiff_json::from_value(patch["metadata"]["finalizers"].take())?;
+    let mut finalizers = patched.or_else(|| volume.metadata.finalizers.clone()).unwrap_or_default();
+    finalizers.retain(|name| name != FINALIZER);
+    if state.is_some_and(|moving| moving.class.is_some() && moving.phase != Phase::Failed) {
+        finalizers.push(FINALIZER.into());
+    }
+    patch["metadata"]["finalizers"] = json!(finalizers);
     Ok(patch)
 }
 

@@ -62,7 +62,15 @@ mod tests {
     fn a_move_that_holds_a_volume_runs_before_any_other() {
         let moving = |id, phase, names: &[&str]| {
             let volumes = names.iter().map(|name| MovedVolume { name: name.to_string(), ..Default::default() });
-            Move { id, phase, volumes: volumes.collect(), from: "n1".into(), to: "n2".into(), error: String::new() }
+            Move {
+                id,
+                phase,
+                volumes: volumes.collect(),
+                from: "n1".into(),
+                to: "n2".into(),
+                class: None,
+                error: String::new(),
+            }
         };
         let moves = vec![
             moving(1, Phase::RollingBack, &["b"]),

@@ -97,7 +97,7 @@ pub(crate) fn claim_update(errs: &mut Errors, new: &Value, old: &Value) {
         if text(was, "volumeName").is_empty() {
             spec.shift_remove("volumeName");
         }
-        if some(was, "storageClassName").is_none() {
+        if some(was, "storageClassName").is_none() || skiff_types::volume_classes::is_permitted(new, old) {
             spec.shift_remove("storageClassName");
         }
         if is_bound {

@@ -10,10 +10,16 @@ use skiff_backup::ClusterStatus;
 use skiff_client::Api;
 use skiff_json::json;
 use skiff_types::local_volumes::LocalVolume;
-use skiff_types::volume_moves::{Move, Phase, Survey, TrashEntry};
+use skiff_types::meta;
+use skiff_types::replicated::image_of;
+use skiff_types::volume_classes::Class;
+use skiff_types::volume_moves::{Move, Phase, Survey, TrashEntry, is_restoring};
 use skiff_view::claims::volume_name;
 use skiff_view::{Key, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// List the claims of all namespaces, or of one, with their node, use and last backup
 #[derive(clap::Args, Debug)]
@@ -32,8 +38,10 @@ pub struct Options {
 struct Row<'a> {
     claim: String,
     volume: Option<&'a str>,
-    /// Only of a `local-path` volume, as are the next two.
+    replicated: bool,
+    /// Only of a `local-path` volume.
     node: Option<&'a str>,
+    /// Of a `local-path` volume, and of a replicated one that a pod has mounted.
     used_bytes: Option<u64>,
     last_backup: Option<Timestamp>,
     size: Option<&'a str>,
@@ -53,13 +61,17 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
 
     let backups: ClusterStatus = skiff_json::from_value(api.get(skiff_server::backup::STATUS).await?)?;
-    let surveys = survey_nodes(&api, &view).await;
+    let (surveys, mounted) = tokio::join!(survey_nodes(&api, &view), measure_replicated(&api, &view));
     let moves: Vec<_> = view.persistent_volumes.values().filter_map(|volume| Move::of(volume)).collect();
 
     let mut rows = Vec::new();
     for (key, claim) in view.persistent_volume_claims.iter().filter(|(key, _)| is_shown(&key.namespace)) {
         let volume = volume_name(claim);
-        let local = volume.and_then(|name| LocalVolume::of(view.persistent_volumes.get(&Key::new("", name))?));
+        let stored = volume.and_then(|name| view.persistent_volumes.get(&Key::new("", name)));
+        let local = stored.and_then(|stored| LocalVolume::of(stored));
+        let replicated = stored.is_some_and(|stored| image_of(stored).is_some());
+        let restoring = stored.filter(|stored| is_restoring(stored));
+        let restoring = restoring.map(|_| "restoring; if `skiff backup restore` was interrupted, repeat it".into());
         let used = local.as_ref().and_then(|local| surveys.get(local.node)?.used.get(local.directory));
         let moving = moves
             .iter()
@@ -70,11 +82,12 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         rows.push(Row {
             claim: key.to_string(),
             volume,
+            replicated,
             node: local.map(|local| local.node),
-            used_bytes: used.map(|used| used.bytes),
+            used_bytes: if replicated { mounted.get(key).copied() } else { used.map(|used| used.bytes) },
             last_backup: volume.and_then(|name| backups.last_good_copy(name)),
             size: claim.status.as_ref().and_then(|status| Some(&*status.capacity.as_ref()?.get("storage")?.0)),
-            status: moving.and_then(describe).or(phase).unwrap_or_default(),
+            status: moving.and_then(describe).or(restoring).or(phase).unwrap_or_default(),
         });
     }
 
@@ -97,8 +110,31 @@ async fn survey_nodes<'v>(api: &Api, view: &'v View) -> BTreeMap<&'v str, Survey
     join_all(surveys).await.into_iter().flatten().collect()
 }
 
+/// The used bytes by claim, from the nodes whose pods have replicated volumes.
+async fn measure_replicated(api: &Api, view: &View) -> BTreeMap<Key, u64> {
+    let pods = view.pods.values().filter(|pod| !pod.is_finished() && view.uses_replicated(pod));
+    let nodes: BTreeSet<_> = pods.filter_map(|pod| pod.node.as_deref()).collect();
+    let summaries = nodes.into_iter().map(async |node| {
+        let path = format!("/api/v1/nodes/{node}/proxy/stats/summary");
+        let summary = tokio::time::timeout(STATS_TIMEOUT, api.get(&path)).await.unwrap_or_else(|late| Err(late.into()));
+        summary.inspect_err(|error| eprintln!("warning: cannot measure volumes on node {node}: {error:#}")).ok()
+    });
+
+    let summaries = join_all(summaries).await;
+    let pods = summaries.iter().flatten().flat_map(|summary| meta::list_at(summary, &["pods"]));
+    let used = pods.flat_map(|pod| meta::list_at(pod, &["volume"])).filter_map(|volume| {
+        let claim = &volume["pvcRef"];
+        Some((Key::new(claim["namespace"].as_str()?, claim["name"].as_str()?), volume["usedBytes"].as_u64()?))
+    });
+    used.collect()
+}
+
 /// The state of a move that has work left.
-pub fn describe(Move { from, to, phase, error, .. }: &Move) -> Option<String> {
+pub fn describe(moving: &Move) -> Option<String> {
+    let Move { class, phase, error, .. } = moving;
+    let from = if *class == Some(Class::LocalPath) { moving.origin() } else { moving.from.clone() };
+    let to = if *class == Some(Class::Replicated) { moving.destination() } else { moving.to.clone() };
+
     match phase {
         Phase::Copying => Some(format!("copying to {to}")),
         Phase::Stopping => Some(format!("stopping its pods, and copying the last changes to {to}")),
@@ -110,10 +146,10 @@ pub fn describe(Move { from, to, phase, error, .. }: &Move) -> Option<String> {
 }
 
 fn cells(row: &Row<'_>) -> [String; 6] {
-    let no_backup = if row.node.is_some() { "never" } else { "-" };
+    let no_backup = if row.node.is_some() || row.replicated { "never" } else { "-" };
     [
         row.claim.clone(),
-        row.node.unwrap_or("-").into(),
+        row.node.unwrap_or(if row.replicated { "(replicated)" } else { "-" }).into(),
         row.size.unwrap_or("-").into(),
         row.used_bytes.map_or("-".into(), |bytes| HumanBytes(bytes).to_string()),
         row.last_backup.map_or(no_backup.into(), |time| format!("{time:.0}")),

@@ -1,5 +1,6 @@
-//! `skiff volume`: lists, moves and undeletes `local-path` volumes.
+//! `skiff volume`: lists, moves and undeletes volumes.
 
+mod class;
 mod ls;
 pub(super) mod moving;
 pub(super) mod plan;
@@ -7,7 +8,7 @@ mod undelete;
 
 use std::process::ExitCode;
 
-/// List volumes, move them between nodes, and bring deleted ones back
+/// List volumes, move them between nodes and classes, and bring deleted ones back
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]

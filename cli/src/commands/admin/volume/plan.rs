@@ -9,6 +9,7 @@ use skiff_client::Api;
 use skiff_json::json;
 use skiff_server::volumes::MoveRequest;
 use skiff_types::local_volumes::LocalVolume;
+use skiff_types::volume_classes::Class;
 use skiff_types::volume_moves::{Amount, Move, MovedVolume};
 use skiff_view::claims::volume_name;
 use skiff_view::{Key, View};
@@ -27,6 +28,12 @@ pub struct Group {
 }
 
 impl Group {
+    /// A volume that changes its class, which the other volumes of its pods do not follow.
+    pub fn alone(view: &View, volume: MovedVolume, from: &str) -> anyhow::Result<Group> {
+        ensure!(!is_transient(view, &volume), "{volume} cannot move: it is ephemeral or deleted");
+        Ok(Group { from: from.into(), pods: pods_of(view, &volume), volumes: vec![volume], transient: Vec::new() })
+    }
+
     /// The group of a PersistentVolume, or `None` if that is transient or not of `local-path`.
     pub fn around(view: &View, name: &str) -> Option<Group> {
         let first = view.persistent_volumes.get(&Key::new("", name))?;
@@ -77,20 +84,24 @@ pub fn names(volumes: &[MovedVolume]) -> String {
 
 pub struct Plan {
     pub group: Group,
+    /// Empty for a move to the class `replicated`.
     pub to: String,
+    pub class: Option<Class>,
     pub size: Amount,
 }
 
 impl Plan {
     pub async fn submit(&self, api: &Api, dry_run: bool) -> anyhow::Result<Move> {
         let volumes = self.group.volumes.iter().map(|volume| volume.name.clone()).collect();
-        volumes::call(api, "move", json!(MoveRequest { volumes, to: self.to.clone(), dry_run })).await
+        volumes::call(api, "move", json!(MoveRequest { volumes, to: self.to.clone(), class: self.class, dry_run }))
+            .await
     }
 }
 
 impl std::fmt::Display for Plan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Plan { group, to, size } = self;
+        let Plan { group, to, class, size } = self;
+        let to = if *class == Some(Class::Replicated) { "replicated storage" } else { to };
         let bytes = HumanBytes(size.bytes);
         writeln!(f, "move {} from {} to {to}: {bytes} in {} files", names(&group.volumes), group.from, size.files)?;
 
@@ -112,7 +123,11 @@ pub struct Planner<'a> {
 
 impl Planner<'_> {
     pub async fn load(api: &Api) -> anyhow::Result<Planner<'_>> {
-        Ok(Planner { api, cluster: WhatIf::load(api).await?, spare: BTreeMap::new() })
+        Ok(Planner {
+            api,
+            cluster: WhatIf::load_with(api, &[("storage.k8s.io", "csinodes")]).await?,
+            spare: BTreeMap::new(),
+        })
     }
 
     /// Chooses, among the candidates where the group fits, the one with the most space.
@@ -122,7 +137,11 @@ impl Planner<'_> {
         }
         let directories: Vec<_> = group.volumes.iter().map(|volume| volume.directory.as_str()).collect();
         let size = volumes::survey(self.api, &group.from, &directories).await?.used.into_values().sum();
+        self.choose_node(group, size, candidates).await
+    }
 
+    /// Plans the move of a group whose size is known.
+    pub async fn choose_node(&mut self, group: Group, size: Amount, candidates: &[String]) -> anyhow::Result<Plan> {
         for node in candidates {
             if !self.spare.contains_key(node) {
                 let survey = volumes::survey(self.api, node, &[]).await;
@@ -136,7 +155,7 @@ impl Planner<'_> {
         let mut reasons = String::new();
         for to in candidates {
             match self.place(&group, size, &to) {
-                Ok(()) => return Ok(Plan { group, to, size }),
+                Ok(()) => return Ok(Plan { group, to, class: None, size }),
                 Err(error) => reasons += &format!("\n  to {to}: {error:#}"),
             }
         }
@@ -172,7 +191,7 @@ impl Planner<'_> {
     }
 
     /// A `nodeName` in the template bypasses the scheduler, so the pod's replacement would not follow its volume.
-    async fn check_unpinned(&self, pod: &Key) -> anyhow::Result<()> {
+    pub async fn check_unpinned(&self, pod: &Key) -> anyhow::Result<()> {
         let Some(owner) = skiff_api::meta::controller_of(self.cluster.object(pod)?) else { return Ok(()) };
         let [version, kind, name] =
             ["apiVersion", "kind", "name"].map(|field| owner[field].as_str().unwrap_or_default());

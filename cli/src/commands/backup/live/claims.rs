@@ -1,6 +1,7 @@
 //! Gives a restored claim its PersistentVolume, before the data arrives.
 
 use super::create::create;
+use super::fill::INCOMPLETE;
 use super::plan::{Claim, ClaimAction, volume_name};
 use super::saved::MERGE_PATCH;
 use crate::commands::shared::volumes::awaited_volume;
@@ -8,6 +9,8 @@ use anyhow::Context as _;
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_types::meta;
+use skiff_types::volume_classes::{Class, FORMER_CLASS, PROVISIONED_BY, image_spec};
+use skiff_types::volume_moves::RESTORING;
 use skiff_view::{Key, View};
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
@@ -28,6 +31,12 @@ pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Resul
             if view.persistent_volumes.get(&Key::new("", &restore.volume.name)).is_none() {
                 let mut volume = awaited_volume(view, &restore.node, &restore.volume);
                 volume["spec"]["claimRef"]["uid"] = json!(meta::uid(&bound));
+                if restore.is_replicated() {
+                    make_replicated(&mut volume, &restore.volume.directory);
+                } else if meta::str_at(&bound, &["spec", "storageClassName"]) != restore.volume.class {
+                    volume["metadata"]["annotations"][FORMER_CLASS] =
+                        json!(meta::str_at(&bound, &["spec", "storageClassName"]));
+                }
                 api.post(VOLUMES, &volume)
                     .await
                     .with_context(|| format!("creating a volume for {}", restore.volume))?;
@@ -35,6 +44,14 @@ pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Resul
         }
     }
     Ok(())
+}
+
+/// The volume is held until its image has been created and filled.
+fn make_replicated(volume: &mut Value, image: &str) {
+    volume["spec"]["csi"] = image_spec(image)["csi"].take();
+    volume["spec"]["nodeAffinity"] = Value::Null;
+    volume["metadata"]["finalizers"] = json!([Class::Replicated.finalizer()]);
+    volume["metadata"]["annotations"] = json!({PROVISIONED_BY: Class::Replicated.driver(), RESTORING: INCOMPLETE});
 }
 
 /// Creates the claim, or names the volume in one that has none. Returns the claim.

@@ -5,12 +5,15 @@
 
 mod claims;
 mod create;
+mod fill;
 mod plan;
+mod restore;
 mod saved;
 mod transfer;
 
 use super::data::Data;
 use super::source::{SourceArgs, TemporaryDir};
+use crate::commands::shared::replicated::Pool;
 use crate::commands::shared::volumes::claim_key;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, interrupted};
@@ -29,6 +32,9 @@ pub struct LiveArgs {
     /// The node for new claims, and for volumes whose node is lost [default: the node that had them]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
+    /// Restore replicated volumes into this class, as is needed when their storage is lost
+    #[arg(long, value_parser = [skiff_types::local_volumes::CLASS])]
+    class: Option<String>,
     /// Show what would be restored, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -38,7 +44,7 @@ pub struct LiveArgs {
 
 impl LiveArgs {
     pub fn is_used(&self) -> bool {
-        self.name.is_some() || self.to.is_some() || self.dry_run || self.cluster.has_flags()
+        self.name.is_some() || self.to.is_some() || self.class.is_some() || self.dry_run || self.cluster.has_flags()
     }
 }
 
@@ -57,8 +63,16 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
 
     let data = Data { source, backup: &backup, dir: &dir.0 };
     let view = WhatIf::load(&api).await?.view;
-    let planner =
-        Planner { api: &api, view: &view, data: &data, to: args.to.as_deref(), replaces: !volumes.is_empty() };
+    let pool = Pool::load(&api).await?;
+    let planner = Planner {
+        api: &api,
+        view: &view,
+        pool: &pool,
+        is_local_only: args.class.is_some(),
+        data: &data,
+        to: args.to.as_deref(),
+        replaces: !volumes.is_empty(),
+    };
     let plan = planner.plan(&objects).await.context("nothing was changed")?;
 
     tell!("from the backup of {:.0}:\n{}", backup.manifest.created, plan.to_string().trim_end());
@@ -77,7 +91,7 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     Ok(())
 }
 
-async fn carry_out(Planner { api, view, data, .. }: &Planner<'_>, plan: &Plan<'_>) -> anyhow::Result<()> {
+async fn carry_out(Planner { api, view, pool, data, .. }: &Planner<'_>, plan: &Plan<'_>) -> anyhow::Result<()> {
     for object in plan.missing.iter().filter(|object| object.is_namespace_setup()) {
         create::create(api, object, object.to_create()).await?;
     }
@@ -85,7 +99,7 @@ async fn carry_out(Planner { api, view, data, .. }: &Planner<'_>, plan: &Plan<'_
         claims::prepare(api, view, claim).await?;
     }
 
-    transfer::run(api, data, &plan.restores().collect::<Vec<_>>()).await?;
+    transfer::run(api, pool, data, &plan.restores().collect::<Vec<_>>()).await?;
     create::create_rest(api, plan).await
 }
 
@@ -118,7 +132,7 @@ fn select_claims(
         let mut objects = saved::read(dir, &key.namespace)?.into_iter();
         let mut claim = objects.find(|object| object.is_claim() && object.key == key).with_context(|| {
             let known: Vec<_> = backup.summary.volumes.iter().filter_map(|volume| volume.claim.clone()).collect();
-            format!("the backup has no claim {key}; its local-path claims are [{}]", known.join(", "))
+            format!("the backup has no claim {key}; its claims with volumes are [{}]", known.join(", "))
         })?;
 
         claim.key = name.map_or(Ok(key.clone()), |name| claim_key(name, &key.namespace))?;

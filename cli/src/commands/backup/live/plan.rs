@@ -1,10 +1,13 @@
 //! Compares a part of a backup with the cluster, and decides what to restore and where. It changes nothing.
 
+use super::fill::is_incomplete;
+use super::restore::{Restore, Target, check_restartable};
 use super::saved::Saved;
-use super::transfer::{self, Restore, is_up};
+use super::transfer::{self, is_up};
 use crate::commands::backup::data::Data;
 use crate::commands::shared::is_missing;
-use anyhow::{Context as _, bail, ensure};
+use crate::commands::shared::replicated::{self, Pool};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use indicatif::HumanBytes;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_backup::{Volume, VolumeCopy};
@@ -12,8 +15,9 @@ use skiff_client::Api;
 use skiff_json::Value;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::meta;
-use skiff_types::volume_moves::{Amount, Move, MovedVolume};
-use skiff_types::volume_restores::Action;
+use skiff_types::volume_classes::Class;
+use skiff_types::volume_moves::{Amount, Move, MovedVolume, is_restoring};
+use skiff_types::volume_restores::{Action, ReplicatedAction};
 use skiff_view::claims::claim_of;
 use skiff_view::{Key, View};
 use std::collections::BTreeMap;
@@ -51,6 +55,9 @@ pub enum ClaimAction {
 pub struct Planner<'a> {
     pub api: &'a Api,
     pub view: &'a View,
+    pub pool: &'a Pool,
+    /// Whether replicated volumes become `local-path` ones.
+    pub is_local_only: bool,
     pub data: &'a Data<'a>,
     pub to: Option<&'a str>,
     /// Whether a claim that has data is restored too.
@@ -80,6 +87,7 @@ impl<'a> Planner<'a> {
             }
         }
 
+        self.check_pool(&plan)?;
         self.check_nodes(&plan).await?;
         Ok(plan)
     }
@@ -122,11 +130,95 @@ impl<'a> Planner<'a> {
             return Ok(ClaimAction::Rebind(volume_name(&saved.object).into()));
         }
 
-        let volume = new_volume(saved, live);
+        let mut volume = new_volume(saved, live);
         let Some(copy) = copy else { return Ok(ClaimAction::Wait(volume.name)) };
+        let class = self.view.storage_classes.get(&Key::new("", &volume.class));
+        if class.map_or(copy.is_replicated(), |class| class.provisioner == Class::Replicated.driver()) {
+            if self.pool.is_enabled() && !self.is_local_only {
+                let restore = Restore::new(self.data.backup, copy, volume, self.staging_node()?);
+                let target = Target::Image { exists: false, replaced: Amount::default() };
+                return Ok(ClaimAction::Restore(Box::new(Restore { target, ..restore })));
+            }
+            volume.class = Class::LocalPath.name().into();
+        }
+        Ok(ClaimAction::Restore(Box::new(Restore::new(self.data.backup, copy, volume, self.local_node(copy)?))))
+    }
+
+    /// The node of a new `local-path` volume.
+    fn local_node<'n>(&'n self, copy: &'n Volume) -> anyhow::Result<&'n str> {
+        if self.to.is_none() && copy.is_replicated() {
+            let ready: Vec<_> = self.view.nodes.iter().filter(|(key, _)| is_up(self.view, &key.name)).collect();
+            let [(only, _)] = ready[..] else { bail!("it becomes a local-path volume; choose its node with --to") };
+            return Ok(&only.name);
+        }
+
         let node = self.to.unwrap_or(&copy.node);
         ensure!(is_up(self.view, node), "its node {node} is not ready; choose another with --to");
-        Ok(ClaimAction::Restore(Box::new(Restore::new(self.data.backup, copy, volume, node))))
+        Ok(node)
+    }
+
+    /// The node that receives the data of a replicated volume, and writes it to the storage.
+    fn staging_node(&self) -> anyhow::Result<&str> {
+        let machine = self.pool.machine();
+        let machine =
+            machine.map_err(|error| anyhow!("{error}. If it is lost for good, add --class local-path --to NODE"))?;
+        Ok(self.to.unwrap_or(machine))
+    }
+
+    async fn decide_replicated(
+        &self,
+        saved: &Saved,
+        bound: &PersistentVolume,
+        volume: MovedVolume,
+        copy: &Volume,
+    ) -> anyhow::Result<ClaimAction> {
+        ensure!(Move::of(bound).is_none_or(|moving| !moving.phase.is_active()), "it is moving; see `skiff volume ls`");
+        let may_replace = !saved.is_renamed() || !self.replaces || is_incomplete(bound);
+        ensure!(may_replace, "that claim exists; choose another --name, or delete it");
+
+        if self.is_local_only && self.pool.machine().is_err() {
+            let volume =
+                MovedVolume { directory: volume.name.clone(), class: Class::LocalPath.name().into(), ..volume };
+            let restore = Restore::new(self.data.backup, copy, volume, self.local_node(copy)?);
+            check_restartable(self.view, &restore)?;
+            return Ok(ClaimAction::Restore(Box::new(Restore { target: Target::DirectoryForImage, ..restore })));
+        }
+
+        let node = self.staging_node()?;
+        let exists: bool = replicated::call(self.api, node, &volume, ReplicatedAction::Find).await?;
+        if exists && !is_restoring(bound) && !self.replaces {
+            return Ok(ClaimAction::Keep);
+        }
+        ensure!(
+            !self.is_local_only,
+            "its storage is available; restore it without --class, and then use `skiff volume move`"
+        );
+
+        let mut restore = Box::new(Restore::new(self.data.backup, copy, volume, node));
+        let mut replaced = Amount::default();
+        restore.replaces_data = exists && !is_incomplete(bound);
+        if restore.replaces_data {
+            check_restartable(self.view, &restore)?;
+            let measured = replicated::call(self.api, node, &restore.volume, ReplicatedAction::Measure).await;
+            replaced =
+                measured.context("cannot read its present data; choose another --name, or delete the claim first")?;
+        }
+        restore.target = Target::Image { exists, replaced };
+        Ok(ClaimAction::Restore(restore))
+    }
+
+    /// Checks that the data fits into the replicated volumes, and the new ones into the storage.
+    fn check_pool(&self, plan: &Plan<'_>) -> anyhow::Result<()> {
+        for restore in plan.restores().filter(|restore| restore.is_replicated()) {
+            restore
+                .copy
+                .snapshot
+                .iter()
+                .try_for_each(|snapshot| replicated::check_fits(&restore.volume, snapshot.bytes))?;
+        }
+
+        let new = plan.restores().filter(|restore| matches!(restore.target, Target::Image { exists: false, .. }));
+        self.pool.check_space(new.map(|restore| restore.volume.size_bytes()).sum())
     }
 
     async fn decide_bound(
@@ -135,9 +227,14 @@ impl<'a> Planner<'a> {
         bound: &PersistentVolume,
         copy: &Volume,
     ) -> anyhow::Result<ClaimAction> {
+        if let Some(volume) = MovedVolume::of_replicated(bound).filter(|_| claim_of(bound).as_ref() == Some(&saved.key))
+        {
+            return self.decide_replicated(saved, bound, volume, copy).await;
+        }
+
         let local = LocalVolume::of(bound).zip(MovedVolume::of(bound));
         let Some((local, volume)) = local.filter(|_| claim_of(bound).as_ref() == Some(&saved.key)) else {
-            ensure!(!self.replaces, "it has no local-path volume now; choose another --name");
+            ensure!(!self.replaces, "it has no local-path or replicated volume now; choose another --name");
             return Ok(ClaimAction::Keep);
         };
 
@@ -168,7 +265,7 @@ impl<'a> Planner<'a> {
         let is_elsewhere = self.replaces && self.to.is_some_and(|to| to != node);
         ensure!(!is_elsewhere, "its node {node} is ready; restore it there, and then use `skiff volume move`");
         if !status.in_use.is_empty() {
-            transfer::check_restartable(self.view, &restore)?;
+            check_restartable(self.view, &restore)?;
         }
         Ok(ClaimAction::Restore(restore))
     }
@@ -181,8 +278,12 @@ impl<'a> Planner<'a> {
             let snapshots: Vec<_> = waiting.filter_map(|restore| restore.copy.snapshot.as_ref()).collect();
             snapshots.iter().try_for_each(|snapshot| self.data.snapshot(snapshot).map(drop))?;
 
-            let needed: Amount =
-                snapshots.iter().map(|snapshot| Amount { bytes: snapshot.bytes, files: snapshot.files }).sum();
+            let uploads = snapshots.iter().map(|snapshot| Amount { bytes: snapshot.bytes, files: snapshot.files });
+            let trash = restores.iter().filter_map(|restore| match restore.target {
+                Target::Image { replaced, .. } => Some(replaced),
+                _ => None,
+            });
+            let needed: Amount = uploads.chain(trash).sum();
             ensure!(
                 needed.fits_in(status.spare),
                 "node {node} has too little space for {} in {} files: {} are spare; free some",

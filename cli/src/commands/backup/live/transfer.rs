@@ -1,23 +1,23 @@
 //! Uploads volumes to their nodes, and puts them in place once all have arrived.
 
+use super::fill;
+use super::restore::{EXIT_MARGIN, Restore, Target, check_restartable, delete_pods};
 use super::saved::MERGE_PATCH;
 use crate::commands::backup::data::Data;
+use crate::commands::shared::replicated::Pool;
 use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use axum::body::Body;
-use indicatif::HumanBytes;
-use sha2::{Digest as _, Sha256};
-use skiff_backup::{Backup, Volume};
-use skiff_client::{Api, ApiError, response_value};
-use skiff_json::json;
+use skiff_client::{Api, response_value};
+use skiff_json::{Value, json};
 use skiff_types::local_volumes::{LocalVolume, USED, hostname_of, location_spec};
-use skiff_types::volume_moves::{LAST_MOVE, MovedVolume};
+use skiff_types::volume_classes::Class;
+use skiff_types::volume_moves::{LAST_MOVE, RESTORING};
 use skiff_types::volume_restores::{Action, RestoreRequest, RestoreStatus};
-use skiff_view::{Key, Pod, View};
+use skiff_view::{Key, View};
 use std::collections::BTreeMap;
 use std::io::{BufWriter, ErrorKind};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
@@ -25,47 +25,6 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Well within the time for which a node keeps a copy.
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The time that pods have to exit, beyond their grace period.
-const EXIT_MARGIN: Duration = Duration::from_secs(60);
-
-pub struct Restore {
-    /// Names the upload on the node. A repeated command has the same one, and skips a complete upload.
-    pub id: String,
-    pub copy: Volume,
-    pub volume: MovedVolume,
-    pub node: String,
-    /// The node that the PersistentVolume names, if that is another one.
-    pub lost_node: Option<String>,
-    pub replaces_data: bool,
-}
-
-impl Restore {
-    pub fn new(backup: &Backup, copy: &Volume, volume: MovedVolume, node: &str) -> Restore {
-        let hash = Sha256::digest(format!("{} {} {}", backup.manifest.created, copy.name, volume.name));
-        let id = hash[..12].iter().map(|byte| format!("{byte:02x}")).collect();
-        Restore { id, copy: copy.clone(), volume, node: node.into(), lost_node: None, replaces_data: false }
-    }
-
-    /// The scheduled, unfinished pods with the claim.
-    fn pods<'v>(&self, view: &'v View) -> Vec<(&'v Key, &'v Arc<Pod>)> {
-        let claim = Key::new(&self.volume.namespace, &self.volume.claim);
-        view.pods_with_claim(&claim).filter(|(_, pod)| pod.node.is_some() && !pod.is_finished()).collect()
-    }
-}
-
-impl std::fmt::Display for Restore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "restore the data of {} on node {}", self.volume, self.node)?;
-        if let Some(snapshot) = &self.copy.snapshot {
-            write!(f, ": {} in {} files", HumanBytes(snapshot.bytes), snapshot.files)?;
-        }
-        match &self.lost_node {
-            Some(lost) => write!(f, "; its pods on node {lost} are deleted, and the data there is no longer used"),
-            None if self.replaces_data => write!(f, "; its pods restart, and its present data goes to the trash"),
-            None => Ok(()),
-        }
-    }
-}
 
 pub fn by_node<'r>(restores: impl Iterator<Item = &'r Restore>) -> BTreeMap<&'r str, Vec<&'r Restore>> {
     let mut nodes: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -78,24 +37,24 @@ pub async fn call(api: &Api, node: &str, action: Action, restores: &[&Restore]) 
     volumes::call(api, &format!("restore/{node}"), json!(RestoreRequest { action, volumes })).await
 }
 
-pub fn check_restartable(view: &View, restore: &Restore) -> anyhow::Result<()> {
-    match restore.pods(view).iter().find(|(_, pod)| pod.identity.controller().is_none() && !pod.is_deleting()) {
-        Some((key, _)) => bail!("the pod {key} has no controller that would start it again; delete it first"),
-        None => Ok(()),
-    }
-}
-
-pub async fn run(api: &Api, data: &Data<'_>, restores: &[&Restore]) -> anyhow::Result<()> {
+pub async fn run(api: &Api, pool: &Pool, data: &Data<'_>, restores: &[&Restore]) -> anyhow::Result<()> {
     let nodes = by_node(restores.iter().copied());
     let mut work = std::pin::pin!(async {
         for restore in restores {
             upload(api, data, restore).await.with_context(|| format!("sending the data of {}", restore.volume))?;
         }
-        for (node, restores) in &nodes {
-            let _step = data.source.progress.step(format!("putting the data in place on node {node}"));
-            install(api, node, restores).await?;
+
+        // Replicated volumes stay held to the end, so that no pod starts with only some of its volumes restored.
+        let (replicated, local): (Vec<&Restore>, Vec<_>) = restores.iter().partition(|restore| restore.is_replicated());
+        if !replicated.is_empty() {
+            let _step = data.source.progress.step("writing the data to replicated storage");
+            fill::run(api, pool, &replicated).await?;
         }
-        Ok(())
+        for (node, restores) in by_node(local.into_iter()) {
+            let _step = data.source.progress.step(format!("putting the data in place on node {node}"));
+            install(api, node, &restores).await?;
+        }
+        fill::release(api, replicated).await
     });
 
     loop {
@@ -142,7 +101,13 @@ async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Result
 async fn install(api: &Api, node: &str, restores: &[&Restore]) -> anyhow::Result<()> {
     let mut deadline = None;
     let mut view = WhatIf::load(api).await?.view;
-    restores.iter().try_for_each(|restore| volume_version(&view, restore).map(drop))?;
+    for restore in restores {
+        if matches!(restore.target, Target::DirectoryForImage) {
+            fill::abandon(api, restore).await?;
+        } else {
+            volume_version(&view, restore)?;
+        }
+    }
 
     loop {
         let in_use = call(api, node, Action::Install, restores).await?.in_use;
@@ -167,6 +132,9 @@ async fn install(api: &Api, node: &str, restores: &[&Restore]) -> anyhow::Result
     for restore in restores.iter().filter(|restore| restore.lost_node.is_some()) {
         leave_lost_node(api, &view, restore).await.with_context(|| format!("switching {}", restore.volume))?;
     }
+    for restore in restores.iter().filter(|restore| matches!(restore.target, Target::DirectoryForImage)) {
+        leave_lost_storage(api, &view, restore).await.with_context(|| format!("switching {}", restore.volume))?;
+    }
     Ok(())
 }
 
@@ -188,33 +156,27 @@ pub fn is_up(view: &View, node: &str) -> bool {
     view.nodes.get(&Key::new("", node)).is_some_and(|node| crate::commands::cluster::is_ready(&json!(**node)))
 }
 
-/// Returns the longest grace period.
-async fn delete_pods(
-    api: &Api,
-    view: &View,
-    restore: &Restore,
-    grace_seconds: Option<u32>,
-) -> anyhow::Result<Duration> {
-    let mut longest = 0;
-    for (key, pod) in restore.pods(view) {
-        let options = json!({"preconditions": {"uid": pod.identity.uid}, "gracePeriodSeconds": grace_seconds});
-        match api.delete(&format!("/api/v1/namespaces/{}/pods/{}", key.namespace, key.name), &options).await {
-            Ok(pod) => longest = longest.max(pod["metadata"]["deletionGracePeriodSeconds"].as_u64().unwrap_or(0)),
-            Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 404 | 409, .. })) => {}
-            Err(error) => return Err(error.context(format!("deleting the pod {key}"))),
-        }
-    }
-    Ok(Duration::from_secs(longest.min(u32::MAX.into())))
-}
-
 /// Points the PersistentVolume at its new node. The lost one cannot confirm that its pods have stopped.
 async fn leave_lost_node(api: &Api, view: &View, restore: &Restore) -> anyhow::Result<()> {
-    let Restore { node, volume, .. } = restore;
     let version = volume_version(view, restore)?;
     delete_pods(api, view, restore, Some(0)).await?;
 
+    let path = format!("/api/v1/persistentvolumes/{}", restore.volume.name);
+    api.patch(&path, MERGE_PATCH, &switch_patch(view, restore, &version)).await.map(drop)
+}
+
+/// Makes a replicated PersistentVolume a `local-path` one, and ends its hold.
+async fn leave_lost_storage(api: &Api, view: &View, restore: &Restore) -> anyhow::Result<()> {
+    let held = fill::hold(api, restore).await?;
+    let mut patch = switch_patch(view, restore, held.metadata.resource_version.as_deref().unwrap_or_default());
+    patch["metadata"]["annotations"][RESTORING] = Value::Null;
+    Class::LocalPath.add_to_patch(&mut patch, &held);
+
+    api.patch(&format!("/api/v1/persistentvolumes/{}", restore.volume.name), MERGE_PATCH, &patch).await.map(drop)
+}
+
+fn switch_patch(view: &View, Restore { node, volume, .. }: &Restore, version: &str) -> Value {
     let hostname = view.nodes.get(&Key::new("", node)).and_then(|node| hostname_of(node)).unwrap_or(node);
     let metadata = json!({"resourceVersion": version, "annotations": {LAST_MOVE: version, USED: "true"}});
-    let patch = json!({"metadata": metadata, "spec": location_spec(&volume.directory, node, hostname)});
-    api.patch(&format!("/api/v1/persistentvolumes/{}", volume.name), MERGE_PATCH, &patch).await.map(drop)
+    json!({"metadata": metadata, "spec": location_spec(&volume.directory, node, hostname)})
 }
