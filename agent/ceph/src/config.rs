@@ -1,12 +1,8 @@
 //! Renders Ceph's configuration and keyring from the spec.
 
 use skiff_storage::spec::{POOL, Spec};
+use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
-
-pub const MONITOR_PORT: u16 = 3300;
-/// An OSD listens on four ports, and changes three of them each time that it is marked down.
-pub const OSD_PORTS: RangeInclusive<u16> = 6800..=6815;
 
 pub const SCRIPTS: [(&str, &str); 7] = [
     ("bridge.py", include_str!("../python/bridge.py")),

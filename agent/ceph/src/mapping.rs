@@ -1,6 +1,5 @@
 //! Starts and stops the Ceph client of one attachment: the kernel's, or else QEMU's in a pod of its own.
 
-use crate::config::MONITOR_PORT;
 use crate::node::NodeStorage;
 use crate::paths::{self, RUN};
 use crate::{host, manifests};
@@ -9,6 +8,7 @@ use skiff_json::json;
 use skiff_runtime::durable;
 use skiff_storage::spec::Spec;
 use skiff_storage::writer::Client;
+use skiff_types::replicated::MONITOR_PORT;
 use skiff_volumes::KUBELET_DIR;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

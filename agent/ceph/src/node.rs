@@ -1,7 +1,6 @@
 //! The state of replicated storage on a node, and the requests that servers make of it.
 
 use crate::bridge::Bridge;
-use crate::config::{MONITOR_PORT, OSD_PORTS};
 use crate::host;
 use crate::paths::{self, Paths};
 use anyhow::{Context as _, Result, ensure};
@@ -11,6 +10,7 @@ use skiff_storage::lease::Observer;
 use skiff_storage::observed::{CephState, NodeReport, Survey};
 use skiff_storage::request::SyncRequest;
 use skiff_storage::spec::{Phase, Spec};
+use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_volumes::KubeletDir;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

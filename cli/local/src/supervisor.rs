@@ -100,11 +100,19 @@ fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Listener
     ))
 }
 
+/// Nodes keep their attachments of replicated volumes there, which end with the cluster's processes.
+fn mount_storage_state(flags: MsFlags) -> Result<()> {
+    let dir = "/run/skiff-storage";
+    std::fs::create_dir_all(dir)?;
+    Ok(mount(Some("tmpfs"), dir, Some("tmpfs"), flags, Some("mode=700"))?)
+}
+
 /// Makes mounts private to this namespace and mounts a /proc for the new PID namespace.
 fn isolate_mounts() -> Result<()> {
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("make the mounts private")?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount_storage_state(flags).context("mount /run/skiff-storage for the local cluster")?;
     mount(Some("proc"), "/proc", Some("proc"), flags, none).context("mount /proc for the local cluster")
 }
 

@@ -88,6 +88,9 @@ pub struct Workload {
     pub replicas: u32,
     /// Over all its pods, in the order of [`Step`].
     pub phases: Vec<Phase>,
+    /// [`Step::Fence`] and [`Step::Attach`]. They are apart because 0.3.0 cannot decode a list with them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub storage_phases: Vec<Phase>,
     /// The first new pods.
     pub pods: Vec<PodPhases>,
 }
@@ -121,6 +124,10 @@ pub enum Step {
     Endpoint,
     /// From the node's return until an original pod is a ready endpoint again.
     Restoration,
+    /// Until the leases of a lost pod with a replicated volume have ended, and it is deleted.
+    Fence,
+    /// Until the new pod's node has blocklisted the volume's previous writer and mounted it.
+    Attach,
 }
 
 /// One step of one or more pods: from the first one's beginning to the last one's end.
@@ -165,11 +172,25 @@ impl Workload {
         self.count(Step::Readiness).max(self.count(Step::Endpoint))
     }
 
+    /// All its phases, each storage phase before the step that waits for it.
+    pub fn all_phases(&self) -> Vec<Phase> {
+        let mut all = [&self.storage_phases[..], &self.phases].concat();
+        all.sort_by_key(|phase| match phase.step {
+            Step::Fence => Step::Creation,
+            Step::Attach => Step::Start,
+            step => step,
+        });
+        all
+    }
+
     pub(crate) fn add(&mut self, one: Phase) {
-        match self.phases.binary_search_by_key(&one.step, |phase| phase.step) {
-            Err(index) => self.phases.insert(index, one),
+        let is_storage = matches!(one.step, Step::Fence | Step::Attach);
+        let phases = if is_storage { &mut self.storage_phases } else { &mut self.phases };
+
+        match phases.binary_search_by_key(&one.step, |phase| phase.step) {
+            Err(index) => phases.insert(index, one),
             Ok(index) => {
-                let all = &mut self.phases[index];
+                let all = &mut phases[index];
                 (all.from_ms, all.to_ms) = (all.from_ms.min(one.from_ms), all.to_ms.max(one.to_ms));
                 (all.longest_ms, all.count) = (all.longest_ms.max(one.longest_ms), all.count + 1);
             }

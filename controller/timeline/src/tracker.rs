@@ -3,7 +3,7 @@
 use crate::model::{Incident, IncidentType, Phase, PodPhases, Step, Workload};
 use serde::Deserialize;
 use skiff_reconcile::NODE_LOST;
-use skiff_view::{Change, Identity, Pod, View};
+use skiff_view::{Change, Identity, Lease, Pod, View};
 use std::collections::{HashMap, HashSet};
 
 /// The number of pods that are recorded by name, for a workload and for an incident.
@@ -11,6 +11,7 @@ const NAMED_PER_WORKLOAD: usize = 8;
 const NAMED_PER_INCIDENT: usize = 40;
 const NAME_BYTES_MAX: usize = 253;
 
+#[derive(Default)]
 pub(crate) struct Tracker {
     pub incident: String,
     /// The workload's UID.
@@ -21,6 +22,10 @@ pub(crate) struct Tracker {
     lost: Vec<String>,
     /// The UIDs that their spares refer to.
     origins: HashSet<String>,
+    /// When one of the lost pods was last removed.
+    removed_ms: Option<i64>,
+    /// The UIDs of the new pods that have yet to attach their replicated volumes.
+    attaching: HashSet<String>,
 }
 
 struct Progress {
@@ -81,7 +86,7 @@ fn next_step(pod: &Pod) -> Step {
 impl Tracker {
     pub fn new(incident: &str, workload: &str) -> Tracker {
         let (incident, workload) = (incident.to_owned(), workload.to_owned());
-        Tracker { incident, workload, pods: HashMap::new(), lost: Vec::new(), origins: HashSet::new() }
+        Tracker { incident, workload, ..Tracker::default() }
     }
 
     /// Adds a pod of the lost node, whose next step is `next`.
@@ -147,6 +152,7 @@ impl Tracker {
         let Some(after) = &change.after else {
             if let Some(before) = &change.before {
                 self.pods.remove(&before.uid);
+                self.removed_ms = self.lost.contains(&before.uid).then_some(now_ms).or(self.removed_ms);
             }
             return false;
         };
@@ -165,11 +171,22 @@ impl Tracker {
                 pods.push(PodPhases { name: change.key.name.clone(), ..PodPhases::default() });
                 pods.len() - 1
             });
-            let progress = Progress { next: Step::Creation, since_ms: Some(incident.detected_ms), named };
+            let mut since_ms = incident.detected_ms;
+            if incident.r#type == IncidentType::Failover && view.uses_replicated(pod) {
+                since_ms = self.removed_ms.unwrap_or(now_ms);
+                incident.workloads[index].add(Phase::new(Step::Fence, incident.detected_ms, since_ms));
+                self.attaching.insert(after.uid.clone());
+            }
+            let progress = Progress { next: Step::Creation, since_ms: Some(since_ms), named };
             self.pods.insert(after.uid.clone(), progress);
         }
         let Some(progress) = self.pods.get_mut(&after.uid) else { return false };
         let (workload, was) = (&mut incident.workloads[index], progress.next);
+        // A node confirms a pod's lease as soon as it has mounted the volumes.
+        let has_attached = was == Step::Start && pod.lease == Lease::Armed && self.attaching.remove(&after.uid);
+        if has_attached && let Some(since_ms) = progress.since_ms.replace(now_ms) {
+            workload.add(Phase::new(Step::Attach, since_ms, now_ms));
+        }
         for steps in [Step::Creation, Step::Scheduling, Step::Start, Step::Readiness, Step::Endpoint].windows(2) {
             if progress.next == steps[0] && steps[0] < next_step(pod) {
                 progress.complete(workload, steps[1], now_ms);
@@ -178,7 +195,7 @@ impl Tracker {
         if let Some((named, node)) = progress.named.zip(pod.node.as_deref()) {
             node.clone_into(&mut workload.pods[named].node);
         }
-        progress.next != was
+        progress.next != was || has_attached
     }
 
     /// Applies the endpoints of a slice, and returns whether the incident changed.

@@ -153,6 +153,8 @@ fn phase_line(phase: &Phase, start_ms: i64, has_pods: bool) -> String {
         Step::Withdrawal => "Endpoint withdrawal",
         Step::Creation => "Pod creation",
         Step::Scheduling => "Scheduling",
+        Step::Fence => "Fencing",
+        Step::Attach => "Volume attach",
         Step::Start => "Container start",
         Step::Readiness => "Readiness",
         Step::Endpoint => "Endpoint added",
@@ -179,7 +181,7 @@ fn details(incident: &Incident, zone: &TimeZone) -> String {
             let replaced = workload.replaced();
             let _ = writeln!(text, "  {name}: {} on the node, {replaced} replaced", workload.replicas);
         }
-        text.extend(workload.phases.iter().map(|phase| phase_line(phase, incident.start_ms, true)));
+        text.extend(workload.all_phases().iter().map(|phase| phase_line(phase, incident.start_ms, true)));
     }
     text.extend(incident.traffic.as_ref().map(traffic_line));
     if incident.other_nodes > 0 {

@@ -10,6 +10,7 @@ mod cpu_weight;
 mod guide;
 mod report;
 mod steps;
+mod storage;
 pub mod traffic;
 pub mod writer;
 
@@ -35,6 +36,9 @@ pub struct DemoArgs {
     /// Show the demo in the dashboard, slowly and with a caption for each step
     #[arg(long)]
     dashboard: bool,
+    /// Instead, pull the plug under PostgreSQL on replicated storage; this downloads packages and needs 10 GB of disk
+    #[arg(long)]
+    storage: bool,
     #[command(flatten)]
     serve: ServeArgs,
 }
@@ -62,7 +66,10 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         if args.dashboard {
             guide.open(cluster.api.clone(), &args.serve).await?;
         }
-        run_steps(&cluster, &guide, &mut report).await
+        match args.storage {
+            true => storage::run(&cluster, &guide, &mut report).await,
+            false => run_steps(&cluster, &guide, &mut report).await,
+        }
     };
     let played = tokio::select! {
         played = play => played,
@@ -80,7 +87,11 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     if let Err(e) = played {
         report.aborted(&format!("{e:#}"));
     }
-    report.time("total demo time", begun.elapsed(), (!args.dashboard).then_some(Duration::from_secs(90)));
+    report.time(
+        "total demo time",
+        begun.elapsed(),
+        (!args.dashboard && !args.storage).then_some(Duration::from_secs(90)),
+    );
     if !is_interrupted {
         guide.finish(last_caption).await;
     }

@@ -135,7 +135,6 @@ impl Data {
         keep.push(self.backup_dir.clone());
         if let Some(storage) = self.storage() {
             Remover::new(&[])?.remove(&storage.run)?;
-            storage.run.parent().into_iter().for_each(remove_if_empty);
             keep.extend((!purge && storage.has_daemons()).then(|| self.dir.join("agent/storage")));
         }
         if !purge {

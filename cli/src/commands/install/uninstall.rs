@@ -246,6 +246,7 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
     files.extend([DEFAULT_PATH, "/usr/local/bin/.skiff.upgrade", "/usr/bin/.skiff.upgrade"].map(PathBuf::from));
     if !has_local_cluster {
         files.extend(["/run/skiff-user-ranges", BINARY].map(PathBuf::from));
+        remove_if_empty("/run/skiff-storage".as_ref());
     }
     let remover = Remover::new(&[])?;
     for file in files {

@@ -62,6 +62,13 @@ impl WhatIf {
         Ok(all)
     }
 
+    /// A copy for another simulation.
+    pub fn fork(&self) -> WhatIf {
+        let mut copy = WhatIf { view: self.view.clone(), pods: self.pods.clone(), ..WhatIf::default() };
+        copy.scheduler.reset(&copy.view);
+        copy
+    }
+
     fn modify_pod(&mut self, pod: &Key, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
         let mut object = self.object(pod)?.clone();
         change(&mut object);

@@ -6,6 +6,7 @@
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
 use skiff_api::ingress;
+use skiff_api::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_routing::Socket;
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,7 +106,10 @@ fn reserved(view: &View) -> BTreeMap<Port, String> {
     let fixed = RESERVED.iter().map(|(protocol, port, by)| ((protocol.to_string(), *port), by.to_string()));
     let api = view.slices_of(&Key::new("default", "kubernetes")).into_iter().flat_map(|slice| slice.read().ports);
     let api = api.flatten().filter_map(|port| Some((("TCP".to_owned(), port.port?), "the cluster's API".to_owned())));
-    fixed.chain(api).collect()
+    let has_storage = !view.storage_machines().is_empty();
+    let ceph = OSD_PORTS.chain([MONITOR_PORT]).filter(|_| has_storage);
+    let ceph = ceph.map(|port| (("TCP".to_owned(), port.into()), "replicated storage".to_owned()));
+    fixed.chain(api).chain(ceph).collect()
 }
 
 /// The host ports that pods use. `hostPort` also covers `hostNetwork` pods.

@@ -15,7 +15,7 @@ use skiff_storage::request::{Machine, PATH, Request};
 use skiff_storage::spec::{Phase, Spec};
 use skiff_storage::status::{Health, Status, size};
 use skiff_storage_controller::{World, edit, status};
-use skiff_types::replicated::{DRIVER, image_of};
+use skiff_types::replicated::{DRIVER, MONITOR_PORT, OSD_PORTS, image_of};
 use skiff_view::Key;
 use skiff_view::claims::claim_of;
 
@@ -126,11 +126,26 @@ async fn enable(
         volumes(server).is_empty(),
         "the cluster has replicated volumes, but no running machine has their data; start those machines"
     );
+    check_ports(server)?;
     let candidates = match named.is_empty() {
         true => edit::choose(all),
         false => try_join_all(named.into_iter().map(|machine| machines::survey(server, machine))).await?,
     };
     Ok((edit::create(&candidates, size_bytes, image.unwrap_or_default())?, true))
+}
+
+/// A LoadBalancer Service has its ports on every node.
+fn check_ports(server: &ServerState) -> Result<()> {
+    for (key, service) in server.view.read().services.iter() {
+        let spec = service.spec.iter().filter(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
+        let ports = spec.filter(|spec| spec.load_balancer_class.is_none()).flat_map(|spec| spec.ports.iter().flatten());
+
+        for port in ports.filter(|port| port.protocol.as_deref() == Some("TCP")).map(|port| port.port) {
+            let is_free = OSD_PORTS.chain([MONITOR_PORT]).all(|needed| i32::from(needed) != port);
+            ensure!(is_free, "Ceph needs port {port} of the nodes; give the Service {key} another port");
+        }
+    }
+    Ok(())
 }
 
 async fn reconfigure(server: &ServerState, World { mut spec, ceph, .. }: World, request: Request) -> Result<Spec> {

@@ -23,8 +23,8 @@ impl ImageArgs {
         self.image.is_some()
     }
 
-    /// Returns the image's name.
-    pub async fn provide(&self, api: &Api, wait: &WaitArgs) -> anyhow::Result<String> {
+    /// Returns the image's name. An update builds without the cache, to get Debian's current packages.
+    pub async fn provide(&self, api: &Api, wait: &WaitArgs, is_update: bool) -> anyhow::Result<String> {
         if let Some(image) = &self.image {
             ImageName::parse(image).context("--image")?;
             return Ok(image.clone());
@@ -37,16 +37,17 @@ impl ImageArgs {
             ensure!(theirs == own, "this machine is {own}, and node {} is {theirs}; {ALTERNATIVE}", meta::name(node));
         }
 
-        build(wait).await
+        build(wait, is_update).await
     }
 }
 
 /// Each build has a tag of its own, so that daemons change only one at a time.
-async fn build(wait: &WaitArgs) -> anyhow::Result<String> {
+async fn build(wait: &WaitArgs, is_update: bool) -> anyhow::Result<String> {
     let name = format!("skiff.local/ceph:{}", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S"));
 
     let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
-    command.args(["build", "--no-cache", "--push", "--tag", &name]).args(wait.cluster.arguments());
+    command.args(["build", "--push", "--tag", &name]).args(wait.cluster.arguments());
+    command.args(is_update.then_some("--no-cache"));
     command.args(wait.progress.quiet.then_some("--quiet")).arg("-").stdin(Stdio::piped()).stdout(std::io::stderr());
 
     let mut child = command.kill_on_drop(true).spawn().context("starting `skiff build`")?;

@@ -137,7 +137,7 @@ async fn enable(Enable { node, disk, size, image, wait }: Enable) -> anyhow::Res
     classes::check(&api).await?;
     let mut plan = storage::request(&api, request(None)).await?;
     if image.is_given() || storage::status(&api).await?.health == Health::Disabled {
-        let image = image.provide(&api, &wait).await?;
+        let image = image.provide(&api, &wait, false).await?;
         plan = storage::request(&api, request(Some(image))).await?;
     }
     print_text(&(plan.join("\n") + "\n"))?;
@@ -152,7 +152,7 @@ async fn update(image: &ImageArgs, wait: &WaitArgs) -> anyhow::Result<()> {
     let status = storage::status(&api).await?;
     ensure!(status.health != Health::Disabled, "{}", status.summary);
 
-    let request = Request::Update { image: image.provide(&api, wait).await? };
+    let request = Request::Update { image: image.provide(&api, wait, true).await? };
     let updated = change(request, wait).await;
     updated
         .map_err(|error| anyhow::anyhow!("{error:#}\nTo go back, run `skiff storage update --image {}`", status.image))

@@ -3,7 +3,7 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { count, duration } from "../../format";
 import { href } from "../../router";
-import { type Axis, type Incident, type Phase, type Rates, STEPS, type Workload, completed, offset } from "./model";
+import { allPhases, type Axis, type Incident, type Phase, type Rates, STEPS, type Workload, completed, offset } from "./model";
 import { RatesPlot } from "./rates";
 
 const percent = (axis: Axis, ms: number) => (100 * (ms - axis.fromMs)) / (axis.toMs - axis.fromMs);
@@ -151,7 +151,7 @@ export function Chart(props: { incident: Incident; workload?: Workload; pending?
   const { incident, workload, pending, axis } = props;
   // An old pod leaves a rollout after its successor serves.
   const isLast = ({ step }: Phase) => Number(incident.type === "rollout" && step === "withdrawal");
-  const phases = [...(workload?.phases ?? [])].sort((a, b) => isLast(a) - isLast(b));
+  const phases = allPhases(workload).sort((a, b) => isLast(a) - isLast(b));
   return (
     <table class="tl-chart" aria-label="Phases">
       <thead>

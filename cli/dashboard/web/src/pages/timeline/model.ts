@@ -33,6 +33,7 @@ export interface Workload {
   name: string;
   replicas: number;
   phases: Phase[];
+  storagePhases?: Phase[];
   pods: { name: string; node: string; phases: Phase[] }[];
 }
 
@@ -70,6 +71,13 @@ export interface Report {
 }
 
 export const phaseOf = (workload: Workload | undefined, step: Step) => workload?.phases.find((p) => p.step === step);
+
+/** A workload's phases with those of its replicated volumes, in the order of STEPS. */
+export function allPhases(workload: Workload | undefined): Phase[] {
+  const rank = ({ step }: Phase): number => Object.keys(STEPS).indexOf(step);
+  return [...(workload?.phases ?? []), ...(workload?.storagePhases ?? [])].sort((a, b) => rank(a) - rank(b));
+}
+
 export const completed = (workload: Workload, step: Step) => phaseOf(workload, step)?.count ?? 0;
 export const replaced = (workload: Workload) =>
   Math.max(completed(workload, "readiness"), completed(workload, "endpoint"));

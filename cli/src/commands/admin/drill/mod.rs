@@ -3,32 +3,22 @@
 //! Without `--dry-run`, it also disconnects the node from the servers for a while and prints measured recovery times
 //! next to the prediction. The node's pods keep running, as in a real partition.
 
+mod predict;
+mod survey;
+
+pub(crate) use predict::{PodOutcome, Row, predict};
+
 use crate::commands::cluster::{is_owned_by, is_ready, items};
-use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail, ensure};
-use skiff_api::admission::quota;
-use skiff_api::fencing::{Failover, LAPSED_MS, is_unreachable};
-use skiff_api::quantity::Quantity;
-use skiff_api::suspicion;
 use skiff_client::Api;
 use skiff_json::Value;
-use skiff_reconcile::failover::{Policy, Wait, policy};
-use skiff_scheduler::Decision;
 use skiff_view::{Key, Lease, Pod, View};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// The default time from a node's suspicion to its spares.
-const SPARE_GRACE: Duration = Duration::from_millis(500);
-/// The resources that decide whether a pod is replaced.
-const POLICY_RESOURCES: [(&str, &str); 4] =
-    [("apps", "deployments"), ("apps", "replicasets"), ("", "replicationcontrollers"), ("", "resourcequotas")];
-/// The default and maximum estimates of a pod's start time.
-const START_S: i64 = 1;
-const START_MAX_S: i64 = 60;
 /// How long a node may take to become Ready after the drill.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a drill may last.
@@ -37,38 +27,25 @@ pub(crate) const SECONDS: RangeInclusive<u64> = 5..=600;
 /// Simulate the loss of a node: which pods move, which do not fit, and how long they are down
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// node NAME or node/NAME
-    #[arg(required = true)]
+    /// node NAME or node/NAME [default: change nothing, and list what would not survive the loss of each machine]
     resource: Vec<String>,
     /// Only print the prediction
     #[arg(long)]
     dry_run: bool,
     /// Seconds for which the node is disconnected
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(SECONDS))]
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(SECONDS), requires = "resource")]
     seconds: u64,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
 
-/// The predicted outcome for a pod.
-#[derive(Debug, PartialEq)]
-pub(crate) enum PodOutcome {
-    /// A replacement serves on this node, about this many seconds after the loss.
-    Moves(String, i64),
-    /// The pod or its replacement is down until the node returns.
-    Down(String),
-}
-
-#[derive(Debug, PartialEq)]
-pub(crate) struct Row {
-    pub pod: Key,
-    /// The uid of its controller.
-    owner: String,
-    pub outcome: PodOutcome,
-}
-
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
+    if options.resource.is_empty() {
+        print_text(&survey::report(&api).await?)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
     let parts: Vec<&str> = options.resource.iter().flat_map(|word| word.split('/')).collect();
     let [kind, node] = parts[..] else { bail!("specify a node: skiff drill node NAME") };
     ensure!(["node", "nodes", "no"].contains(&kind), "a drill is for a node, not for {kind}: skiff drill node NAME");
@@ -80,12 +57,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let measured = measure(&api, node, &rows, options.seconds).await?;
     print_text(&text(node, &rows, Some(&measured)))?;
     print_text(&format!("\nNode {node} was disconnected for {} s and is Ready again.\n", options.seconds))?;
+    if rows.iter().any(|row| row.is_replicated) {
+        print_text(
+            "Pods with replicated volumes kept running there, because a drill leaves the node's path to Ceph.\n",
+        )?;
+    }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Predicts the outcome for each pod of the node.
-pub(crate) async fn predict(api: &Api, node: &str) -> anyhow::Result<Vec<Row>> {
-    plan(&mut WhatIf::load_with(api, &POLICY_RESOURCES).await?, node)
 }
 
 /// Disconnects the node, and returns each row's recovery time once the node is Ready again. The agent ends the drill
@@ -136,116 +113,6 @@ async fn serving(api: &Api, rows: &[Row], node: &str) -> anyhow::Result<Vec<(usi
     Ok(rows.iter().map(count).collect())
 }
 
-/// Simulates the scheduler's decisions for the node's pods after its loss.
-fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
-    cluster.suspect(node)?;
-    let own_timeout = cluster.view.nodes.get(&Key::new("", node)).and_then(|node| suspicion::timeout_of(node)?.ok());
-    let spare_after = own_timeout.unwrap_or(suspicion::TIMEOUT_MIN) + SPARE_GRACE;
-
-    let mut replacements = Vec::new();
-    for (key, pod) in cluster.pods_on(node) {
-        let replacement = match no_replacement_reason(cluster, &pod)? {
-            Some(reason) => Err(reason),
-            None if pod.lease == Lease::Armed => {
-                cluster.unplace(&key)?;
-                Ok((key.clone(), Duration::from_millis(LAPSED_MS)))
-            }
-            None => Ok((cluster.add_spare(&key)?, spare_after)),
-        };
-        replacements.push((key, pod, replacement));
-    }
-
-    let decisions = cluster.decide();
-    let rows = replacements.into_iter().map(|(key, pod, replacement)| Row {
-        pod: key,
-        owner: pod.identity.controller().map(|owner| owner.uid.clone()).unwrap_or_default(),
-        outcome: replacement.map_or_else(PodOutcome::Down, |(new, delay)| outcome(&decisions, &new, &pod, delay)),
-    });
-    Ok(rows.collect())
-}
-
-/// Returns why the pod would not be replaced, or `None` if it would.
-fn no_replacement_reason(cluster: &WhatIf, pod: &Pod) -> anyhow::Result<Option<String>> {
-    let view = &cluster.view;
-    // The lease already reflects the servers' flag and the namespace annotation.
-    match policy(view, Failover::Wait, pod) {
-        _ if pod.lease == Lease::Armed => {}
-        Policy::Spare if is_pinned_by_template(view, pod) => return Ok(Some(Wait::Stays.to_string())),
-        Policy::Spare => {}
-        Policy::Fence => return Ok(Some("its node has not confirmed a lease for it".into())),
-        Policy::Wait(reason) => return Ok(Some(reason.to_string())),
-    }
-
-    let silent = view.nodes.values().filter(|node| suspicion::is_silent(node) || is_unreachable(node)).count();
-    if silent > 1 && silent * 2 > view.nodes.len() {
-        return Ok(Some("no pod is replaced while more than half of the nodes are silent".into()));
-    }
-
-    quota_rejection(view, cluster.object(&pod.identity.key)?)
-}
-
-/// Whether the template of the pod's ReplicaSet or ReplicationController names a node.
-fn is_pinned_by_template(view: &View, pod: &Pod) -> bool {
-    let node_name = || {
-        let owner = pod.identity.controller()?;
-        let key = Key::new(&pod.identity.key.namespace, &owner.name);
-        let template = match &*owner.kind {
-            "ReplicaSet" => view.replica_sets.get(&key)?.packed.read().spec?.template?,
-            _ => view.replication_controllers.get(&key)?.spec.clone()?.template?,
-        };
-        template.spec?.node_name
-    };
-    node_name().is_some_and(|name| !name.is_empty())
-}
-
-/// Returns why a quota would reject the pod's replacement although the pod itself no longer counts.
-fn quota_rejection(view: &View, pod: &Value) -> anyhow::Result<Option<String>> {
-    let kind = skiff_api::kinds::by_resource("", "v1", "pods").context("the kind Pod is unknown")?;
-    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
-
-    for (_, stored) in view.resource_quotas.namespace(namespace) {
-        let mut released = skiff_json::to_value(&**stored)?;
-        for (name, amount) in quota::usage(&kind, pod) {
-            if let Some(used) = Quantity::from_value(&released["status"]["used"][name.as_str()]) {
-                released["status"]["used"][name.as_str()] = (used - amount).to_string().into();
-            }
-        }
-
-        if let Err(error) = quota::charge(&released, &kind, pod, None) {
-            return Ok(Some(format!("its replacement is rejected: {error}")));
-        }
-    }
-    Ok(None)
-}
-
-/// The outcome for `pod`, whose replacement `key` is created after `delay`.
-fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, delay: Duration) -> PodOutcome {
-    let about = |decision: &&Decision| match decision {
-        Decision::Bind { pod, .. }
-        | Decision::Preempt { pod, .. }
-        | Decision::Unschedulable { pod, .. }
-        | Decision::Failed { pod, .. } => pod == key,
-    };
-    let gone_s = delay.as_secs_f64().ceil() as i64;
-    match decisions.iter().find(about) {
-        Some(Decision::Bind { node, .. } | Decision::Preempt { node, .. }) => {
-            PodOutcome::Moves(node.clone(), gone_s + start_s(pod))
-        }
-        Some(Decision::Unschedulable { message, .. } | Decision::Failed { message, .. }) => {
-            let reason = message.split(" no new claims").next().unwrap_or(message);
-            PodOutcome::Down(format!("no other node takes it: {reason}"))
-        }
-        None => PodOutcome::Down("another scheduler places it".into()),
-    }
-}
-
-/// Returns this pod's time from creation to Ready.
-fn start_s(pod: &Pod) -> i64 {
-    let ready = pod.ready.as_ref().and_then(|ready| ready.since);
-    let took = ready.zip(pod.created).map(|(ready, made)| ready.duration_since(made).as_secs());
-    took.unwrap_or(START_S).clamp(START_S, START_MAX_S)
-}
-
 fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> String {
     if rows.is_empty() {
         return format!("No pod runs on node {node}: its loss has no impact.\n");
@@ -260,6 +127,7 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
         };
         let took = measured.map(|all| match (&row.outcome, all[n]) {
             (PodOutcome::Moves(..), Some(took)) => format!("{:<8}  ", format!("{:.1} s", took.as_secs_f64())),
+            (PodOutcome::Moves(..), None) if row.is_replicated => "stayed    ".into(),
             (PodOutcome::Moves(..), None) => "not yet   ".into(),
             (PodOutcome::Down(_), _) => "          ".into(),
         });
@@ -270,7 +138,9 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
 
 #[cfg(test)]
 mod tests {
+    use super::predict::plan;
     use super::*;
+    use crate::commands::shared::whatif::WhatIf;
     use skiff_json::json;
     use skiff_view::Resource;
 

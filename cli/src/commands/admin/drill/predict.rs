@@ -1,0 +1,158 @@
+//! Predicts what becomes of each pod of a lost node.
+
+use crate::commands::shared::whatif::WhatIf;
+use anyhow::Context as _;
+use skiff_api::admission::quota;
+use skiff_api::fencing::{Failover, LAPSED_MS, is_unreachable};
+use skiff_api::quantity::Quantity;
+use skiff_api::suspicion;
+use skiff_client::Api;
+use skiff_json::Value;
+use skiff_reconcile::failover::{Policy, Wait, policy};
+use skiff_scheduler::Decision;
+use skiff_view::{Key, Lease, Pod, View};
+use std::time::Duration;
+
+/// The default time from a node's suspicion to its spares.
+const SPARE_GRACE: Duration = Duration::from_millis(500);
+/// The resources that decide whether a pod is replaced.
+pub(super) const POLICY_RESOURCES: [(&str, &str); 4] =
+    [("apps", "deployments"), ("apps", "replicasets"), ("", "replicationcontrollers"), ("", "resourcequotas")];
+/// The default and maximum estimates of a pod's start time.
+const START_S: i64 = 1;
+const START_MAX_S: i64 = 60;
+
+/// The predicted outcome for a pod.
+#[derive(Debug, PartialEq)]
+pub(crate) enum PodOutcome {
+    /// A replacement serves on this node, about this many seconds after the loss.
+    Moves(String, i64),
+    /// The pod or its replacement is down until the node returns.
+    Down(String),
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Row {
+    pub pod: Key,
+    /// The uid of its controller.
+    pub(super) owner: String,
+    /// It has a replicated volume, so it moves only if its node loses Ceph too.
+    pub(super) is_replicated: bool,
+    pub outcome: PodOutcome,
+}
+
+/// Predicts the outcome for each pod of the node.
+pub(crate) async fn predict(api: &Api, node: &str) -> anyhow::Result<Vec<Row>> {
+    plan(&mut WhatIf::load_with(api, &POLICY_RESOURCES).await?, node)
+}
+
+/// Simulates the scheduler's decisions for the node's pods after its loss.
+pub(super) fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
+    cluster.suspect(node)?;
+    let own_timeout = cluster.view.nodes.get(&Key::new("", node)).and_then(|node| suspicion::timeout_of(node)?.ok());
+    let spare_after = own_timeout.unwrap_or(suspicion::TIMEOUT_MIN) + SPARE_GRACE;
+
+    let mut replacements = Vec::new();
+    for (key, pod) in cluster.pods_on(node) {
+        let replacement = match no_replacement_reason(cluster, &pod)? {
+            Some(reason) => Err(reason),
+            None if pod.lease == Lease::Armed => {
+                cluster.unplace(&key)?;
+                Ok((key.clone(), Duration::from_millis(LAPSED_MS)))
+            }
+            None => Ok((cluster.add_spare(&key)?, spare_after)),
+        };
+        replacements.push((key, pod, replacement));
+    }
+
+    let decisions = cluster.decide();
+    let rows = replacements.into_iter().map(|(key, pod, replacement)| Row {
+        pod: key,
+        is_replicated: cluster.view.uses_replicated(&pod),
+        owner: pod.identity.controller().map(|owner| owner.uid.clone()).unwrap_or_default(),
+        outcome: replacement.map_or_else(PodOutcome::Down, |(new, delay)| outcome(&decisions, &new, &pod, delay)),
+    });
+    Ok(rows.collect())
+}
+
+/// Returns why the pod would not be replaced, or `None` if it would.
+fn no_replacement_reason(cluster: &WhatIf, pod: &Pod) -> anyhow::Result<Option<String>> {
+    let view = &cluster.view;
+    // The lease already reflects the servers' flag and the namespace annotation.
+    match policy(view, Failover::Wait, pod) {
+        _ if pod.lease == Lease::Armed => {}
+        Policy::Spare if is_pinned_by_template(view, pod) => return Ok(Some(Wait::Stays.to_string())),
+        Policy::Spare => {}
+        Policy::Fence => return Ok(Some("its node has not confirmed a lease for it".into())),
+        Policy::Wait(reason) => return Ok(Some(reason.to_string())),
+    }
+
+    let silent = view.nodes.values().filter(|node| suspicion::is_silent(node) || is_unreachable(node)).count();
+    if silent > 1 && silent * 2 > view.nodes.len() {
+        return Ok(Some("no pod is replaced while more than half of the nodes are silent".into()));
+    }
+
+    quota_rejection(view, cluster.object(&pod.identity.key)?)
+}
+
+/// Whether the template of the pod's ReplicaSet or ReplicationController names a node.
+fn is_pinned_by_template(view: &View, pod: &Pod) -> bool {
+    let node_name = || {
+        let owner = pod.identity.controller()?;
+        let key = Key::new(&pod.identity.key.namespace, &owner.name);
+        let template = match &*owner.kind {
+            "ReplicaSet" => view.replica_sets.get(&key)?.packed.read().spec?.template?,
+            _ => view.replication_controllers.get(&key)?.spec.clone()?.template?,
+        };
+        template.spec?.node_name
+    };
+    node_name().is_some_and(|name| !name.is_empty())
+}
+
+/// Returns why a quota would reject the pod's replacement although the pod itself no longer counts.
+fn quota_rejection(view: &View, pod: &Value) -> anyhow::Result<Option<String>> {
+    let kind = skiff_api::kinds::by_resource("", "v1", "pods").context("the kind Pod is unknown")?;
+    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
+
+    for (_, stored) in view.resource_quotas.namespace(namespace) {
+        let mut released = skiff_json::to_value(&**stored)?;
+        for (name, amount) in quota::usage(&kind, pod) {
+            if let Some(used) = Quantity::from_value(&released["status"]["used"][name.as_str()]) {
+                released["status"]["used"][name.as_str()] = (used - amount).to_string().into();
+            }
+        }
+
+        if let Err(error) = quota::charge(&released, &kind, pod, None) {
+            return Ok(Some(format!("its replacement is rejected: {error}")));
+        }
+    }
+    Ok(None)
+}
+
+/// The outcome for `pod`, whose replacement `key` is created after `delay`.
+fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, delay: Duration) -> PodOutcome {
+    let about = |decision: &&Decision| match decision {
+        Decision::Bind { pod, .. }
+        | Decision::Preempt { pod, .. }
+        | Decision::Unschedulable { pod, .. }
+        | Decision::Failed { pod, .. } => pod == key,
+    };
+    let gone_s = delay.as_secs_f64().ceil() as i64;
+    match decisions.iter().find(about) {
+        Some(Decision::Bind { node, .. } | Decision::Preempt { node, .. }) => {
+            PodOutcome::Moves(node.clone(), gone_s + start_s(pod))
+        }
+        Some(Decision::Unschedulable { message, .. } | Decision::Failed { message, .. }) => {
+            let reason = message.split(" no new claims").next().unwrap_or(message);
+            PodOutcome::Down(format!("no other node takes it: {reason}"))
+        }
+        None => PodOutcome::Down("another scheduler places it".into()),
+    }
+}
+
+/// Returns this pod's time from creation to Ready.
+fn start_s(pod: &Pod) -> i64 {
+    let ready = pod.ready.as_ref().and_then(|ready| ready.since);
+    let took = ready.zip(pod.created).map(|(ready, made)| ready.duration_since(made).as_secs());
+    took.unwrap_or(START_S).clamp(START_S, START_MAX_S)
+}
