@@ -52,6 +52,9 @@ def wordpress_build_cache():
     run(*build, "debian:bookworm-slim", f"{debian}/base", timeout=TIMEOUT_SECONDS)
     for name in ("mariadb", "wordpress"):
         run(*build, f"skiff.local/{name}:1", ROOT / "manifests/wordpress" / name, timeout=TIMEOUT_SECONDS)
+    run(ROOT / "tests/tools/debian-base", f"{debian}/trixie", "trixie", timeout=TIMEOUT_SECONDS)
+    run(*build, "debian:trixie-slim", f"{debian}/trixie", timeout=TIMEOUT_SECONDS)
+    run(*build, "ceph:cache", "-", input=run(BINARY, "storage", "dockerfile").stdout, timeout=TIMEOUT_SECONDS)
     return f"mkdir -p /var/lib/skiff/build; mount --bind '{debian}/builds' /var/lib/skiff/build\n"
 
 
@@ -75,3 +78,18 @@ def test_commands_succeed(page, bench):
     assert status == 0, "a command failed; see the end of the log"
     if page.startswith("tutorials/"):
         assert not (machine.data_dir / "local").exists(), "the tutorial must end with `skiff down`"
+
+
+def test_storage_demo(bench):
+    setup = PRELUDE + wordpress_build_cache()
+    dockerfile = (ROOT / "manifests/demo/storage/Dockerfile").read_text()
+    cache = f"--data-dir={os.environ['SKIFF_DEBIAN']}/builds"
+    run(BINARY, "build", cache, "--tag", "postgres:cache", "-", input=dockerfile, timeout=TIMEOUT_SECONDS)
+
+    machine = bench.boot("laptop")
+    status = machine.spawn("bash", "-ec", setup + "skiff demo --storage --dir /var/lib/demo").wait(TIMEOUT_SECONDS)
+
+    print(machine.log())
+    assert status == 0
+    for expected in ["acknowledged commits lost: 0", "Fencing", "Volume attach", "Readiness"]:
+        assert expected in machine.log()

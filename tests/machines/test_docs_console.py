@@ -27,6 +27,8 @@ CANNOT_RUN = [
     ("tasks/ingress", "letsencrypt", "needs a public host name and Let's Encrypt"),
     ("tasks/ingress", "helm install", "needs Traefik's chart and image"),
     ("tasks/monitoring", "helm install", "needs the chart and images of kube-prometheus-stack"),
+    ("tasks/replicated-storage", "skiff storage enable", "needs a Debian mirror; the WordPress tutorial runs it"),
+    ("tasks/replicated-storage", "skiff storage add", "needs five machines and disks; see test_storage.py"),
     ("tasks/networking", "firewall-cmd", "needs firewalld and D-Bus"),
 ]
 PROCEDURES = {}

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from bench import Cluster, conditions, run, wait_until, web_pod, workload
+from bench import SUBNET, Cluster, conditions, run, wait_until, web_pod, workload
 from storage import CEPH_IMAGE, StorageCluster, claim
 
 SNAPSHOTS = "/apis/snapshot.storage.k8s.io/v1/namespaces/default/volumesnapshots"
@@ -22,7 +22,8 @@ def rejection(cluster, *arguments):
 
 
 def test_cluster_without_storage(bench):
-    server = Cluster(bench, agents=0)["s1"]
+    cluster = Cluster(bench, agents=0)
+    server = cluster["s1"]
 
     assert json.loads(server.skiff("storage", "status", "-o", "json").stdout)["health"] == "Disabled"
     assert "needs three machines, and has 1" in rejection(server, "storage", "enable")
@@ -31,6 +32,17 @@ def test_cluster_without_storage(bench):
     assert "ceph-osd" in server.skiff("storage", "dockerfile").stdout
     assert server.skiff("storage", "disable").stdout == "replicated storage is disabled\n"
     server.sh("test ! -e /var/lib/skiff/agent/storage; test ! -e /run/skiff-storage")
+
+    Writer(cluster, "local", storage_class="local-path")
+    survey = cluster.bench.run(server.binary, "drill", "--kubeconfig", cluster.kubeconfig).stdout
+    for expected in [
+        "loses its quorum",
+        "--virtual-ip",
+        "volume move default/local --class",
+        "default/local-0 stays down",
+    ]:
+        assert expected in survey
+    assert survey.endswith("You cannot afford to lose: s1\n")
 
 
 class Writer:
@@ -150,6 +162,7 @@ def test_enable_is_repeatable_and_recovers_its_secret(cluster, writer):
 
     assert daemons(cluster, "ceph-mon", "ceph-osd") == before
     assert "ok: replicated storage: All data has 3 copies" in cluster.skiff("doctor", check=False).stdout
+    assert "Everything survives" in cluster.skiff("drill").stdout
     assert "client.admin" not in (cluster["a1"].data_dir / "agent/storage/etc/keyring").read_text()
     assert writer.sh("ls /scratch") == "count\nkept"
     assert "Forbidden" in cluster.kubectl("get", "--raw=/skiff/admin/storage", "--as=tenant", check=False).stderr
@@ -339,6 +352,7 @@ def test_dead_machine_blocks_maintenance_until_it_is_replaced(cluster, writer, d
     cluster.power_off(cluster["s3"])
     assert "--replace s3" in str(cluster.wait_for_health("Degraded")["problems"])
     assert "fewer than two copies" in rejection(cluster, "drain", "s2")
+    assert "replicated volumes stop" in cluster.skiff("drill").stdout
     assert "three machines must remain" in rejection(cluster, "storage", "remove", "s3")
 
     cluster.skiff("storage", "add", "a1", "--replace", "s3", "--disk", disk, timeout=300)
@@ -379,6 +393,29 @@ def test_add_and_remove_a_running_machine(cluster, writer, disk):
     wait_until("the disk is empty again", lambda: not run("wipefs", "--no-act", disk).stdout)
     writer.wait_for_writes()
     assert writer.processes() == process
+
+
+@pytest.mark.long
+def test_machine_returns_without_its_image_layers(cluster, writer):
+    cluster.power_off(cluster["s3"])
+    run("rm", "-r", *cluster["s3"].data_dir.glob("agent/images/layers/*"))
+    cluster.wait_for_health("Degraded")
+    cluster.power_on(cluster["s3"])
+
+    cluster.wait_for_health()
+    assert "has lost a layer" in cluster["s3"].log()
+
+
+@pytest.mark.long
+def test_machine_returns_with_another_address(cluster, writer):
+    cluster.power_off(cluster["s3"])
+    cluster.wait_for_health("Degraded")
+    cluster["s3"].address = f"{SUBNET}.33"
+    cluster.power_on(cluster["s3"])
+
+    wait_until("its monitor has moved", lambda: f"{SUBNET}.33" in cluster.ceph("ceph", "mon", "dump"), 120)
+    cluster.wait_for_health()
+    writer.pod()
 
 
 @pytest.mark.long

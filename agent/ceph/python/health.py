@@ -1,5 +1,6 @@
 """Collects the cluster's state from monitors and OSDs. Ceph's manager would do that, at the cost of its memory."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -55,7 +56,7 @@ def _new_release(required: str) -> str | None:
     return releases.pop() if len(releases) == 1 and required not in releases else None
 
 
-def observe() -> dict[str, Any]:
+def _observe_once() -> dict[str, Any]:
     quorum = command({"prefix": "quorum_status"})
     osd_map = command({"prefix": "osd dump"})
     weights = {node["id"]: node.get("crush_weight", 0) for node in command({"prefix": "osd tree"})["nodes"]}
@@ -81,3 +82,12 @@ def observe() -> dict[str, Any]:
         "checks": {code: check["summary"]["message"] for code, check in checks.items()},
         "newRelease": _new_release(osd_map["require_osd_release"]),
     }
+
+
+def observe() -> dict[str, Any]:
+    """A query fails if its group changes OSDs meanwhile, which must not look like an outage."""
+    state = _observe_once()
+    if state["groups"] and state["images"] is None:
+        time.sleep(0.5)
+        return _observe_once()
+    return state

@@ -104,6 +104,7 @@ pub fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
     options.registries.apply(runtime.images())?;
     runtime.images().reserve_default_space();
     runtime.images().keep_unpacked_only();
+    runtime.images().forget_incomplete();
     Ok(runtime)
 }
 

@@ -68,6 +68,11 @@ pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
         let mut holder = attached.keys().next().copied();
         for (&node, &(volume, pod)) in desired.iter().filter(|(node, _)| !attached.contains_key(*node)) {
             let (name, holder) = (volume.driven.name, *holder.get_or_insert(node));
+            // Its detach needs no call to the driver, so it is over in a moment.
+            let is_released = !desired.contains_key(holder) && !may_use(world, holder, &volume.driven.unique_name());
+            if is_released && volume.driver() == skiff_api::replicated::DRIVER {
+                continue;
+            }
             jobs.push(if holder == node || volume.driven.is_multi_node() {
                 let object = json!({
                     "apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment", "metadata": {"name": volume.driven.attachment(node)},

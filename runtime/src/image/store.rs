@@ -168,6 +168,18 @@ impl ImageStore {
         self.architecture
     }
 
+    /// Drops the images whose layers are gone, so that they are pulled again. On a full disk, garbage collection
+    /// deletes layers although it cannot save the index.
+    pub fn forget_incomplete(&self) {
+        self.refreshed_state().file.index.images.retain(|image| {
+            let is_complete = image.foreign.is_some() || image.layers.iter().all(|one| self.layer_path(one).exists());
+            if !is_complete {
+                tracing::warn!(names = ?image.names, "an image has lost a layer, and is pulled again when a pod needs it");
+            }
+            is_complete
+        });
+    }
+
     fn foreign(&self) -> Option<&'static str> {
         Some(self.architecture).filter(|own| *own != architecture())
     }

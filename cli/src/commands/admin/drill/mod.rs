@@ -13,7 +13,6 @@ use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail, ensure};
 use skiff_client::Api;
 use skiff_json::Value;
-use skiff_view::{Key, Lease, Pod, View};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
