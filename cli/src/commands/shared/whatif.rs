@@ -7,7 +7,7 @@ use skiff_api::suspicion::SUSPECTED;
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
-use skiff_types::local_volumes::{hostname_of, location_spec};
+use skiff_types::local_volumes::{DRIVER, hostname_of, location_spec};
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +44,14 @@ impl WhatIf {
             let base = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/v1") };
             let list = api.get(&format!("{base}/{plural}")).await.with_context(|| format!("reading the {plural}"))?;
             objects.extend(items(&list).map(|object| (Resource::new(group, "v1", plural), object.clone())));
+        }
+
+        // Only a cluster with CSI volumes needs the permission to list these.
+        let needs_driver = |object: &Value| object["spec"]["csi"]["driver"].as_str().is_some_and(|name| name != DRIVER);
+        if objects.iter().any(|(_, object)| needs_driver(object)) {
+            let list = api.get("/apis/storage.k8s.io/v1/csinodes").await.context("reading the csinodes")?;
+            let resource = Resource::new("storage.k8s.io", "v1", "csinodes");
+            objects.extend(items(&list).map(|object| (resource.clone(), object.clone())));
         }
         WhatIf::of(objects)
     }

@@ -123,11 +123,7 @@ pub struct Planner<'a> {
 
 impl Planner<'_> {
     pub async fn load(api: &Api) -> anyhow::Result<Planner<'_>> {
-        Ok(Planner {
-            api,
-            cluster: WhatIf::load_with(api, &[("storage.k8s.io", "csinodes")]).await?,
-            spare: BTreeMap::new(),
-        })
+        Ok(Planner { api, cluster: WhatIf::load(api).await?, spare: BTreeMap::new() })
     }
 
     /// Chooses, among the candidates where the group fits, the one with the most space.
