@@ -160,7 +160,7 @@ fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply
     Reply::Answer(Box::new(reply))
 }
 
-fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Vec<RData>, turn: usize) {
+pub(crate) fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Vec<RData>, turn: usize) {
     if !records.is_empty() {
         let middle = turn % records.len();
         records.rotate_left(middle);

@@ -15,6 +15,7 @@
 pub mod answer;
 mod cache;
 mod datagrams;
+mod networks;
 mod resolver;
 mod response_cache;
 mod server;

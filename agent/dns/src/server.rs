@@ -252,7 +252,16 @@ impl Shared {
         let request = Message::from_vec(question).ok()?;
         let signed = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
         let (mut reply, wanted) = match (reply, request.queries.first()?) {
-            (Reply::Forward, query) => (answer::reply_to(&request), Question::plain(query.name(), query.query_type())),
+            (Reply::Forward, query) => {
+                let mut reply = answer::reply_to(&request);
+                // This depends on the client, so it must bypass the response cache.
+                let zone = self.zone();
+                if let Some(records) = zone.find_in_project(from, query.name(), query.query_type()) {
+                    answer::add(&zone, &mut reply, query.name(), records, self.turn.load(Ordering::Relaxed));
+                    return answer::encode(&reply, most);
+                }
+                (reply, Question::plain(query.name(), query.query_type()))
+            }
             // Resolve an external CNAME target here, because the pods' stub resolvers do not follow it.
             (Reply::Chase { so_far, target, kind }, _) => (*so_far, Question::plain(&target, kind)),
             (Reply::Answer(message), _) => return answer::encode(&message, most),

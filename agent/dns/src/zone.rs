@@ -12,6 +12,7 @@ use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+use crate::networks::Networks;
 use crate::service::{RECORDS_MAX, ServiceNames, fqdn, undashed};
 
 /// Record TTL in seconds. The specification recommends a short one because endpoints change.
@@ -36,6 +37,7 @@ pub struct Zone {
     services: OrdMap<Key, Arc<ServiceNames>>,
     /// Reverse index from address to Service.
     by_address: OrdSet<(IpAddr, Arc<Key>)>,
+    networks: Networks,
     /// Cluster DNS itself, and its address.
     dns: Option<(IpAddr, Arc<ServiceNames>)>,
     /// The Services are not known yet. A missing name then gets SERVFAIL, because clients cache NXDOMAIN and do not
@@ -75,6 +77,7 @@ impl Zone {
             start_of_authority: RData::SOA(SOA::new(authority, mailbox, 1, 7200, 1800, 86400, TTL_S)),
             services: OrdMap::new(),
             by_address: OrdSet::new(),
+            networks: Networks::default(),
             dns,
             is_loading: false,
             domain,
@@ -83,6 +86,10 @@ impl Zone {
 
     /// Updates a Service from its object and all its slices; `None` removes it. Invalid DNS names are skipped.
     pub fn set(&mut self, namespace: &str, name: &str, service: Option<&Service>, slices: &[Arc<EndpointSlice>]) {
+        let networks =
+            service.and_then(|service| service.metadata.annotations.as_ref()?.get(skiff_types::compose::NETWORKS));
+        self.networks.set(namespace, name, networks.map(String::as_str));
+
         let key = Arc::new((namespace.to_owned(), name.to_owned()));
         let own = format!("{name}.{namespace}.svc.{}", self.domain);
         let names = service.map(|service| ServiceNames::new(&own, service, slices)).filter(|names| !names.is_empty());
@@ -201,7 +208,23 @@ impl Zone {
             return self.has_namespace(strip_domain).then(Vec::new);
         };
         let (beneath, service) = rest.rsplit_once('.').unwrap_or(("", rest));
-        self.service(namespace, service)?.get(beneath, kind)
+        let shared = || {
+            let name = beneath.is_empty().then(|| service.replace('_', "-"))?;
+            self.networks.owners(namespace, &name).find_map(|owner| self.service(owner, &name))
+        };
+        self.service(namespace, service).or_else(shared)?.get(beneath, kind)
+    }
+
+    /// Looks up a single label for a pod of a Compose project. Docker's resolver does so without a search list.
+    pub fn find_in_project(&self, client: IpAddr, name: &Name, kind: RecordType) -> Option<Vec<RData>> {
+        if name.num_labels() != 1 {
+            return None;
+        }
+
+        let services = self.by_address.range((client, Arc::default())..).take_while(|(ip, _)| *ip == client);
+        let (namespace, _) = services.map(|(_, key)| &**key).find(|key| self.networks.contains(key))?;
+        let label = name.to_lowercase().to_ascii();
+        self.records(&format!("{}.{namespace}.svc.{}", label.trim_end_matches('.'), self.domain), kind)
     }
 
     /// Strips the cluster domain from a name. `None` for other domains.

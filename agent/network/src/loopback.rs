@@ -1,5 +1,5 @@
-//! The nftables table `skiff-loopback`, which forwards pod host ports whose `hostIP` is a loopback address. It exists
-//! only while a pod has one.
+//! The nftables table `skiff-loopback`, which forwards pod host ports whose `hostIP` is a loopback address, and the
+//! Service ports that are published there. It exists only while there is one.
 //!
 //! ```text
 //! output, before conntrack:  from localhost to such a port   source: the node's address in its pod range
@@ -11,16 +11,33 @@
 //! private (CVE-2020-8558).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 
 use anyhow::Result;
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
-use skiff_netlink::octets;
+use skiff_netlink::{netns, octets};
 
 use crate::change::send_to;
-use crate::config::HostPort;
+use crate::config::{HostPort, Protocol};
 use crate::rules::Endpoint;
 
 pub const TABLE: &str = "skiff-loopback";
+
+const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// Forwards Docker's resolver address to cluster DNS, with the same table in a pod's namespace. Returns the netlink
+/// socket, because closing it waits for the kernel's garbage collection.
+pub fn add_docker_resolver(namespace: &Path, pod_ip: IpAddr, dns_ip: IpAddr) -> Result<Nft> {
+    let host_ip = Some(DOCKER_RESOLVER.into());
+    let ports = [Protocol::Udp, Protocol::Tcp]
+        .map(|protocol| (dns_ip, HostPort { host_ip, host_port: 53, container_port: 53, protocol }));
+
+    netns::inside_file(&netns::open(namespace)?, || {
+        let mut nft = Nft::open()?;
+        write(&mut nft, pod_ip, &ports)?;
+        Ok(nft)
+    })?
+}
 
 /// Replaces the table with one for these pod addresses and their loopback ports. `inner` is the source that the pods
 /// see.

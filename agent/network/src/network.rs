@@ -308,7 +308,9 @@ impl Inner {
             stack.load(&inner.config.state_dir)?;
             stack.setup(&mut inner.rt, loopback, uplink_device(&inner.uplinks, stack), &inner.desired)?;
         }
-        if let Err(error) = inner.sync_loopback() {
+        // Otherwise the table of an earlier process stays until the Services are known.
+        let has_host_ports = inner.desired.pods.values().any(|pod| !pod.host_ports.is_empty());
+        if has_host_ports && let Err(error) = inner.sync_loopback() {
             tracing::warn!("host ports on the loopback are not served: {error:#}");
         }
         Ok(inner)
@@ -456,6 +458,9 @@ impl Inner {
     fn set_services(&mut self, state: ServiceState) -> Result<()> {
         self.desired.services = state;
         self.lost_endpoints |= self.reprogram()?;
+        if let Err(error) = self.sync_loopback() {
+            tracing::warn!("ports on the loopback are not served: {error:#}");
+        }
         Ok(())
     }
 

@@ -5,11 +5,11 @@
 //! if there are none.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort as SpecPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,13 +18,17 @@ use skiff_netlink::Cidr;
 use skiff_netlink::nft::Family;
 use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, PORTS_MAX, endpoints_per_port, fits};
 
-use crate::config::Protocol;
+use crate::config::{HostPort, Protocol};
 
 /// Maximum endpoints times ports for stateful session affinity. Each pair needs a kernel set on every node.
 const AFFINITY_SETS_MAX: usize = 256;
 /// A Service or an EndpointSlice with one of these labels gets no rules. Source: Kubernetes documentation, "Well-Known
 /// Labels".
 const NOT_PROXIED: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
+
+/// The Service condition whose message lists the `ADDRESS:PORT/PROTOCOL` that nodes serve on their loopback. It is in
+/// the status, which tenants cannot write.
+pub const LOOPBACK_CONDITION: &str = "skiff.dev/Loopback";
 
 /// Identifies one port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -50,6 +54,8 @@ pub struct ServicePort {
     pub external_ips: Vec<IpAddr>,
     /// Load balancer addresses, subject to `allowed`.
     pub balancer_ips: Vec<IpAddr>,
+    /// The addresses that [`LOOPBACK_CONDITION`] grants.
+    pub loopback_ips: Vec<IpAddr>,
     /// The `loadBalancerSourceRanges`. `None` allows all sources.
     pub allowed: Option<Vec<Cidr>>,
     pub node_port: Option<u16>,
@@ -122,6 +128,8 @@ impl EndpointSet {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceState {
     ports: OrdMap<PortKey, Arc<ServicePort>>,
+    /// The ports with `loopback_ips`.
+    on_loopback: OrdSet<PortKey>,
 }
 
 /// Addresses that a Service may not claim as external IPs. Otherwise any Service author could intercept traffic
@@ -164,6 +172,7 @@ impl ServiceState {
         let retained: BTreeSet<_> = ports.iter().map(|(key, _)| key).collect();
         for gone in known.iter().filter(|key| !retained.contains(key)) {
             self.ports.remove(gone);
+            self.on_loopback.remove(gone);
         }
         for (key, port) in ports {
             self.insert(key, port);
@@ -172,8 +181,33 @@ impl ServiceState {
 
     pub fn insert(&mut self, key: PortKey, port: ServicePort) {
         if self.ports.get(&key).is_none_or(|known| **known != port) {
+            match port.loopback_ips.is_empty() {
+                true => self.on_loopback.remove(&key),
+                false => self.on_loopback.insert(key.clone()),
+            };
             self.ports.insert(key, Arc::new(port));
         }
+    }
+
+    /// The ports on the loopback, each with the address of its first endpoint.
+    pub(crate) fn loopback_ports(&self, family: Family) -> Vec<(IpAddr, HostPort)> {
+        let mut found = Vec::new();
+        for key in &self.on_loopback {
+            let port = &self.ports[key];
+            let Some(endpoint) = port.inside.endpoints.iter().find(|endpoint| family.has(endpoint.ip)) else {
+                continue;
+            };
+            for ip in port.loopback_ips.iter().filter(|ip| family.has(**ip)) {
+                let port = HostPort {
+                    host_ip: Some(*ip),
+                    host_port: key.port,
+                    container_port: endpoint.port,
+                    protocol: key.protocol,
+                };
+                found.push((endpoint.ip, port));
+            }
+        }
+        found
     }
 
     /// The ports that differ in `later`, with their new values.
@@ -234,6 +268,7 @@ pub fn ports(
             cluster_ips: cluster_ips.clone(),
             external_ips: external.named.clone(),
             balancer_ips: external.balancer_ips(port.port, protocol),
+            loopback_ips: loopback_ips(service, &key),
             allowed: external.allowed.clone(),
             node_port: port.node_port.and_then(number),
             sticky,
@@ -244,6 +279,24 @@ pub fn ports(
         Some((key, decided))
     };
     spec.ports.iter().flatten().take(PORTS_MAX).filter_map(decide).collect()
+}
+
+fn loopback_ips(service: &Service, key: &PortKey) -> Vec<IpAddr> {
+    // A load balancer without an address is waiting for a port that another Service has.
+    let is_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
+    if is_balancer && balancer(service).next().is_none() {
+        return Vec::new();
+    }
+
+    let granted = |entry: &str| {
+        let (address, protocol) = entry.split_once('/')?;
+        let address: SocketAddr = address.parse().ok()?;
+        let is_port = address.port() == key.port && Protocol::from_name(Some(protocol)) == Some(key.protocol);
+        (is_port && address.ip().is_loopback()).then_some(address.ip())
+    };
+    let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let conditions = conditions.filter(|condition| condition.type_ == LOOPBACK_CONDITION);
+    conditions.flat_map(|condition| condition.message.split(',')).filter_map(granted).collect()
 }
 
 fn is_proxied(metadata: &ObjectMeta) -> bool {

@@ -211,8 +211,9 @@ impl FamilyStack {
     pub fn sync_loopback(&mut self, desired: &DesiredNetwork) -> Result<()> {
         let family = self.family;
         let all = self.pods(desired).flat_map(|(_, ip, pod)| pod.host_ports.iter().map(move |port| (ip, port.clone())));
-        let ports: Vec<_> =
+        let mut ports: Vec<_> =
             all.filter(|(_, port)| port.host_ip.is_some_and(|ip| ip.is_loopback() && family.has(ip))).collect();
+        ports.extend(desired.services.loopback_ports(family));
         if let Dataplane::Kernel { nft, .. } = &mut self.engine
             && self.loopback_ports.as_ref() != Some(&ports)
         {

@@ -98,6 +98,21 @@ impl PodNetwork for PodLinks {
             attached.map_err(|e| format!("{e:#}").into())
         })
     }
+
+    fn add_docker_resolver(
+        &self,
+        netns: PathBuf,
+        pod_ip: IpAddr,
+        dns_ip: IpAddr,
+    ) -> BoxFuture<'static, Result<(), skiff_pods::NodeError>> {
+        Box::pin(async move {
+            let added = tokio::task::spawn_blocking(move || skiff_network::add_docker_resolver(&netns, pod_ip, dns_ip));
+            let socket = added.await.map_err(|error| error.to_string())?.map_err(|error| format!("{error:#}"))?;
+            tokio::task::spawn_blocking(move || drop(socket));
+            Ok(())
+        })
+    }
+
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), skiff_pods::NodeError>> {
         let (network, plugins) = (self.0.clone(), self.1.clone());
         Box::pin(async move {

@@ -40,6 +40,15 @@ pub trait PodNetwork: Send + Sync + 'static {
         ports: Vec<HostPort>,
         bandwidth: [Option<u64>; 2],
     ) -> BoxFuture<'static, Result<Vec<IpAddr>, NodeError>>;
+    /// Forwards Docker's resolver address in the namespace `netns` to cluster DNS. Idempotent.
+    fn add_docker_resolver(
+        &self,
+        _netns: PathBuf,
+        _pod_ip: IpAddr,
+        _dns_ip: IpAddr,
+    ) -> BoxFuture<'static, Result<(), NodeError>> {
+        Box::pin(async { Err("this network does not support it".to_owned().into()) })
+    }
     /// Reverts `attach`.
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), NodeError>>;
 }

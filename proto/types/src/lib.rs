@@ -6,6 +6,7 @@
 
 pub mod base64;
 pub mod cidr;
+pub mod compose;
 pub mod duration;
 mod error;
 pub mod expand;

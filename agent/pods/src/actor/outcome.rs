@@ -15,6 +15,7 @@ use crate::life::restart::{restarts, start_over};
 use crate::logging::spawn_step;
 use crate::pressure::limit_events::report_pid_limit;
 use crate::probes::probe::{ProbeKind, ProbeUpdate};
+use crate::spec::docker::stays_exited;
 use crate::spec::resources::containers;
 use crate::spec::translate::identity;
 use crate::steps::preconditions::Blocked;
@@ -149,7 +150,9 @@ impl PodActor {
 
     pub(super) async fn ended(&mut self, name: &str, exit: Exit) {
         self.live.remove(name);
-        let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code));
+        let restart_count = self.seen(name).restarts;
+        let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code))
+            && !stays_exited(self.pod(), name, exit.code, restart_count);
         self.log_exit(name, &exit, again);
 
         let seen = self.seen(name);

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::life::observed::{ContainerObserved, ObservedPod, PodOutcome, Sandbox, Stage, Volumes};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
+use crate::spec::docker::stays_exited;
 
 /// The desired state of a pod.
 #[derive(Debug, Clone, Copy)]
@@ -139,7 +140,7 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
             Volumes::Preparing => {}
             Volumes::Ready => match restart_all_at_ms(spec, observed) {
                 Some(at_ms) => restart_all(&mut plan, observed, at_ms, now_ms),
-                None => containers(&mut plan, spec, observed, now_ms),
+                None => containers(&mut plan, desired.pod, spec, observed, now_ms),
             },
         },
     }
@@ -186,7 +187,7 @@ fn next_start(seen: &ContainerObserved, restarts: impl Fn(i32) -> bool) -> Optio
     }
 }
 
-fn containers(plan: &mut Plan, spec: &PodSpec, observed: &ObservedPod, now_ms: u64) {
+fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod, now_ms: u64) {
     let unseen = ContainerObserved::default();
     let seen = |container: &Container| observed.containers.get(&container.name).unwrap_or(&unseen);
     let start = |plan: &mut Plan, name: &str| {
@@ -197,7 +198,8 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &ObservedPod, now_ms: u
         {
             plan.actions.push(Action::NotePullBackOff { name: name.to_owned() });
         }
-        if let Some(at_ms) = next_start(state, |code| restarts(spec, name, code))
+        if let Some(at_ms) =
+            next_start(state, |code| restarts(spec, name, code) && !stays_exited(pod, name, code, state.restarts))
             && plan.due(at_ms, now_ms)
         {
             plan.actions.push(Action::Start { name: name.to_owned() });

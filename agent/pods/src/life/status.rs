@@ -19,6 +19,7 @@ use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbo
 use crate::life::plan::initialized;
 use crate::life::resize::{is_allocated, with_allocated};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
+use crate::spec::docker::stays_exited;
 use crate::spec::ephemeral;
 use crate::spec::fields::DownwardContext;
 use crate::spec::resources::{pod_limits, pod_requests, qos_class};
@@ -65,6 +66,7 @@ pub fn status(
             let seen = observed.containers.get(&container.name).unwrap_or(&unseen);
             let again = |code: i32| {
                 restarts(spec, &container.name, code)
+                    && !stays_exited(pod, &container.name, code, seen.restarts)
                     && observed.end.is_none()
                     && pod.metadata.deletion_timestamp.is_none()
             };

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::life::observed::PodOutcome;
 use crate::spec::apparmor::{self, ProfileRequest};
+use crate::spec::docker;
 
 /// Sysctls that are always allowed, because they are namespaced and cannot harm other pods or the node (Kubernetes
 /// documentation, "Using sysctls", the safe set of 1.36).
@@ -52,7 +53,12 @@ pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<Po
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
         return end("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS".into());
     }
-    if let Err(detail) = sysctls(spec, allowed) {
+    // Pod Security denies these to tenants, like all that are not in the safe set.
+    let mut allowed = allowed.to_vec();
+    if docker::has_docker_network(pod) {
+        allowed.push("net.*".into());
+    }
+    if let Err(detail) = sysctls(spec, &allowed) {
         return end("SysctlForbidden", detail);
     }
     if !host.apparmor

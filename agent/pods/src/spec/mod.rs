@@ -6,6 +6,7 @@ pub mod bandwidth;
 pub mod bounds;
 pub mod budget;
 pub mod critical;
+pub mod docker;
 pub mod env;
 pub mod ephemeral;
 pub mod fields;

@@ -10,6 +10,7 @@ use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec,
 use crate::life::observed::container_id;
 use crate::spec::admit::has_user_namespace;
 use crate::spec::budget::Budget;
+use crate::spec::docker;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources, qos_class};
 use crate::storage::mount_options;
 use crate::storage::volumes::{ResolvedVolume, VolumeContent};
@@ -271,7 +272,8 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
     let uid = number(own.run_as_user.or(shared.run_as_user))?;
     let gid = number(own.run_as_group.or(shared.run_as_group))?;
     let annotated = pod.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::IMAGE_USER));
-    let image_user = annotated.unwrap_or(&image.user);
+    let image_user = docker::setting(pod, skiff_types::compose::IMAGE_USERS, &container.name)
+        .unwrap_or(annotated.unwrap_or(&image.user));
     if own.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
         let user = image_user.split(':').next().unwrap_or_default();
         match (uid, user.parse::<u32>()) {
@@ -297,7 +299,7 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
     let capabilities = own.capabilities.clone().unwrap_or_default();
     let privileged = own.privileged.unwrap_or(false);
     Ok(Security {
-        user: image_user.clone(),
+        user: image_user.to_owned(),
         uid,
         gid,
         groups,

@@ -20,6 +20,7 @@ use crate::logging::{spawn_blocking_step, spawn_step};
 use crate::metrics;
 use crate::spec::admit;
 use crate::spec::critical::is_static;
+use crate::spec::docker;
 use crate::spec::fields::DownwardContext;
 use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
@@ -100,11 +101,18 @@ pub async fn clear(ctx: &Context, pod: &Pod) {
 /// Attaches a pod to the network. Idempotent, because it is repeated after an agent restart.
 pub async fn attach(ctx: &Context, pod: &Pod, runtime_pod: &RuntimePod) -> Result<Vec<IpAddr>, String> {
     let netns = runtime_pod.netns_path().map_err(|error| error.to_string())?;
-    ctx.deps
-        .network
-        .attach(identity(pod), netns, host_ports(pod), crate::spec::bandwidth::of(pod)?)
-        .await
-        .map_err(String::from)
+    let network = &ctx.deps.network;
+    let ips = network.attach(identity(pod), netns.clone(), host_ports(pod), crate::spec::bandwidth::of(pod)?).await?;
+
+    let dns_ip = ctx.config.cluster_dns.iter().find_map(|ip| ip.parse().ok().filter(IpAddr::is_ipv4));
+    if docker::has_docker_network(pod)
+        && let Some((pod_ip, dns_ip)) = ips.iter().copied().find(IpAddr::is_ipv4).zip(dns_ip)
+        && let Err(error) = network.add_docker_resolver(netns, pod_ip, dns_ip).await
+    {
+        // Most programs use resolv.conf, so the pod runs without it.
+        ctx.event(pod, None, true, "NoDockerResolver", format!("127.0.0.11 does not resolve names: {error}")).await;
+    }
+    Ok(ips)
 }
 
 /// Removes the pod's processes, namespaces and network attachment.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use skiff_runtime::image::ImageName;
 use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
+use skiff_types::compose::{IMAGE_IDS, INSPECT_COMMAND};
 use skiff_volumes::log_if_slow;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,7 @@ use crate::probes::check::ProbeCheck;
 use crate::probes::http::HttpGet;
 use crate::probes::target::ProbeTarget;
 use crate::spec::admit;
+use crate::spec::docker;
 use crate::spec::env::environment;
 use crate::spec::seccomp;
 use crate::spec::translate::{ContainerInputs, PodPaths, identity};
@@ -82,7 +84,13 @@ impl ContainerStarter {
     /// Starts an instance.
     pub async fn start(&self, container: &Container, attempt: u32) -> Result<Started, StartError> {
         let image = container.image.clone().unwrap_or_default();
-        let image = self.image(container, image, container.image_pull_policy.as_deref()).await?;
+        let image = self.container_image(container, image).await?;
+        if container.command.as_deref().is_some_and(|command| command == [INSPECT_COMMAND]) {
+            let message =
+                docker::describe_image(self.ctx.deps.runtime.images(), &image.id).map_err(StartError::Config)?;
+            return Err(StartError::Run { image_ref: image.image_ref, message });
+        }
+
         let started = self.run(container, attempt, &image).await;
         if let Err(StartError::Config(message) | StartError::Unsupported(message) | StartError::Run { message, .. }) =
             &started
@@ -90,6 +98,23 @@ impl ContainerStarter {
             self.ctx.event(&self.pod, Some(&container.name), true, "Failed", format!("Error: {message}")).await;
         }
         started
+    }
+
+    /// Ensures that the container's image is present. If the pod expects another image under the tag than the cached
+    /// one, the tag is resolved again.
+    async fn container_image(&self, container: &Container, name: String) -> Result<EnsuredImage, StartError> {
+        let policy = container.image_pull_policy.as_deref();
+        let cached = self.image(container, name.clone(), policy).await?;
+        let is_expected = docker::setting(&self.pod, IMAGE_IDS, &container.name).is_none_or(|id| id == cached.id);
+        if is_expected || !cached.present || policy != Some("IfNotPresent") {
+            return Ok(cached);
+        }
+
+        match self.image(container, name, Some("Always")).await {
+            // An event has reported it. An outage of the registry must not stop a restart.
+            Err(StartError::Image { .. }) => Ok(cached),
+            result => result,
+        }
     }
 
     /// Ensures that a container or volume image is present.
@@ -226,6 +251,7 @@ impl ContainerStarter {
     /// Adds node-specific settings.
     async fn add_node_settings(&self, container: &Container, spec: &mut ContainerSpec) -> Result<(), StartError> {
         self.ctx.config.var_log.add_mounts(&mut spec.mounts);
+        docker::add_devices(&self.pod, container, spec).map_err(StartError::Config)?;
         spec.security.seccomp_profile =
             seccomp::load(&self.ctx.config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
         node_settings::confine(&self.ctx, &self.pod, &self.sandbox, container, spec)

@@ -1,0 +1,42 @@
+//! Lists the ports that programs of this machine listen on, from `/proc/net` (proc_net(5)).
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+const TCP_LISTEN: &str = "0A";
+const UDP_UNCONNECTED: &str = "07";
+
+/// Each socket's protocol, `TCP` or `UDP`, and address.
+pub fn read() -> io::Result<Vec<(&'static str, SocketAddr)>> {
+    let mut listeners = Vec::new();
+    for (protocol, state) in [("TCP", TCP_LISTEN), ("UDP", UDP_UNCONNECTED)] {
+        for family in ["", "6"] {
+            let table = match std::fs::read_to_string(format!("/proc/net/{}{family}", protocol.to_lowercase())) {
+                // The kernel has no IPv6.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                table => table?,
+            };
+            listeners.extend(table.lines().filter_map(|line| parse(line, state)).map(|address| (protocol, address)));
+        }
+    }
+    Ok(listeners)
+}
+
+fn parse(line: &str, state: &str) -> Option<SocketAddr> {
+    let mut fields = line.split_whitespace();
+    let (address, port) = fields.nth(1)?.split_once(':')?;
+    if fields.nth(1)? != state {
+        return None;
+    }
+
+    // Each 32-bit word is printed as a number in the host's byte order.
+    let mut bytes = Vec::new();
+    for start in (0..address.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes) {
+        Ok(bytes) => IpAddr::from(bytes),
+        Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
+    };
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+}

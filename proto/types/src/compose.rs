@@ -1,0 +1,53 @@
+//! The annotations with which `skiff compose` requests Docker's behaviour from nodes. Older nodes ignore them.
+
+/// Pod annotation with `CONTAINER=no` or `CONTAINER=on-failure[:RETRIES]` pairs. Such a container stays exited while
+/// its pod stays Running, so that no controller replaces the pod.
+pub const RESTART: &str = "skiff.dev/restart";
+/// Pod annotation with `CONTAINER=IMAGE-ID` pairs. A node that has another image under the tag checks for a newer one.
+pub const IMAGE_IDS: &str = "skiff.dev/image-ids";
+/// Pod annotation with `CONTAINER=USER[:GROUP]` pairs, which take precedence over [`crate::keys::IMAGE_USER`].
+pub const IMAGE_USERS: &str = "skiff.dev/image-users";
+/// Pod annotation with `VOLUME=PERMISSIONS` pairs, for the `hostPath` volumes whose devices containers may open.
+pub const DEVICES: &str = "skiff.dev/devices";
+/// Pod annotation that, if `true`, serves cluster DNS at 127.0.0.11 and allows the sysctls of the pod's network.
+pub const DOCKER_NETWORK: &str = "skiff.dev/docker-network";
+/// Service annotation with the comma-separated networks on which other namespaces resolve its name.
+pub const NETWORKS: &str = "skiff.dev/networks";
+/// The command of a container that does not start, but terminates with its image's settings as the message.
+pub const INSPECT_COMMAND: &str = "skiff.dev/inspect-image";
+/// The fields of an image's configuration in that message, besides `Id`.
+pub const IMAGE_FIELDS: [&str; 5] = ["Volumes", "Healthcheck", "ExposedPorts", "Entrypoint", "Cmd"];
+
+/// The value of `name` in a comma-separated list of `NAME=VALUE`.
+pub fn value_of<'a>(pairs: &'a str, name: &str) -> Option<&'a str> {
+    pairs.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Whether the value of [`RESTART`] keeps a container from restarting.
+pub fn stays_exited(pairs: &str, container: &str, exit_code: i64, restarts: u64) -> bool {
+    let policy = value_of(pairs, container).unwrap_or_default();
+    match policy.split_once(':').unwrap_or((policy, "")) {
+        ("no", _) => true,
+        ("on-failure", limit) => exit_code == 0 || limit.parse().is_ok_and(|limit: u64| limit > 0 && restarts >= limit),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_policies_follow_docker() {
+        for (pairs, code, restarts, expected) in [
+            ("a=no", 1, 0, true),
+            ("ab=no", 0, 0, false),
+            ("b=no,a=on-failure", 0, 0, true),
+            ("a=on-failure", 1, 99, false),
+            ("a=on-failure:2", 1, 1, false),
+            ("a=on-failure:2", 1, 2, true),
+        ] {
+            assert_eq!(stays_exited(pairs, "a", code, restarts), expected, "{pairs} {code} {restarts}");
+        }
+    }
+}
