@@ -1,7 +1,8 @@
 //! Converts a service's image, build, command, environment and health check.
 
 use crate::fields::{Fields, scalar};
-use crate::output::{Build, Context, Draft, push};
+use crate::names::built_image;
+use crate::output::{Build, Context, Draft, Image, push};
 use crate::unsupported;
 use anyhow::{Context as _, bail, ensure};
 use skiff_json::{Value, json};
@@ -41,11 +42,25 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         draft.pod["os"] = json!({"name": "linux"});
     }
     draft.pod["terminationGracePeriodSeconds"] = draft.fields.seconds("stop_grace_period")?.unwrap_or(10).into();
+    hooks(context, draft)?;
     health_check(context, draft)
 }
 
+/// A container has one hook of each kind, which runs as its user.
+fn hooks(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    for (key, field) in [("post_start", "postStart"), ("pre_stop", "preStop")] {
+        for (index, mut hook) in draft.fields.mappings(key)?.into_iter().enumerate() {
+            let command = words(context, &mut hook, "command")?.filter(|_| index == 0 && hook.rest.is_empty());
+            let command = command
+                .with_context(|| format!("{} supports one `command`, and no other key", draft.fields.at(key)))?;
+            draft.container["lifecycle"][field] = json!({"exec": {"command": command}});
+        }
+    }
+    Ok(())
+}
+
 /// Escapes text in which Kubernetes would expand `$(NAME)` and `$$`.
-fn literal(text: &str) -> String {
+pub fn literal(text: &str) -> String {
     let doubled = |(at, c): (usize, char)| {
         (c == '$' && text[at + 1..].starts_with(['$', '('])).then_some('$').into_iter().chain([c])
     };
@@ -68,14 +83,18 @@ pub fn pairs(context: &Context<'_>, fields: &mut Fields, key: &str) -> anyhow::R
 fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let (named, is_built) = (draft.fields.text("image")?, draft.fields.rest.contains_key("build"));
     ensure!(named.is_some() || is_built, "{} has neither image nor build", draft.fields.path);
-    let image =
-        named.unwrap_or_else(|| format!("skiff.local/{}/{}:latest", context.settings.namespace, draft.service.name));
+    let image = named.unwrap_or_else(|| built_image(&context.settings.namespace, &draft.service.name));
     let parsed = skiff_runtime::image::ImageName::parse(&image);
     parsed.with_context(|| {
         format!("{}: {image:?} is not an image name; is a variable unset?", draft.fields.at("image"))
     })?;
     draft.container["image"] = image.as_str().into();
-    draft.container["imagePullPolicy"] = match draft.fields.text("pull_policy")?.as_deref() {
+    if let Some(id) = context.image_of(draft)["Id"].as_str() {
+        draft.annotate_container(skiff_types::compose::IMAGE_IDS, id);
+    }
+
+    let pull_policy = draft.fields.text("pull_policy")?;
+    draft.container["imagePullPolicy"] = match pull_policy.as_deref() {
         None | Some("missing" | "if_not_present" | "build") => "IfNotPresent",
         // Built images reach the nodes from the cluster's registry.
         Some("never") if is_built => "IfNotPresent",
@@ -88,11 +107,15 @@ fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
         let architecture = architecture.replace("x86_64", "amd64").replace("aarch64", "arm64");
         draft.pod["nodeSelector"]["kubernetes.io/arch"] = architecture.into();
     }
+
+    let pull_policy = pull_policy.unwrap_or_else(|| "missing".into());
+    let mut entry = Image { service: draft.service.name.clone(), name: image.clone(), pull_policy, build: None };
     if is_built {
         let mut build = build(context, draft.fields.mapping("build")?, image)?;
         build.flags.extend(platform.map(|platform| format!("--platform={platform}")));
-        draft.service.build = Some(build);
+        entry.build = Some(build);
     }
+    context.result.images.push(entry);
     Ok(())
 }
 
@@ -163,9 +186,31 @@ fn split(text: &str) -> anyhow::Result<(Vec<String>, Option<char>)> {
     Ok((words, operator))
 }
 
+/// Takes each setting that the file lacks from the image's `HEALTHCHECK`.
+fn inherit_health_check(check: &mut Fields, image: &Value) {
+    for (key, field) in [("test", "Test"), ("retries", "Retries")] {
+        if !image[field].is_null() {
+            check.rest.entry(key).or_insert_with(|| image[field].clone());
+        }
+    }
+
+    let durations = [
+        ("interval", "Interval"),
+        ("timeout", "Timeout"),
+        ("start_period", "StartPeriod"),
+        ("start_interval", "StartInterval"),
+    ];
+    for (key, field) in durations {
+        if let Some(nanoseconds) = image[field].as_u64() {
+            check.rest.entry(key).or_insert_with(|| format!("{}s", nanoseconds.div_ceil(1_000_000_000)).into());
+        }
+    }
+}
+
 /// Docker does not restart an unhealthy container, so the check is no liveness probe.
 fn health_check(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let mut check = draft.fields.mapping("healthcheck")?;
+    inherit_health_check(&mut check, &context.image_of(draft)["Healthcheck"]);
     let test = match check.rest.get("test") {
         Some(Value::String(_)) => vec!["CMD-SHELL".to_owned(), check.required("test")?],
         _ => check.texts("test")?,
@@ -175,7 +220,7 @@ fn health_check(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<
         Some(("NONE", _)) => return Ok(()),
         None if check.rest.is_empty() => return Ok(()),
         None => {
-            context.warn(format!("{} has no test, and the image's HEALTHCHECK is not used", check.path));
+            context.warn(format!("{} has no test, and no HEALTHCHECK of the image is known", check.path));
             return Ok(());
         }
         Some(("CMD", words @ [_, ..])) => words.to_vec(),

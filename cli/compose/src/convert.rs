@@ -1,17 +1,46 @@
-//! Selects and orders a project's services, and converts each.
+//! Converts each selected service of a project.
 
 use crate::fields::Fields;
 use crate::load::Project;
-use crate::names::{dns_label, selector};
-use crate::output::{Condition, Context, Conversion, Draft, Service, Settings};
-use crate::{container, files, network, ports, security, unsupported, volumes, workload};
-use anyhow::{Context as _, bail, ensure};
+use crate::names::{ONE_OFF_LABEL, dns_label};
+use crate::output::{Context, Conversion, Draft, Settings};
+use crate::select::select;
+use crate::{
+    container, devices, files, network, ports, security, shared_pods, traefik, unsupported, volumes, workload,
+};
+use anyhow::ensure;
 use skiff_json::json;
+use skiff_types::meta;
 use std::collections::BTreeMap;
 
 pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Conversion> {
+    let mut conversion = convert_selected(project, settings)?;
+    if settings.services.is_empty() {
+        return Ok(conversion);
+    }
+
+    // A pod's placement depends on all services that share its volumes, and must not change with the selection. An
+    // error in one of the others does not concern the selected ones.
+    let services = [project.enabled_services(&settings.profiles), settings.services.clone()].concat();
+    if let Ok(whole) = convert_selected(project, &Settings { services, ..settings.clone() }) {
+        for service in &mut conversion.services {
+            let placed =
+                whole.services.iter().find(|other| other.name == service.name).and_then(|other| other.objects.last());
+            let (Some(placed), Some(workload)) = (placed, service.objects.last_mut()) else { continue };
+            for (part, key) in [("metadata", "labels"), ("spec", "nodeSelector"), ("spec", "affinity")] {
+                if let Some(value) = placed["spec"]["template"][part].get(key) {
+                    workload["spec"]["template"][part][key] = value.clone();
+                }
+            }
+        }
+    }
+    Ok(conversion)
+}
+
+fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Conversion> {
     let mut top = Fields::new(String::new(), project.document.clone())?;
-    let mut context = Context { project, settings, definitions: BTreeMap::new(), result: Conversion::default() };
+    let result = Conversion { record: settings.record.clone(), ..Conversion::default() };
+    let mut context = Context { project, settings, definitions: BTreeMap::new(), result };
     for section in ["volumes", "networks", "secrets", "configs"] {
         context.definitions.insert(section, top.named(section)?.into_iter().collect());
     }
@@ -23,25 +52,34 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
     context.share(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": settings.namespace}}));
 
     let mut drafts = select(&mut context, services)?;
-    let dependencies = drafts.iter().flat_map(|(_, draft)| &draft.service.depends_on);
-    let jobs: Vec<_> =
-        dependencies.filter(|(_, until)| *until == Condition::Completed).map(|(n, _)| n.clone()).collect();
     network::name_services(&mut context, &mut drafts)?;
-    for (_, draft) in &mut drafts {
-        container::convert(&mut context, draft)?;
-        security::convert(&mut context, draft)?;
-        volumes::convert(&mut context, draft)?;
-        files::convert(&mut context, draft)?;
-        network::convert(&mut context, draft)?;
-        ports::convert(&mut context, draft)?;
+    let mut pods: Vec<Draft> = Vec::new();
+    for (_, mut draft) in drafts {
+        convert_service(&mut context, &mut draft)?;
+        match pods.iter_mut().find(|pod| Some(&pod.service.name) == draft.host.as_ref()) {
+            Some(host) => {
+                workload::convert_guest(&mut context, &mut draft)?;
+                unsupported::report(&mut context, draft.fields.clone())?;
+                shared_pods::join(host, draft)?;
+            }
+            None => pods.push(draft),
+        }
     }
-    let mut drafts: Vec<_> = drafts.into_iter().map(|(_, draft)| draft).collect();
-    volumes::keep_together(&project.name, &mut drafts);
-    for mut draft in drafts {
-        let is_job = jobs.contains(&draft.service.name);
-        workload::convert(&mut context, &mut draft, is_job)?;
+
+    volumes::keep_together(&project.name, &mut pods)?;
+    for mut draft in pods {
+        network::open_ports(&mut draft);
+        workload::convert(&mut context, &mut draft)?;
         unsupported::report(&mut context, draft.fields)?;
+        if settings.one_off.as_ref() == Some(&draft.service.name) {
+            draft.service.objects.iter_mut().for_each(|object| meta::set_label(object, ONE_OFF_LABEL, "true"));
+        }
         context.result.services.push(draft.service);
+    }
+
+    for path in &settings.rebind {
+        let is_mounted = context.result.bind_sources.iter().any(|source| source.starts_with(path));
+        ensure!(is_mounted, "--rebind: no service mounts {}", path.display());
     }
     let unset = project.variables.unset.borrow();
     let unset = unset.iter().map(|name| format!("the variable {name} is not set, so it is empty; set it in .env"));
@@ -50,75 +88,15 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
     Ok(context.result)
 }
 
-/// The wanted services and their dependencies, in start order, with their names in the file.
-fn select(context: &mut Context<'_>, mut all: Vec<(String, Fields)>) -> anyhow::Result<Vec<(String, Draft)>> {
-    let settings = context.settings;
-    let listed = context.project.variables.values.get("COMPOSE_PROFILES").filter(|_| settings.profiles.is_empty());
-    let mut active: Vec<_> = settings.profiles.iter().map(String::as_str).collect();
-    active.extend(listed.iter().flat_map(|list| list.split(',')).map(str::trim));
-    let mut enabled = Vec::new();
-    for (name, fields) in &mut all {
-        let profiles = fields.texts("profiles")?;
-        if profiles.is_empty() || profiles.iter().any(|one| active.contains(&one.as_str()) || active.contains(&"*")) {
-            enabled.push(name.clone());
-        }
-    }
-    let mut order =
-        Order { all: all.into_iter().collect(), enabled: enabled.clone(), path: Vec::new(), done: Vec::new() };
-    for name in if settings.services.is_empty() { &enabled } else { &settings.services } {
-        order.visit(context, name)?;
-    }
-    ensure!(!order.done.is_empty(), "every service is in a profile; choose one with --profile");
-    Ok(order.done)
-}
-
-/// A depth-first walk of `depends_on`.
-struct Order {
-    all: BTreeMap<String, Fields>,
-    enabled: Vec<String>,
-    path: Vec<String>,
-    done: Vec<(String, Draft)>,
-}
-
-impl Order {
-    fn visit(&mut self, context: &mut Context<'_>, name: &str) -> anyhow::Result<()> {
-        if self.done.iter().any(|(done, _)| done == name) {
-            return Ok(());
-        }
-        if self.path.iter().any(|open| open == name) {
-            bail!("depends_on forms a cycle: {} -> {name}", self.path.join(" -> "));
-        }
-        let mut fields = self.all.get(name).cloned().with_context(|| match self.path.last() {
-            Some(parent) => format!("services.{parent} depends on {name}, which is not defined"),
-            None => format!("the service {name} is not defined"),
-        })?;
-        self.path.push(name.to_owned());
-        let mut service = Service { name: dns_label(name), ..Service::default() };
-        for (other, mut settings) in fields.named("depends_on")? {
-            let condition = settings.parsed("condition", "a condition such as service_healthy", |text| match text {
-                "service_started" => Some(Condition::Started),
-                "service_healthy" => Some(Condition::Healthy),
-                "service_completed_successfully" => Some(Condition::Completed),
-                _ => None,
-            })?;
-            if settings.is_set("restart")? {
-                context.warn(format!("{} is not supported and has no effect", settings.at("restart")));
-            }
-            if settings.flag("required")? != Some(false) || self.enabled.contains(&other) {
-                self.visit(context, &other)?;
-                service.depends_on.push((dns_label(&other), condition.unwrap_or(Condition::Started)));
-            }
-            unsupported::report(context, settings)?;
-        }
-        for link in fields.clone().texts("links")? {
-            self.visit(context, link.split(':').next().unwrap_or_default())?;
-        }
-        self.path.pop();
-        let metadata = json!({"labels": selector(&context.project.name, &service.name)});
-        let container = json!({"name": service.name});
-        // Docker gives containers neither API credentials nor variables such as DB_PORT=tcp://10.43.0.5:3306.
-        let pod = json!({"automountServiceAccountToken": false, "enableServiceLinks": false});
-        self.done.push((name.to_owned(), Draft { fields, service, metadata, pod, container }));
-        Ok(())
-    }
+fn convert_service(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    container::convert(context, draft)?;
+    traefik::convert(context, draft)?;
+    workload::count_pods(context, draft)?;
+    security::convert(context, draft)?;
+    volumes::convert(context, draft)?;
+    devices::convert(context, draft)?;
+    files::convert(context, draft)?;
+    volumes::add_image_volumes(context, draft)?;
+    network::convert(context, draft)?;
+    ports::convert(context, draft)
 }

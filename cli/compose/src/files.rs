@@ -166,8 +166,13 @@ pub fn bind(context: &Context<'_>, draft: &mut Draft, source: &Path, target: &st
     let is_private =
         |file: &File| file.mode & 0o004 == 0 || [".env", ".key", ".pem"].iter().any(|end| file.path.ends_with(end));
     let (name, is_secret) = (for_path(&draft.service.name, target), files.unwrap_or(&absent).iter().any(is_private));
-    let mount =
-        Mount { name, target: target.into(), is_secret, is_file: !source.is_dir(), is_available: files.is_some() };
+    let mount = Mount {
+        name,
+        target: target.into(),
+        is_secret,
+        is_file: files.is_none() || source.is_file(),
+        is_available: files.is_some(),
+    };
     mount.add(context, draft, files.unwrap_or(&absent));
     mount.name
 }

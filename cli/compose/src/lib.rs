@@ -9,23 +9,40 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+mod binds;
+mod claims;
 mod container;
 mod convert;
+mod devices;
 mod fields;
 mod files;
 mod load;
 mod merge;
 mod names;
 mod network;
+mod one_off;
 mod output;
 mod ports;
+mod record;
 mod security;
+mod select;
+mod shared_pods;
+mod tags;
+mod traefik;
 mod unsupported;
 mod variables;
 mod volumes;
 mod workload;
 
+pub use binds::is_system_path;
+pub use claims::holds_bind_mount;
+pub use container::literal;
 pub use convert::convert;
 pub use load::{Project, Source};
-pub use names::{HASH_ANNOTATION, PROJECT_LABEL, SERVICE_LABEL, dns_label};
-pub use output::{Build, Condition, Conversion, Service, Settings};
+pub use merge::absolute;
+pub use names::{
+    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, LOOPBACK_ANNOTATION, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL, dns_label,
+};
+pub use one_off::OneOff;
+pub use output::{Build, Condition, Conversion, HOSTNAME, Image, Service, Settings};
+pub use record::{Place, Record};

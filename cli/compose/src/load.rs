@@ -3,6 +3,7 @@
 use crate::fields::{Fields, scalar};
 use crate::merge::{absolute, long_form, make_absolute, merge, normalize};
 use crate::names::dns_label;
+use crate::tags::Tags;
 use crate::variables::Variables;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use skiff_json::{Map, Value, json};
@@ -18,6 +19,7 @@ const DEPTH_MAX: usize = 16;
 pub struct Source {
     pub working_dir: PathBuf,
     pub files: Vec<PathBuf>,
+    pub project_dir: Option<PathBuf>,
     pub env_files: Vec<PathBuf>,
     pub name: Option<String>,
     pub environment: BTreeMap<String, String>,
@@ -31,6 +33,56 @@ pub struct Project {
     pub dir: PathBuf,
     pub(crate) document: Value,
     pub(crate) variables: Variables,
+}
+
+impl Project {
+    /// The services that have no profile, or an active one.
+    pub fn enabled_services(&self, profiles: &[String]) -> Vec<String> {
+        let listed = self.variables.values.get("COMPOSE_PROFILES").filter(|_| profiles.is_empty());
+        let mut active: Vec<_> = profiles.iter().map(String::as_str).collect();
+        active.extend(listed.iter().flat_map(|list| list.split(',')).map(str::trim));
+
+        let is_enabled = |service: &Value| {
+            let own = &service["profiles"];
+            let own: Vec<_> = own.as_array().into_iter().flatten().chain([own]).filter_map(scalar).collect();
+            own.is_empty() || active.contains(&"*") || own.iter().any(|profile| active.contains(&profile.as_str()))
+        };
+        let services = self.document["services"].as_object().into_iter().flatten();
+        services.filter(|(_, service)| is_enabled(service)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The PVCs of the volumes that are marked as external.
+    pub fn external_claims(&self) -> Vec<String> {
+        let volumes = self.document["volumes"].as_object().into_iter().flatten();
+        let external = volumes
+            .filter(|(_, volume)| volume.get("external").is_some_and(|value| *value != false && *value != "false"));
+        external
+            .map(|(key, volume)| {
+                dns_label(volume["name"].as_str().or(volume["external"]["name"].as_str()).unwrap_or(key))
+            })
+            .collect()
+    }
+
+    /// The merged document, as a Compose file that can be read again.
+    pub fn to_file(&self) -> Value {
+        let mut document = self.document.clone();
+        document["name"] = self.name.as_str().into();
+        for (_, service) in members(&mut document, "services") {
+            let mounts = service.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
+            mounts.filter_map(Value::as_object_mut).for_each(|mount| mount.retain(|key, _| key != "relative"));
+        }
+        escape_dollars(&mut document);
+        document
+    }
+}
+
+fn escape_dollars(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace('$', "$$"),
+        Value::Array(items) => items.iter_mut().for_each(escape_dollars),
+        Value::Object(entries) => entries.values_mut().for_each(escape_dollars),
+        _ => {}
+    }
 }
 
 impl Source {
@@ -50,18 +102,22 @@ impl Source {
     fn locate(&self) -> anyhow::Result<(Project, Vec<PathBuf>)> {
         let env_files: Vec<_> = self.env_files.iter().map(|file| self.working_dir.join(file)).collect();
         let environment = Variables { values: self.environment.clone(), ..Default::default() };
+        let project_dir = self.project_dir.as_ref().map(|dir| absolute(&self.working_dir, &dir.to_string_lossy()));
         let mut files = self.files.clone();
         if files.is_empty() {
             let variables = with_env_files(&environment, &env_files, &self.working_dir)?;
             let listed = variables.values.get("COMPOSE_FILE").filter(|list| !list.is_empty());
-            files = listed.map_or_else(|| find(&self.working_dir), |list| Ok(std::env::split_paths(list).collect()))?;
+            files = listed.map_or_else(
+                || find(project_dir.as_ref().unwrap_or(&self.working_dir)),
+                |list| Ok(std::env::split_paths(list).collect()),
+            )?;
         }
         let files: Vec<_> = files.iter().map(|file| absolute(&self.working_dir, &file.to_string_lossy())).collect();
-        let dir = files[0].parent().unwrap_or(&self.working_dir).to_owned();
+        let dir = project_dir.unwrap_or_else(|| files[0].parent().unwrap_or(&self.working_dir).to_owned());
         let mut variables = with_env_files(&environment, &env_files, &dir)?;
         let mut name = dir.file_name().map_or("default".into(), |name| name.to_string_lossy().into_owned());
         for file in &files {
-            if let Some(own) = scalar(&parse(file)?["name"]) {
+            if let Some(own) = scalar(&parse(file)?.0["name"]) {
                 name = variables.interpolate(&own).with_context(|| format!("{}: name", file.display()))?;
             }
         }
@@ -93,17 +149,30 @@ fn with_env_files(outer: &Variables, files: &[PathBuf], dir: &Path) -> anyhow::R
     Ok(variables)
 }
 
-fn parse(file: &Path) -> anyhow::Result<Value> {
+fn parse(file: &Path) -> anyhow::Result<(Value, Tags)> {
     let text = skiff_runtime::text::read(file).with_context(|| format!("reading {}", file.display()))?;
-    // Ignoring the tags !reset and !override would keep the ports that they remove.
-    let options = serde_yaml::options! {
-        legacy_octal_numbers: true, strict_booleans: true, reject_unsupported_tags: true, with_snippet: false
+    let has_tags = text.contains("!reset") || text.contains("!override");
+    // Large projects use a few anchors many times. The other limits still bound the expansion.
+    let options = || {
+        serde_yaml::options! {
+            legacy_octal_numbers: true, strict_booleans: true, reject_unsupported_tags: !has_tags, with_snippet: false,
+            budget: serde_yaml::budget! { enforce_alias_anchor_ratio: false }
+        }
     };
-    let document: Value = serde_yaml::from_str_with_options(&text, options).map_err(|error| {
+    let explain = |error: serde_yaml::Error| {
         anyhow!("{}: {}", file.display(), error.render_with_formatter(&serde_yaml::UserMessageFormatter))
-    })?;
-    ensure!(document.is_object() || document.is_null(), "{} is not a Compose file with `services:`", file.display());
-    Ok(if document.is_null() { json!({}) } else { document })
+    };
+
+    let mut document: Value = serde_yaml::from_str_with_options(&text, options()).map_err(explain)?;
+    if document.is_null() {
+        return Ok((json!({}), Tags::default()));
+    }
+    ensure!(document.is_object(), "{} is not a Compose file with `services:`", file.display());
+
+    let tags =
+        if has_tags { serde_yaml::from_str_with_options(&text, options()).map_err(explain)? } else { Tags::default() };
+    tags.remove_reset(&mut document);
+    Ok((document, tags))
 }
 
 fn interpolate(value: &mut Value, path: &str, variables: &Variables) -> anyhow::Result<()> {
@@ -125,8 +194,8 @@ fn members<'d>(document: &'d mut Value, key: &str) -> impl Iterator<Item = (&'d 
 }
 
 /// Reads one file without following its references.
-fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<Value> {
-    let mut document = parse(file)?;
+fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<(Value, Tags)> {
+    let (mut document, tags) = parse(file)?;
     let mut prepare = || {
         interpolate(&mut document, "", variables)?;
         for (name, service) in members(&mut document, "services") {
@@ -139,7 +208,7 @@ fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<Value>
         anyhow::Ok(())
     };
     prepare().with_context(|| file.display().to_string())?;
-    Ok(document)
+    Ok((document, tags))
 }
 
 fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) -> anyhow::Result<Value> {
@@ -147,7 +216,7 @@ fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) 
     let mut merged = json!({});
     for file in files {
         let written = read(file, dir, variables)?;
-        let mut document = written.clone();
+        let mut document = written.0.clone();
         for (name, service) in members(&mut document, "services") {
             *service = extended(&written, name, dir, variables, 0)?;
         }
@@ -156,6 +225,7 @@ fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) 
             long_form(&mut include, "path").context("include")?;
             merge("", &mut merged, included(Fields::new("include".into(), include)?, dir, variables, depth)?);
         }
+        written.1.remove_replaced(&mut merged, &[]);
         merge("", &mut merged, document.rest.into());
     }
     Ok(merged)
@@ -172,9 +242,15 @@ fn included(mut include: Fields, dir: &Path, outer: &Variables, depth: usize) ->
 }
 
 /// A service of `document`, merged into those that it extends.
-fn extended(document: &Value, name: &str, dir: &Path, variables: &Variables, depth: usize) -> anyhow::Result<Value> {
+fn extended(
+    document: &(Value, Tags),
+    name: &str,
+    dir: &Path,
+    variables: &Variables,
+    depth: usize,
+) -> anyhow::Result<Value> {
     ensure!(depth < DEPTH_MAX, "services.{name}.extends forms a cycle");
-    let Some(mut service): Option<Map> = document["services"][name].as_object().cloned() else {
+    let Some(mut service): Option<Map> = document.0["services"][name].as_object().cloned() else {
         bail!("`extends` names the service {name}, which its file does not define")
     };
     let Some(mut extends) = service.shift_remove("extends") else { return Ok(service.into()) };
@@ -189,6 +265,7 @@ fn extended(document: &Value, name: &str, dir: &Path, variables: &Variables, dep
             extended(&read(&file, dir, variables)?, &parent, dir, variables, depth + 1)?
         }
     };
+    document.1.remove_replaced(&mut base, &["services", name]);
     merge("", &mut base, service.into());
     Ok(base)
 }

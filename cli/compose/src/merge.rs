@@ -29,6 +29,7 @@ pub fn normalize(service: &mut Map, dir: &Path) -> anyhow::Result<()> {
     for (key, value) in service.iter_mut().filter(|(_, value)| !value.is_null()) {
         let result = match key.as_str() {
             "environment" | "labels" | "annotations" | "sysctls" | "depends_on" | "networks" => to_mapping(value),
+            "deploy" => value.get_mut("labels").map_or(Ok(()), to_mapping),
             "build" => build(value, dir),
             "volumes" => each(value, |item| volume(item, dir)),
             "secrets" | "configs" => each(value, |item| long_form(item, "source")),

@@ -5,8 +5,14 @@ use skiff_json::{Value, json};
 
 pub const PROJECT_LABEL: &str = "compose.skiff.dev/project";
 pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";
-/// On a pod template: changes with the files and the built image that the pod uses.
+/// On a pod template: changes with the files that the pod uses.
 pub const HASH_ANNOTATION: &str = "compose.skiff.dev/hash";
+/// On a workload: its dependencies and their conditions, as JSON.
+pub const DEPENDS_ON_ANNOTATION: &str = "compose.skiff.dev/depends-on";
+/// On the objects of `run`.
+pub const ONE_OFF_LABEL: &str = "compose.skiff.dev/one-off";
+/// On a Service: the `ADDRESS:PORT/PROTOCOL` entries that `up` publishes on the nodes' loopback.
+pub const LOOPBACK_ANNOTATION: &str = "compose.skiff.dev/loopback";
 
 const LABEL_MAX: usize = 63;
 
@@ -34,4 +40,9 @@ pub fn for_path(service: &str, path: &str) -> String {
 /// The labels that select a service's pods.
 pub fn selector(project: &str, service: &str) -> Value {
     json!({PROJECT_LABEL: project, SERVICE_LABEL: service})
+}
+
+/// The image of a service that has `build` but no `image`.
+pub fn built_image(namespace: &str, service: &str) -> String {
+    format!("skiff.local/{namespace}/{}:latest", dns_label(service))
 }

@@ -4,8 +4,9 @@ use crate::fields::{Fields, scalar};
 use crate::names::{dns_label, selector};
 use crate::output::{Context, Draft, push};
 use crate::unsupported;
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
+use skiff_types::compose::{DOCKER_NETWORK, NETWORKS};
 use skiff_types::keys::PUBLISH_UNREADY;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -42,11 +43,12 @@ pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) 
             Some(_) => {}
             None => {
                 let Some((_, draft)) = drafts.iter_mut().find(|(own, _)| *own == service) else { continue };
-                let own = &draft.service.name;
+                let networks = shared_networks(context, draft)?;
+                let own = draft.host.as_ref().unwrap_or(&draft.service.name);
                 // Without a cluster IP, every port is reachable, declared or not.
                 let spec = json!({"clusterIP": "None", "selector": selector(&context.project.name, own)});
                 let mut object = context.object("Service", &label, Some(own), json!({"spec": spec}));
-                object["metadata"]["annotations"] = json!({PUBLISH_UNREADY: "true"});
+                object["metadata"]["annotations"] = json!({PUBLISH_UNREADY: "true", NETWORKS: networks.join(",")});
                 draft.service.objects.push(object);
                 owners.insert(label, service);
             }
@@ -55,12 +57,54 @@ pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) 
     Ok(())
 }
 
+/// The names of the service's networks that other projects can join.
+fn shared_networks(context: &Context<'_>, draft: &Draft) -> anyhow::Result<Vec<String>> {
+    let mut keys: Vec<_> = draft.fields.clone().entries("networks")?.keys().cloned().collect();
+    if keys.is_empty() && !draft.fields.rest.contains_key("network_mode") {
+        keys.push("default".into());
+    }
+
+    let mut names = Vec::new();
+    for key in keys {
+        let mut network = context.definitions["networks"].get(&key).cloned().unwrap_or_default();
+        names.extend(shared_name(&mut network, &key)?);
+    }
+    Ok(names)
+}
+
+/// Projects share a network by giving it the same name.
+fn shared_name(network: &mut Fields, key: &str) -> anyhow::Result<Option<String>> {
+    let external = network.take("external").filter(|external| *external != false && *external != "false");
+    let own_name = network.text("name")?.or_else(|| scalar(external.as_ref()?.get("name")?));
+    Ok(own_name.as_deref().or(external.map(|_| key)).map(dns_label))
+}
+
+/// Adds the rules for published ports and Ingresses to the pod's NetworkPolicy.
+pub fn open_ports(draft: &mut Draft) {
+    if let Some(policy) = draft.service.objects.iter_mut().find(|object| object["kind"] == "NetworkPolicy") {
+        draft.admitted.drain(..).for_each(|rule| push(&mut policy["spec"]["ingress"], rule));
+    }
+}
+
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    if let Some(host) = &draft.host {
+        for key in ["ports", "networks", "hostname", "extra_hosts", "dns_search", "dns_opt"] {
+            ensure!(
+                draft.fields.list(key).is_empty(),
+                "{}: move it to {host}, whose network it uses",
+                draft.fields.at(key)
+            );
+        }
+        draft.fields.take("network_mode");
+        return Ok(());
+    }
+
     resolver(context, draft)?;
     let hostname = draft.fields.text("hostname")?.map(|name| dns_label(name.split('.').next().unwrap_or_default()));
     let mut networks = draft.fields.named("networks")?;
     let is_isolated = match draft.fields.text("network_mode")?.as_deref() {
         Some("host") => {
+            draft.is_exclusive = true;
             draft.pod["hostNetwork"] = true.into();
             draft.pod["dnsPolicy"] = "ClusterFirstWithHostNet".into();
             return Ok(());
@@ -68,10 +112,11 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         Some("none") => true,
         None | Some("bridge" | "default") => false,
         Some(other) => bail!(
-            "{}: {other:?} is not supported; put both containers into one pod in the output of `skiff compose convert`",
+            "{}: {other:?} is not host, none, bridge or service:NAME; list a network under `networks`",
             draft.fields.at("network_mode")
         ),
     };
+    draft.annotate(DOCKER_NETWORK, "true");
     // Some databases name their data after the host.
     draft.pod["hostname"] = hostname.unwrap_or_else(|| draft.service.name.clone()).into();
     if networks.is_empty() && !is_isolated {
@@ -105,19 +150,20 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
 fn attach(context: &mut Context<'_>, draft: &mut Draft, name: &str) -> anyhow::Result<(Value, bool)> {
     let definition = context.definition("networks", name, &draft.fields.at("networks"));
     let mut network = if name == "default" { definition.unwrap_or_default() } else { definition? };
-    let external = network.take("external").filter(|external| *external != false && *external != "false");
-    let own_name = network.text("name")?.or_else(|| scalar(external.as_ref()?.get("name")?));
-    // Projects share a network by giving it the same name.
-    let is_shared = own_name.is_some() || external.is_some();
-    let label = format!("{NETWORK_LABEL}{}", dns_label(own_name.as_deref().unwrap_or(name)));
+    let shared = shared_name(&mut network, name)?;
+    let is_shared = shared.is_some();
+    if shared.as_ref().is_some_and(|shared| shared.ends_with("-default")) {
+        context.warn(format!(
+            "{}: another project is on this network only if its file gives it the same `name`",
+            network.path
+        ));
+    }
+    let label = format!("{NETWORK_LABEL}{}", shared.unwrap_or_else(|| dns_label(name)));
     let value = if is_shared { "" } else { &context.project.name };
     draft.metadata["labels"][&label] = value.into();
     let mut peer = json!({"podSelector": {"matchLabels": {label: value}}});
     if is_shared {
         peer["namespaceSelector"] = json!({});
-    }
-    if external.is_some() {
-        context.warn(format!("{}: services of other projects resolve as SERVICE.PROJECT", network.path));
     }
     if let Some(driver) = network.text("driver")?.filter(|driver| driver != "bridge" && driver != "overlay") {
         context.warn(format!("{}: {driver:?} is not supported, so the pod network is used", network.at("driver")));

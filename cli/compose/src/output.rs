@@ -3,10 +3,15 @@
 use crate::fields::Fields;
 use crate::load::Project;
 use crate::names::{PROJECT_LABEL, selector};
-use anyhow::ensure;
+use crate::record::Record;
+use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
+
+/// The label that selects one node.
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
@@ -16,10 +21,25 @@ pub struct Settings {
     pub profiles: Vec<String>,
     /// The node that has the paths of bind mounts.
     pub node: Option<String>,
-    /// The node that this machine is. It stands in for `node` where a copy of the files would not do.
+    /// The node that this machine is. It is the default for `node`.
     pub own_node: Option<String>,
     /// The size that each new PVC requests.
     pub volume_size: String,
+    pub record: Record,
+    /// The bind mounts at or below these paths get a new place.
+    pub rebind: Vec<PathBuf>,
+    /// Whether the selected services get new anonymous volumes.
+    pub renews_anonymous: bool,
+    /// Replicas by service label, in place of the file's.
+    pub scale: BTreeMap<String, u32>,
+    /// The service that `run` has added.
+    pub one_off: Option<String>,
+    /// The namespace's PVCs by name.
+    pub claims: BTreeMap<String, Value>,
+    /// The names of the project's ConfigMaps and Secrets in the cluster.
+    pub copies: Vec<String>,
+    /// The addresses of the nodes, including those from which they connect to pods.
+    pub node_addresses: BTreeMap<IpAddr, String>,
 }
 
 #[derive(Debug, Default)]
@@ -33,6 +53,13 @@ pub struct Conversion {
     pub warnings: Vec<String>,
     /// What the manifests need but do not have. They can be printed, but would not run correctly.
     pub missing: Vec<String>,
+    pub images: Vec<Image>,
+    /// The record of the settings, with the new choices.
+    pub record: Record,
+    /// The sources of bind mounts and devices.
+    pub bind_sources: Vec<PathBuf>,
+    /// The PVCs of volumes with a `name`, which Docker would share between projects.
+    pub global_claims: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -42,10 +69,22 @@ pub struct Service {
     /// The workload is last.
     pub objects: Vec<Value>,
     pub depends_on: Vec<(String, Condition)>,
+    /// The services that run in its pod, because they use its network.
+    pub guests: Vec<String>,
+    /// The mount points and PVCs for its image's `VOLUME`s.
+    pub image_volumes: Vec<(String, String)>,
+}
+
+/// The image of one service.
+#[derive(Debug)]
+pub struct Image {
+    pub service: String,
+    pub name: String,
+    pub pull_policy: String,
     pub build: Option<Build>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum Condition {
     Started,
     Healthy,
@@ -75,10 +114,74 @@ pub struct Draft {
     /// The keys that are left.
     pub fields: Fields,
     pub service: Service,
-    /// The pod's metadata, its spec, and its only container.
+    /// The pod's metadata, its spec, and its own container.
     pub metadata: Value,
     pub pod: Value,
     pub container: Value,
+    /// The service in whose pod it runs.
+    pub host: Option<String>,
+    /// The containers of the services that run in its pod.
+    pub guests: Vec<Value>,
+    /// The host must be healthy before its guests start.
+    pub starts_first: bool,
+    /// It runs on every node.
+    pub is_global: bool,
+    /// An old and a new pod must not run at once, because of their data, devices or host ports.
+    pub is_exclusive: bool,
+    pub replicas: u32,
+    /// Ingress rules for its pod's NetworkPolicy.
+    pub admitted: Vec<Value>,
+}
+
+impl Draft {
+    /// Appends to a comma-separated annotation of the pod.
+    pub fn annotate(&mut self, key: &str, item: &str) {
+        let list = &mut self.metadata["annotations"][key];
+        *list = list.as_str().map_or(item.to_owned(), |others| format!("{others},{item}")).into();
+    }
+
+    pub fn annotate_container(&mut self, key: &str, value: &str) {
+        self.annotate(key, &format!("{}={value}", self.service.name));
+    }
+
+    pub fn mount(&mut self, name: &str, mut volume: Value, mut mount: Value) {
+        volume["name"] = name.into();
+        mount["name"] = name.into();
+        push(&mut self.pod["volumes"], volume);
+        push(&mut self.container["volumeMounts"], mount);
+    }
+
+    /// Restricts the pod to the nodes with a label.
+    pub fn select_nodes(&mut self, label: &str, value: &str) -> anyhow::Result<()> {
+        let selected = &mut self.pod["nodeSelector"][label];
+        if let Some(other) = selected.as_str().filter(|other| *other != value) {
+            bail!(
+                "{} would have to run on both {other} and {value}, for its folders, volumes, ports or placement; pass \
+                 --node to say where a new folder is, and --rebind PATH for one that you have moved",
+                self.fields.path
+            );
+        }
+        *selected = value.into();
+        Ok(())
+    }
+
+    /// Opens a port of the pod to everyone, or only to the nodes.
+    pub fn admit(&mut self, context: &Context<'_>, port: Value, is_for_nodes: bool) {
+        let mut rule = json!({"ports": [port]});
+        for ip in context.settings.node_addresses.keys().filter(|_| is_for_nodes) {
+            push(
+                &mut rule["from"],
+                json!({"ipBlock": {"cidr": format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 })}}),
+            );
+        }
+
+        match self.admitted.iter_mut().find(|other| other["from"] == rule["from"]) {
+            // A rule without sources admits everyone.
+            _ if is_for_nodes && rule["from"].is_null() => {}
+            Some(other) => push(&mut other["ports"], port),
+            None => self.admitted.push(rule),
+        }
+    }
 }
 
 /// Appends to a list, which is created if necessary.
@@ -90,7 +193,12 @@ pub fn push(list: &mut Value, item: Value) {
     }
 }
 
-impl Context<'_> {
+impl<'p> Context<'p> {
+    /// The configuration of a service's image, or null if it is unknown.
+    pub fn image_of(&self, draft: &Draft) -> &'p Value {
+        self.settings.record.images.get(draft.container["image"].as_str().unwrap_or_default()).unwrap_or(&Value::Null)
+    }
+
     pub fn warn(&mut self, message: String) {
         if !self.result.warnings.contains(&message) {
             self.result.warnings.push(message);
@@ -108,7 +216,7 @@ impl Context<'_> {
         let version = match kind {
             "Deployment" | "DaemonSet" => "apps/v1",
             "Job" => "batch/v1",
-            "NetworkPolicy" => "networking.k8s.io/v1",
+            "NetworkPolicy" | "Ingress" => "networking.k8s.io/v1",
             _ => "v1",
         };
         let project = &self.project.name;

@@ -1,8 +1,8 @@
 //! Converts published ports to Services.
 
 use crate::fields::{Fields, scalar};
-use crate::names::{dns_label, selector};
-use crate::output::{Context, Draft, push};
+use crate::names::{LOOPBACK_ANNOTATION, dns_label, selector};
+use crate::output::{Context, Draft, HOSTNAME, push};
 use crate::unsupported;
 use anyhow::{Context as _, ensure};
 use skiff_json::{Value, json};
@@ -12,6 +12,8 @@ use std::ops::RangeInclusive;
 
 /// A larger Service gets no node ports, because the cluster has few.
 const NODE_PORTS_MAX: usize = 20;
+/// Each port on the loopback costs every packet of a node two rules.
+const LOOPBACK_PORTS_MAX: usize = 128;
 
 /// Where a port is published. Each gets its own Service.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -25,9 +27,10 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     // All ports are open to the service's networks anyway.
     draft.fields.texts("expose")?;
     let (path, name) = (draft.fields.at("ports"), draft.service.name.clone());
-    let (mut places, mut targets) = (BTreeMap::<Place, Value>::new(), Value::Null);
+    let mut places = BTreeMap::<Place, Value>::new();
     // A pod in the host's network has its ports there already.
-    for entry in draft.fields.list("ports").into_iter().filter(|_| draft.pod.get("hostNetwork").is_none()) {
+    let has_own_network = draft.pod.get("hostNetwork").is_none();
+    for entry in draft.fields.list("ports").into_iter().filter(|_| has_own_network) {
         let mut port = Fields::new(path.clone(), scalar(&entry).map_or(entry, |text| long_form(&text)))?;
         let target =
             port.parsed("target", "a port or a range", range)?.with_context(|| format!("{path}: a port is empty"))?;
@@ -41,15 +44,6 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         port.rest.retain(|key, _| !matches!(key.as_str(), "mode" | "name" | "app_protocol"));
         unsupported::report(context, port)?;
         let place = match (address.filter(|address| !address.is_unspecified()), &published) {
-            (Some(address), _) if address.is_loopback() => {
-                let (namespace, port) = (&context.settings.namespace, target.start());
-                let command = format!(
-                    "skiff port-forward -n {namespace} deployment/{name} {}:{port}",
-                    published.as_ref().map_or(port, |p| p.start())
-                );
-                context.warn(format!("{path}: a port on {address} is not published; reach it with `{command}`"));
-                continue;
-            }
             (Some(address), _) => Place::Address(address),
             (None, Some(_)) => Place::AllNodes,
             (None, None) => Place::AnyPort,
@@ -60,17 +54,24 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         if target.len() > 1 {
             allowed["endPort"] = (*target.end()).into();
         }
-        push(&mut targets, allowed);
+        draft.admit(context, allowed, address.is_some_and(|address| address.is_loopback()));
+
+        // A Service cannot have the address of a node.
+        if let Some(node) = address.and_then(|address| context.settings.node_addresses.get(&address)) {
+            draft.select_nodes(HOSTNAME, node)?;
+            draft.is_exclusive = true;
+            for (port, target) in published.zip(target) {
+                let entry = json!({"containerPort": target, "hostIP": address, "hostPort": port, "protocol": protocol});
+                push(&mut draft.container["ports"], entry);
+            }
+            continue;
+        }
+
         let ports = places.entry(place).or_default();
         for (port, target) in published.zip(target) {
             let name = format!("{}-{port}", protocol.to_lowercase());
             push(ports, json!({"name": name, "protocol": protocol, "port": port, "targetPort": target}));
         }
-    }
-    if let Some(policy) = draft.service.objects.iter_mut().find(|object| object["kind"] == "NetworkPolicy")
-        && !targets.is_null()
-    {
-        push(&mut policy["spec"]["ingress"], json!({"ports": targets}));
     }
     draft.service.objects.extend(places.into_iter().map(|(place, ports)| service(context, &name, &place, ports)));
     Ok(())
@@ -83,11 +84,24 @@ fn service(context: &Context<'_>, name: &str, place: &Place, ports: Value) -> Va
         }
         Place::AllNodes => ("ports".into(), json!({"type": "LoadBalancer"})),
         Place::AnyPort => ("node-ports".into(), json!({"type": "NodePort"})),
+        Place::Address(address) if address.is_loopback() => (address.to_string(), json!({})),
         Place::Address(address) => (address.to_string(), json!({"externalIPs": [address]})),
     };
     spec["selector"] = selector(&context.project.name, name);
-    spec["ports"] = ports;
-    context.object("Service", &dns_label(&format!("{name}-{suffix}")), Some(name), json!({"spec": spec}))
+    spec["ports"] = ports.clone();
+    let mut service =
+        context.object("Service", &dns_label(&format!("{name}-{suffix}")), Some(name), json!({"spec": spec}));
+
+    let loopback = match place {
+        Place::AllNodes => "127.0.0.1".to_owned(),
+        Place::Address(IpAddr::V4(address)) if address.is_loopback() => address.to_string(),
+        Place::Address(IpAddr::V6(address)) if address.is_loopback() => format!("[{address}]"),
+        _ => return service,
+    };
+    let entry = |port: &Value| format!("{loopback}:{}/{}", port["port"], port["protocol"].as_str().unwrap_or_default());
+    let entries: Vec<_> = ports.as_array().into_iter().flatten().take(LOOPBACK_PORTS_MAX).map(entry).collect();
+    service["metadata"]["annotations"][LOOPBACK_ANNOTATION] = entries.join(",").into();
+    service
 }
 
 /// Splits `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`.

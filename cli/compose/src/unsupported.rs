@@ -5,10 +5,8 @@ use crate::output::Context;
 use anyhow::bail;
 
 /// Keys without which the service would lose data or protection, and what to do instead.
-const ERRORS: [(&str, &str); 9] = [
+const ERRORS: [(&str, &str); 7] = [
     ("volumes_from", "list the volumes under `volumes`"),
-    ("post_start", "run the commands in the entrypoint"),
-    ("pre_stop", "handle the stop signal in the entrypoint"),
     ("runtime", "remove it to use Skiff's runtime"),
     ("userns_mode", "remove it, or convert the file and set hostUsers: false"),
     ("template_driver", "render the file first"),

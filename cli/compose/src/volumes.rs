@@ -1,19 +1,24 @@
-//! Converts volumes to PVCs, and decides what a bind mount becomes.
+//! Converts a service's volumes, bind mounts and tmpfs mounts, and those that its image declares.
 
+use crate::binds::{Request, is_system_path};
 use crate::fields::{Fields, scalar};
+use crate::merge::absolute;
 use crate::names::{PROJECT_LABEL, dns_label, for_path};
-use crate::output::{Context, Draft, push};
-use crate::{files, unsupported};
+use crate::output::{Context, Draft, HOSTNAME};
+use crate::record::Place;
+use crate::{claims, files, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 use skiff_types::keys::COPY_UP;
+use skiff_types::meta;
 use std::path::Path;
 
 /// On the pods that must run on one node, because they share volumes.
 const GROUP_LABEL: &str = "compose.skiff.dev/volumes";
-/// Paths that every node has, and that hold no data of the service.
-const SYSTEM_PATHS: &str = "/dev /proc /sys /run /var/run /lib/modules /usr /etc/localtime /etc/timezone /etc/machine-id \
-    /etc/os-release /etc/passwd /etc/group /etc/ssl/certs";
+/// The folder of each node for the named volumes of global services.
+const NODE_VOLUMES: &str = "/var/lib/skiff-compose";
+/// Files that are often mounted without `:ro`, which would keep the pod from moving when its node is lost.
+const CLOCK_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     for entry in draft.fields.mappings("volumes")? {
@@ -26,10 +31,10 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         if options.split(',').any(|option| !matches!(option, "" | "rw" | "exec") && !option.starts_with("size=")) {
             context.warn(format!("{}: of the options {options:?}, only size has an effect", draft.fields.at("tmpfs")));
         }
-        add(draft, &for_path("", target), memory(size), json!({"mountPath": target}));
+        draft.mount(&for_path(&draft.service.name, target), memory(size), json!({"mountPath": target}));
     }
     if let Some(size) = draft.fields.bytes("shm_size")? {
-        add(draft, "dev-shm", memory(Some(size)), json!({"mountPath": "/dev/shm"}));
+        draft.mount(&for_path(&draft.service.name, "/dev/shm"), memory(Some(size)), json!({"mountPath": "/dev/shm"}));
     }
     Ok(())
 }
@@ -38,14 +43,79 @@ fn memory(size: Option<String>) -> Value {
     json!({"emptyDir": size.map_or(json!({"medium": "Memory"}), |size| json!({"medium": "Memory", "sizeLimit": size}))})
 }
 
-fn add(draft: &mut Draft, name: &str, source: Value, mount: Value) {
-    let named = |rest: Value| {
-        Value::from_iter(
-            [("name".to_owned(), name.into())].into_iter().chain(rest.as_object().cloned().unwrap_or_default()),
-        )
+/// Gives each `VOLUME` of the image that has no mount an anonymous volume.
+pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    for (path, _) in context.image_of(draft)["Volumes"].as_object().into_iter().flatten() {
+        let target = clean(path);
+        let mounts = meta::list_at(&draft.container, &["volumeMounts"]);
+        if mounts.iter().any(|mount| clean(meta::str_at(mount, &["mountPath"])) == target) {
+            continue;
+        }
+
+        let Some(source) = anonymous(context, draft, &target)? else { continue };
+        if let Some(claim) = claim_of(&source) {
+            draft.service.image_volumes.push((target.clone(), claim.to_owned()));
+        }
+        add(draft, source, json!({"mountPath": target}), true);
+    }
+    Ok(())
+}
+
+fn clean(target: &str) -> String {
+    absolute(Path::new("/"), target).display().to_string()
+}
+
+fn claim_of(volume: &Value) -> Option<&str> {
+    volume["persistentVolumeClaim"]["claimName"].as_str()
+}
+
+/// Mounts a volume. All mounts of a PVC share one volume of the pod.
+fn add(draft: &mut Draft, source: Value, mount: Value, is_copied_up: bool) {
+    let claim = claim_of(&source).map(str::to_owned);
+    let is_shared = source.get("hostPath").or(source.get("nfs")).is_some();
+    draft.is_exclusive |= claim.is_some() || (is_shared && mount["readOnly"] != true);
+
+    let name = claim.unwrap_or_else(|| for_path(&draft.service.name, meta::str_at(&mount, &["mountPath"])));
+    if is_copied_up && source.get("persistentVolumeClaim").or(source.get("ephemeral")).is_some() {
+        draft.annotate(COPY_UP, &name);
+    }
+    draft.mount(&name, source, mount);
+}
+
+/// The volume of a mount point without a source. A container of `run` needs none, because it never restarts.
+fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::Result<Option<Value>> {
+    let settings = context.settings;
+    let service = &draft.service.name;
+    if settings.one_off.as_ref() == Some(service) {
+        return Ok(None);
+    }
+
+    let is_selected = settings.services.is_empty() || settings.services.iter().any(|name| dns_label(name) == *service);
+    let base = for_path(service, target);
+    let recorded = context.result.record.anonymous.entry(service.clone()).or_default().remove(&clean(target));
+    let earlier = recorded.or_else(|| claims::predates_records(context, &base).then(|| base.clone()));
+    let earlier =
+        earlier.filter(|name| settings.claims.contains_key(name) && !(settings.renews_anonymous && is_selected));
+
+    let has_many_pods = draft.replicas > 1 || draft.is_global;
+    let name = match earlier {
+        Some(name) if has_many_pods && !claims::predates_records(context, &name) => bail!(
+            "the replicas of {service} would all write to the PVC {name} at {target}; to give each an empty volume and \
+             keep that PVC unused, run the command for {service} alone with --renew-anon-volumes"
+        ),
+        Some(name) => name,
+        None if has_many_pods => {
+            context.warn(format!(
+                "each pod of {service} has its own {target}, which ends with the pod; a named volume would last"
+            ));
+            let spec =
+                json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": settings.volume_size}}});
+            return Ok(Some(json!({"ephemeral": {"volumeClaimTemplate": {"spec": spec}}})));
+        }
+        None => claims::unused_name(context, &base),
     };
-    push(&mut draft.pod["volumes"], named(source));
-    push(&mut draft.container["volumeMounts"], named(mount));
+    context.result.record.anonymous.entry(service.clone()).or_default().insert(clean(target), name.clone());
+    Ok(Some(claims::add(context, &name, "anonymous")))
 }
 
 fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> anyhow::Result<()> {
@@ -66,32 +136,32 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> any
         _ => {}
     }
     let is_copied_up = !volume.is_set("nocopy")?;
-    let mut name = for_path(&draft.service.name, &target);
-    let source = match (entry.text("type")?.as_deref().unwrap_or("volume"), entry.text("source")?) {
+    let kind = entry.text("type")?.unwrap_or_else(|| "volume".into());
+    let source = match (kind.as_str(), entry.text("source")?) {
         ("tmpfs", _) => Some(memory(tmpfs.bytes("size")?)),
         ("bind", Some(source)) => {
-            let bind = Bind { path: &entry.path.clone(), source: Path::new(&source), target: &target, is_read_only };
-            bind.convert(context, draft, entry.is_set("relative")?)?
-        }
-        ("volume", source) => {
-            let source = match source {
-                Some(source) => {
-                    name = dns_label(&source);
-                    named(context, draft, context.definition("volumes", &source, &entry.path)?, &source)?
-                }
-                None => claim(context, &name),
+            let request = Request {
+                source: Path::new(&source),
+                is_relative: entry.is_set("relative")?,
+                needs_node: false,
+                is_copied: context.settings.copies.contains(&for_path(&draft.service.name, &target)),
             };
-            if is_copied_up && source.get("persistentVolumeClaim").is_some() {
-                let list = &mut draft.metadata["annotations"][COPY_UP];
-                *list = list.as_str().map_or(name.clone(), |others| format!("{others},{name}")).into();
+            let is_local = context.settings.node.is_none() && request.recorded(context).is_none();
+            if options.flag("create_host_path")? == Some(false) && is_local && !request.source.exists() {
+                context.result.missing.push(format!("{}: {source} does not exist", entry.path));
             }
-            Some(source)
+            bind(context, draft, &entry.path, request, &mut mount)?
         }
+        ("volume", Some(key)) => {
+            named(context, draft, context.definition("volumes", &key, &entry.path)?, &key, &mut mount)?
+        }
+        ("volume", None) => anonymous(context, draft, &target)?,
         (other, _) => bail!("{}: use the type volume, tmpfs, or bind with a source, instead of {other:?}", entry.path),
     };
     if let Some(source) = source {
-        add(draft, &name, source, mount);
+        add(draft, source, mount, is_copied_up && kind == "volume");
     }
+
     // These concern SELinux, macOS, and defaults that already apply.
     for (fields, key) in [(&mut entry, "consistency"), (&mut tmpfs, "mode")] {
         fields.take(key);
@@ -100,14 +170,13 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> any
     [volume, tmpfs, options, entry].into_iter().try_for_each(|rest| unsupported::report(context, rest))
 }
 
-fn claim(context: &mut Context<'_>, name: &str) -> Value {
-    let spec =
-        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": context.settings.volume_size}}});
-    context.share(context.object("PersistentVolumeClaim", name, None, json!({"spec": spec})));
-    json!({"persistentVolumeClaim": {"claimName": name}})
-}
-
-fn named(context: &mut Context<'_>, draft: &mut Draft, mut volume: Fields, key: &str) -> anyhow::Result<Value> {
+fn named(
+    context: &mut Context<'_>,
+    draft: &mut Draft,
+    mut volume: Fields,
+    key: &str,
+    mount: &mut Value,
+) -> anyhow::Result<Option<Value>> {
     let external = volume.take("external").filter(|external| *external != false && *external != "false");
     let own_name = volume.text("name")?.or_else(|| scalar(external.as_ref()?.get("name")?));
     let name = dns_label(own_name.as_deref().unwrap_or(key));
@@ -124,17 +193,39 @@ fn named(context: &mut Context<'_>, draft: &mut Draft, mut volume: Fields, key: 
     let flag = |prefix| flags.split(',').find_map(|flag: &str| flag.strip_prefix(prefix));
     let source = match (kind.as_deref(), device, flag("addr=")) {
         _ if external.is_some() => {
-            context.warn(format!("{} is external, so create the PVC {name} in the project's namespace", volume.path));
+            if !context.settings.claims.contains_key(&name) {
+                context
+                    .result
+                    .missing
+                    .push(format!("{} is external, so create the PVC {name} in the project's namespace", volume.path));
+            }
             json!({"persistentVolumeClaim": {"claimName": name}})
         }
-        (None, None, _) if options.rest.is_empty() => claim(context, &name),
+        (None, None, _) if draft.is_global && !context.settings.claims.contains_key(&name) => {
+            let path = format!("{NODE_VOLUMES}/{}/{name}", context.settings.namespace);
+            context
+                .warn(format!("{} runs on every node, so its volume {key} is each node's {path}", draft.fields.path));
+            json!({"hostPath": {"path": path}})
+        }
+        (None, None, _) if options.rest.is_empty() => {
+            context.result.global_claims.extend(own_name.map(|_| name.clone()));
+            // As in Docker, an image's `VOLUME` keeps this volume if the mount is later removed from the file.
+            if context.settings.one_off.is_none() && mount.get("subPath").is_none() {
+                let mounts = context.result.record.anonymous.entry(draft.service.name.clone()).or_default();
+                mounts.entry(clean(meta::str_at(mount, &["mountPath"]))).or_insert_with(|| name.clone());
+            }
+            claims::add(context, &name, "named")
+        }
         (Some("tmpfs"), ..) => memory(Fields::new(options.path, json!({"size": flag("size=")}))?.bytes("size")?),
         (Some("nfs" | "nfs4"), Some(device), Some(server)) => {
             let path = device.rsplit(':').next();
             json!({"nfs": {"server": server, "path": path, "readOnly": flag("ro") == Some("")}})
         }
         (_, Some(device), _) if flag("bind").is_some() => {
-            host_path(context, draft, &volume.path, &crate::merge::absolute(&context.project.dir, &device))
+            let source = absolute(&context.project.dir, &device);
+            let request = Request { source: &source, is_relative: false, needs_node: true, is_copied: false };
+            unsupported::report(context, volume)?;
+            return bind(context, draft, &options.path, request, mount);
         }
         _ => bail!(
             "{} supports nfs, tmpfs and bind; otherwise create a PVC, and mark the volume as external",
@@ -142,88 +233,84 @@ fn named(context: &mut Context<'_>, draft: &mut Draft, mut volume: Fields, key: 
         ),
     };
     unsupported::report(context, volume)?;
-    Ok(source)
+    Ok(Some(source))
 }
 
-/// A path of one node, to which the pod is tied.
-fn host_path(context: &mut Context<'_>, draft: &mut Draft, key: &str, path: &Path) -> Value {
-    match context.settings.node.as_ref().or(context.settings.own_node.as_ref()) {
-        Some(node) => draft.pod["nodeSelector"]["kubernetes.io/hostname"] = node.as_str().into(),
-        None => context.result.missing.push(format!(
-            "{key}: {} is on one machine; name its node with --node, or use a named volume",
-            path.display()
-        )),
+/// Returns the volume of the bind mount at the key `path`, unless it has mounted a copy or has nothing to mount.
+fn bind(
+    context: &mut Context<'_>,
+    draft: &mut Draft,
+    path: &str,
+    request: Request<'_>,
+    mount: &mut Value,
+) -> anyhow::Result<Option<Value>> {
+    let source = request.source;
+    let shown = source.display();
+    let target = meta::str_at(mount, &["mountPath"]).to_owned();
+    if source.ends_with("docker.sock") {
+        context.warn(format!("{path}: {shown} is not mounted, because nodes have no Docker daemon"));
+        return Ok(None);
     }
-    json!({"hostPath": if path.is_file() { json!({"path": path}) } else { json!({"path": path, "type": "DirectoryOrCreate"}) }})
-}
 
-struct Bind<'b> {
-    /// The key in the file.
-    path: &'b str,
-    source: &'b Path,
-    target: &'b str,
-    is_read_only: bool,
-}
+    if CLOCK_FILES.iter().any(|file| source == Path::new(file)) {
+        mount["readOnly"] = true.into();
+    }
+    let is_read_only = mount["readOnly"] == true;
+    let is_installed = is_read_only && source.starts_with("/usr") && !source.starts_with("/usr/local");
+    if !request.is_relative && (is_system_path(source) || is_installed || draft.is_global) {
+        return Ok(Some(json!({"hostPath": {"path": source}})));
+    }
 
-impl Bind<'_> {
-    /// Returns the volume's source, unless it has mounted a copy or has nothing to mount.
-    fn convert(
-        &self,
-        context: &mut Context<'_>,
-        draft: &mut Draft,
-        is_relative: bool,
-    ) -> anyhow::Result<Option<Value>> {
-        let Bind { path, source, target, is_read_only } = *self;
-        let shown = source.display();
-        if source.ends_with("docker.sock") {
-            context.warn(format!("{path}: {shown} is not mounted, because nodes have no Docker daemon"));
-            return Ok(None);
-        }
-        if !is_relative {
-            let is_system =
-                SYSTEM_PATHS.split(' ').any(|system| source.starts_with(system)) && !source.starts_with("/usr/local");
-            let is_system = is_system || source.parent().is_none();
-            return Ok(Some(if is_system {
-                json!({"hostPath": {"path": source}})
-            } else {
-                host_path(context, draft, path, source)
-            }));
-        }
-        let is_file_name = |path: &Path| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            path.extension().is_some_and(|end| end != "d") || name.ends_with("file") || name == ".env"
-        };
-        if !source.exists() && is_file_name(source) && is_file_name(Path::new(target)) {
-            let name = files::bind(context, draft, source, target, None);
-            context.result.missing.push(format!("{path}: {shown} does not exist; the object {name} needs it"));
-            return Ok(None);
-        }
-        let found = if source.exists() { files::read(source)? } else { Some(Vec::new()) };
-        let has_node = context.settings.node.is_some();
-        match found {
-            Some(found) if found.is_empty() => {
-                // Services that mount the same folder share its PVC.
-                let below = source.strip_prefix(&context.project.dir).unwrap_or(source).to_string_lossy();
-                let name = for_path("", &below);
-                context.warn(format!("{path}: {shown} is empty or missing, so its data goes to the PVC {name}"));
-                Ok(Some(claim(context, &name)))
+    // Docker would create a folder, which no program expects here.
+    let is_missing_file =
+        request.is_relative && !source.exists() && is_file_name(source) && is_file_name(Path::new(&target));
+    if is_missing_file && request.recorded(context).is_none_or(|bind| bind.place == Place::Copy) {
+        let name = files::bind(context, draft, source, &target, None);
+        context.result.missing.push(format!("{path}: {shown} does not exist; the object {name} needs it"));
+        return Ok(None);
+    }
+
+    let request = Request { is_copied: request.is_copied || draft.is_global, ..request };
+    let Some(bind) = request.resolve(context)? else {
+        context
+            .result
+            .missing
+            .push(format!("{path}: {shown} is on one machine; name its node with --node, or use a named volume"));
+        return Ok(Some(json!({"hostPath": {"path": source}})));
+    };
+    match bind.place {
+        Place::Node(node) => {
+            if context.result.record.storage_class.is_some() {
+                context.warn(format!("{path}: {shown} ties the service to the node {node}; a named volume would not"));
             }
-            Some(found) if is_read_only || !has_node => {
-                if !is_read_only {
-                    context.warn(format!(
-                        "{shown} is mounted as a read-only copy; add :ro, or pass --node to mount the original"
-                    ));
-                }
-                files::bind(context, draft, source, target, Some(&found));
-                Ok(None)
+            draft.select_nodes(HOSTNAME, &node)?;
+            Ok(Some(json!({"hostPath": {"path": bind.source}})))
+        }
+        Place::Volume { claim, path } => {
+            if path.file_name().is_some() {
+                mount["subPath"] = json!(path);
             }
-            _ => Ok(Some(host_path(context, draft, path, source))),
+            Ok(Some(claims::add(context, &claim, "bind")))
+        }
+        Place::Copy => {
+            match if source.exists() { files::read(source)? } else { Some(Vec::new()) } {
+                Some(found) => drop(files::bind(context, draft, source, &target, Some(&found))),
+                None => context.result.missing.push(format!(
+                    "{path}: {shown} no longer fits into a copy; to mount it from a node, pass --rebind {shown}"
+                )),
+            }
+            Ok(None)
         }
     }
+}
+
+fn is_file_name(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.extension().is_some_and(|end| end != "d") || (name.ends_with("file") && name != "profile") || name == ".env"
 }
 
 /// Keeps services that share PVCs on one node. Otherwise two PVCs of one pod could be created on different nodes.
-pub fn keep_together(project: &str, drafts: &mut [Draft]) {
+pub fn keep_together(project: &str, drafts: &mut [Draft]) -> anyhow::Result<()> {
     let claims = |draft: &Draft| -> Vec<Value> {
         let volumes = draft.pod["volumes"].as_array().into_iter().flatten();
         volumes.filter_map(|volume| volume.get("persistentVolumeClaim").cloned()).collect()
@@ -238,7 +325,7 @@ pub fn keep_together(project: &str, drafts: &mut [Draft]) {
     }
     for first in 0..drafts.len() {
         let members: Vec<_> = (0..drafts.len()).filter(|at| groups[*at] == first).collect();
-        let node = members.iter().find_map(|at| drafts[*at].pod["nodeSelector"].get("kubernetes.io/hostname").cloned());
+        let node = members.iter().find_map(|at| drafts[*at].pod["nodeSelector"].get(HOSTNAME).cloned());
         let name = drafts[first].service.name.clone();
         let term = json!({"labelSelector": {"matchLabels": {PROJECT_LABEL: project, GROUP_LABEL: name}}, "topologyKey": "kubernetes.io/hostname"});
         for draft in drafts
@@ -248,7 +335,7 @@ pub fn keep_together(project: &str, drafts: &mut [Draft]) {
             .map(|(_, draft)| draft)
         {
             if let Some(node) = &node {
-                draft.pod["nodeSelector"]["kubernetes.io/hostname"] = node.clone();
+                draft.select_nodes(HOSTNAME, node.as_str().unwrap_or_default())?;
             } else if members.iter().any(|at| claims[*at].len() > 1) {
                 draft.metadata["labels"][GROUP_LABEL] = name.as_str().into();
                 draft.pod["affinity"] =
@@ -256,4 +343,5 @@ pub fn keep_together(project: &str, drafts: &mut [Draft]) {
             }
         }
     }
+    Ok(())
 }

@@ -2,53 +2,130 @@
 
 use crate::container::pairs;
 use crate::fields::Fields;
-use crate::names::{HASH_ANNOTATION, hash, selector};
+use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, dns_label, hash, selector};
 use crate::output::{Context, Draft};
 use crate::unsupported;
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 
-/// `is_job` means that another service waits for this one to complete.
-pub fn convert(context: &mut Context<'_>, draft: &mut Draft, is_job: bool) -> anyhow::Result<()> {
+/// On a pod template: changes with each `up --force-recreate`.
+const RECREATIONS: &str = "compose.skiff.dev/recreations";
+const JOB_RETRIES: u32 = 6;
+
+/// Reads the number of pods, on which the kinds of their volumes depend.
+pub fn count_pods(context: &Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    let mut deploy = draft.fields.clone().mapping("deploy")?;
+    let in_file = draft.fields.count("scale")?.or(deploy.count("replicas")?);
+    draft.replicas = context.settings.scale.get(&draft.service.name).copied().or(in_file).unwrap_or(1);
+    draft.is_global = deploy.text("mode")?.as_deref() == Some("global");
+    Ok(())
+}
+
+/// Converts `deploy` and `restart` for one container. Returns the mode, and the restart policy if the file has one.
+fn container(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(Option<String>, Option<String>)> {
     let mut deploy = draft.fields.mapping("deploy")?;
     resources(context, draft, deploy.mapping("resources")?)?;
     placement(context, draft, deploy.mapping("placement")?)?;
     annotations(context, draft)?;
-    let replicas = draft.fields.count("scale")?.or(deploy.count("replicas")?).unwrap_or(1);
+    deploy.take("replicas");
+    let mode = deploy.text("mode")?;
+
     let mut policy = deploy.mapping("restart_policy")?;
-    let restart = policy.text("condition")?.or(draft.fields.text("restart")?).unwrap_or_default();
-    let is_once = match restart.split(':').next().unwrap_or_default() {
-        "no" | "none" | "false" => true,
-        "" | "always" | "any" | "unless-stopped" | "on-failure" => false,
-        _ => bail!("{}: {restart:?} is not no, always, on-failure or unless-stopped", draft.fields.at("restart")),
+    let implied = (!policy.rest.is_empty() || draft.is_global).then(|| "any".to_owned());
+    let written = policy.text("condition")?.or(draft.fields.text("restart")?).or(implied);
+    let restart = match written.as_deref() {
+        None => None,
+        Some("no" | "none" | "false") => Some("no".to_owned()),
+        Some("always" | "any" | "unless-stopped") => Some("always".to_owned()),
+        Some("on-failure") => Some(format!("on-failure:{}", policy.count("max_attempts")?.unwrap_or(0))),
+        Some(text) if retries(text).is_some() => Some(text.to_owned()),
+        Some(text) => bail!("{}: {text:?} is not no, always, on-failure or unless-stopped", draft.fields.at("restart")),
     };
-    if replicas > 1 && draft.pod["hostname"] == draft.service.name.as_str() {
+
+    unsupported::report(context, policy)?;
+    unsupported::report(context, deploy)?;
+    Ok((mode, restart))
+}
+
+/// The limit of an `on-failure` policy, where 0 is none.
+fn retries(policy: &str) -> Option<u32> {
+    policy.strip_prefix("on-failure:")?.parse().ok()
+}
+
+fn set_restart_policy(draft: &mut Draft, policy: Option<&str>) {
+    if policy != Some("always") {
+        draft.annotate_container(skiff_types::compose::RESTART, policy.unwrap_or("no"));
+    }
+}
+
+/// Converts a service that runs in another's pod.
+pub fn convert_guest(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    ensure!(draft.replicas == 1, "{} uses the network of another service, so it cannot be scaled", draft.fields.path);
+    let (_, restart) = container(context, draft)?;
+    set_restart_policy(draft, restart.as_deref());
+    Ok(())
+}
+
+/// Whether any service of the file, selected or not, waits for this one to complete.
+fn is_awaited(context: &Context<'_>, name: &str) -> bool {
+    let services = context.project.document["services"].as_object().into_iter().flatten();
+    let mut dependencies = services.filter_map(|(_, service)| service["depends_on"].as_object()).flatten();
+    dependencies
+        .any(|(other, until)| dns_label(other) == name && until["condition"] == "service_completed_successfully")
+}
+
+pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    let (mode, restart) = container(context, draft)?;
+    let name = draft.service.name.clone();
+    let replicas = draft.replicas;
+    if replicas > 1 && draft.pod["hostname"] == name.as_str() {
         draft.pod.as_object_mut().map(|pod| pod.shift_remove("hostname"));
     }
-    let selector = json!({"matchLabels": selector(&context.project.name, &draft.service.name)});
-    let (kind, mut spec) = match deploy.text("mode")?.as_deref() {
+
+    let is_job = is_awaited(context, &name) || (restart.as_deref() == Some("no") && draft.guests.is_empty());
+    let selector = json!({"matchLabels": selector(&context.project.name, &name)});
+    let (kind, mut spec) = match mode.as_deref() {
         Some("global") => ("DaemonSet", json!({"selector": selector})),
-        mode if is_job || is_once || mode == Some("replicated-job") => {
-            let retries = if restart.starts_with("on-failure") { 6 } else { 0 };
+        mode if is_job || mode == Some("replicated-job") => {
+            let limit =
+                restart.as_deref().and_then(retries).map_or(0, |limit| if limit == 0 { JOB_RETRIES } else { limit });
             draft.pod["restartPolicy"] = "Never".into();
-            ("Job", json!({"parallelism": replicas, "completions": replicas, "backoffLimit": retries}))
+            ("Job", json!({"parallelism": replicas, "completions": replicas, "backoffLimit": limit}))
         }
-        None | Some("replicated") => ("Deployment", json!({"replicas": replicas, "selector": selector})),
-        Some(other) => bail!("{}: {other:?} is not replicated, global or replicated-job", deploy.at("mode")),
+        None | Some("replicated") => {
+            let strategy = if draft.is_exclusive { "Recreate" } else { "RollingUpdate" };
+            ("Deployment", json!({"replicas": replicas, "selector": selector, "strategy": {"type": strategy}}))
+        }
+        Some(other) => {
+            bail!("{}: {other:?} is not replicated, global or replicated-job", draft.fields.at("deploy.mode"))
+        }
     };
-    // An old and a new pod must not use the same data or host ports at once.
-    let is_data =
-        |volume: &Value| ["persistentVolumeClaim", "hostPath", "nfs"].iter().any(|key| volume.get(key).is_some());
-    let has_data = draft.pod.get("volumes").and_then(Value::as_array).is_some_and(|all| all.iter().any(is_data));
-    if kind == "Deployment" && (has_data || draft.pod.get("hostNetwork").is_some()) {
-        spec["strategy"] = json!({"type": "Recreate"});
+    if kind != "Job" {
+        set_restart_policy(draft, restart.as_deref());
     }
-    draft.pod["containers"] = json!([draft.container.take()]);
+
+    let mut own = draft.container.take();
+    if draft.starts_first && !own["readinessProbe"].is_null() {
+        // The other containers wait for the startup probe of a sidecar.
+        own["restartPolicy"] = "Always".into();
+        if own["startupProbe"].is_null() {
+            own["startupProbe"] = own["readinessProbe"].clone();
+            own["startupProbe"]["failureThreshold"] = 1_000_000.into();
+        }
+        draft.pod["initContainers"] = json!([own]);
+    } else {
+        draft.guests.insert(0, own);
+    }
+    draft.pod["containers"] = json!(draft.guests);
     spec["template"] = json!({"metadata": draft.metadata.take(), "spec": draft.pod.take()});
-    let name = &draft.service.name;
-    draft.service.objects.push(context.object(kind, name, Some(name), json!({"spec": spec})));
-    unsupported::report(context, policy)?;
-    unsupported::report(context, deploy)
+
+    let mut workload = context.object(kind, &name, Some(&name), json!({"spec": spec}));
+    if !draft.service.depends_on.is_empty() {
+        workload["metadata"]["annotations"][DEPENDS_ON_ANNOTATION] =
+            skiff_json::to_string(&draft.service.depends_on)?.into();
+    }
+    draft.service.objects.push(workload);
+    Ok(())
 }
 
 fn resources(context: &mut Context<'_>, draft: &mut Draft, mut all: Fields) -> anyhow::Result<()> {
@@ -77,7 +154,7 @@ fn placement(context: &mut Context<'_>, draft: &mut Draft, mut placement: Fields
     for constraint in placement.texts("constraints")? {
         let (key, value) = constraint.split_once("==").map_or(("", ""), |(key, value)| (key.trim(), value.trim()));
         match key.strip_prefix("node.labels.").or((key == "node.hostname").then_some("kubernetes.io/hostname")) {
-            Some(label) => draft.pod["nodeSelector"][label] = value.into(),
+            Some(label) => draft.select_nodes(label, value)?,
             None => context
                 .warn(format!("{}: {constraint:?} is not supported and has no effect", placement.at("constraints"))),
         }
@@ -88,6 +165,9 @@ fn placement(context: &mut Context<'_>, draft: &mut Draft, mut placement: Fields
 fn annotations(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     for (key, value) in pairs(context, &mut draft.fields, "annotations")? {
         draft.metadata["annotations"][key] = value.into();
+    }
+    if let Some(count) = context.result.record.recreations.get(&draft.service.name) {
+        draft.annotate_container(RECREATIONS, &count.to_string());
     }
     // Programs read their files and variables when they start, so a change needs new pods.
     let is_content = |object: &&Value| object["kind"] == "ConfigMap" || object["kind"] == "Secret";

@@ -1,10 +1,15 @@
 //! Converts Compose projects from disk, and checks the objects and messages.
 
-use skiff_compose::{Condition, Conversion, Settings, Source};
+use skiff_compose::{Condition, Conversion, Record, Settings, Source, holds_bind_mount};
 use skiff_json::{Value, json};
 
 /// Converts a folder with these files, and returns an error as its message.
 fn project(files: &[(&str, &[u8])], node: Option<&str>) -> Result<Conversion, String> {
+    with_settings(files, Settings { node: node.map(str::to_owned), ..Settings::default() })
+}
+
+/// Each call uses another folder, like another checkout of the project.
+fn with_settings(files: &[(&str, &[u8])], settings: Settings) -> Result<Conversion, String> {
     let root = skiff_test_support::temp_dir("compose");
     let dir = root.path().join("My_Shop");
     for (name, content) in files {
@@ -14,11 +19,8 @@ fn project(files: &[(&str, &[u8])], node: Option<&str>) -> Result<Conversion, St
     let source =
         Source { working_dir: dir, environment: [("SHELL_VAR".into(), "shell".into())].into(), ..Source::default() };
     let result = source.load().and_then(|project| {
-        let (namespace, node) = (project.name.clone(), node.map(str::to_owned));
-        skiff_compose::convert(
-            &project,
-            &Settings { namespace, node, volume_size: "1Gi".into(), ..Settings::default() },
-        )
+        let namespace = project.name.clone();
+        skiff_compose::convert(&project, &Settings { namespace, volume_size: "1Gi".into(), ..settings })
     });
     result.map_err(|error| format!("{error:#}"))
 }
@@ -92,7 +94,6 @@ fn keys_without_effect_are_named() {
     check("deploy: {update_config: {}}", "services.a.deploy.update_config");
     check("command: a && b", "ends at `&`");
     check("working_dir: /$NOPE", "NOPE is not set");
-    check("ports: ['127.0.0.1:8080:80']", "port-forward -n my-shop deployment/a 8080:80");
     check("container_name: a.example", "use a-example");
 }
 
@@ -109,7 +110,7 @@ fn errors_name_the_key() {
     check("volumes: ['data:/d']", "\"data\" is not defined");
     check("volumes: ['./d:/d:or']", "unknown option \"or\"");
     check("ports: ['80:http']", "services.a.ports.target: \"http\" is not a port");
-    check("ports: !reset []", "compose.yaml");
+    check("ports: !clear []", "compose.yaml");
     check("image: j", "key `image` is not allowed here at line 1");
     check("depends_on: [a]", "cycle: a -> a");
     check("extends: a", "cycle");
@@ -137,7 +138,7 @@ fn ports_and_networks_open_only_what_compose_opens() {
 }
 
 #[test]
-fn bind_mounts_depend_on_their_source() {
+fn only_read_only_bind_mounts_are_copies() {
     let check = |mount: &str, node, expect: &str, missing: usize| {
         let text = format!("services: {{a: {{image: i, volumes: ['{mount}']}}}}");
         let large = vec![0; 200 << 10];
@@ -148,14 +149,14 @@ fn bind_mounts_depend_on_their_source() {
         assert!(volume.get(expect).is_some(), "{mount}: {volume}");
         assert_eq!(conversion.missing.len(), missing, "{mount}");
     };
-    check("./conf:/c", None, "configMap", 0);
+    check("./conf:/c", None, "persistentVolumeClaim", 0);
     check("./conf:/c:ro", Some("n"), "configMap", 0);
     check("./conf:/c", Some("n"), "hostPath", 0);
-    check("./tls.key:/k", None, "secret", 0);
-    check("./new:/d", Some("n"), "persistentVolumeClaim", 0);
+    check("./tls.key:/k:ro", None, "secret", 0);
+    check("./new:/d", Some("n"), "hostPath", 0);
     check("/anonymous", None, "persistentVolumeClaim", 0);
-    check("./data:/d", None, "hostPath", 1);
-    check("/srv/data:/d", None, "hostPath", 1);
+    check("./data:/d:ro", None, "hostPath", 1);
+    check("/srv/data:/d:ro", None, "hostPath", 1);
     check("/etc/localtime:/etc/localtime:ro", None, "hostPath", 0);
     check("./absent.conf:/etc/a.conf", None, "configMap", 1);
 }
@@ -175,8 +176,8 @@ fn files_are_merged_and_read_as_people_save_them() {
         (".env", &utf16),
     ];
     let conversion = project(&files, None).unwrap();
-    let [init, web] = &conversion.services[..] else { panic!("{conversion:?}") };
-    assert!(init.build.as_ref().unwrap().context.ends_with("My_Shop/sub"));
+    let [_, web] = &conversion.services[..] else { panic!("{conversion:?}") };
+    assert!(conversion.images[0].build.as_ref().unwrap().context.ends_with("My_Shop/sub"));
     assert_eq!(object(&conversion, "Job", "init")["metadata"]["namespace"], "my-shop");
     assert_eq!(web.depends_on, [("init".to_owned(), Condition::Completed)]);
     let container = &pod(&conversion, "web")["containers"][0];
@@ -192,4 +193,115 @@ fn services_that_share_several_volumes_stay_on_one_node() {
     let conversion = project(&[("compose.yaml", text.as_bytes())], None).unwrap();
     let [a, b, both, alone] = ["a", "b", "both", "alone"].map(|name| &pod(&conversion, name)["affinity"]);
     assert!(a.is_object() && a == b && a == both && alone.is_null());
+}
+
+const WITH_FOLDER: (&str, &[u8]) = ("compose.yaml", b"services: {a: {image: i, volumes: ['./data:/data']}}");
+
+/// The settings of the deployment after `first`, from a machine that may be a node.
+fn after(first: &Conversion, own_node: Option<&str>) -> Settings {
+    let claims = first.objects().filter(|object| object["kind"] == "PersistentVolumeClaim");
+    Settings {
+        record: first.record.clone(),
+        claims: claims.map(|claim| (claim["metadata"]["name"].as_str().unwrap().into(), claim.clone())).collect(),
+        own_node: own_node.map(str::to_owned),
+        ..Settings::default()
+    }
+}
+
+#[test]
+fn a_bind_mount_keeps_its_place_until_it_is_rebound() {
+    for (first_node, second_node) in [(Some("a"), Some("b")), (Some("a"), None), (None, Some("b")), (None, None)] {
+        let first = with_settings(&[WITH_FOLDER], after(&Conversion::default(), first_node)).unwrap();
+        let second = with_settings(&[WITH_FOLDER, ("data/new", b"x")], after(&first, second_node)).unwrap();
+        assert_eq!(pod(&first, "a"), pod(&second, "a"));
+        assert!(second.record.unfilled.is_empty() && second.warnings[0].contains("stays in"), "{second:?}");
+
+        let rebound = with_settings(&[WITH_FOLDER], Settings { rebind: vec!["/".into()], ..after(&first, Some("c")) });
+        assert_eq!(pod(&rebound.unwrap(), "a")["nodeSelector"]["kubernetes.io/hostname"], "c");
+    }
+}
+
+#[test]
+fn the_claim_of_an_earlier_release_stays_mounted_and_is_not_deleted() {
+    let first = with_settings(&[WITH_FOLDER], Settings::default()).unwrap();
+    let mut settings = Settings { record: Record::default(), ..after(&first, Some("a")) };
+    let claim = settings.claims.values_mut().next().unwrap();
+    claim["metadata"]["annotations"].take();
+    assert!(holds_bind_mount(&Record::default(), claim));
+    assert!(!holds_bind_mount(&Record::default(), &json!({"metadata": {"name": "db-data"}})));
+
+    let second = with_settings(&[WITH_FOLDER, ("data/new", b"x")], settings).unwrap();
+    assert_eq!(pod(&first, "a"), pod(&second, "a"));
+    assert!(second.record.unfilled.is_empty());
+}
+
+#[test]
+fn a_reader_of_a_subfolder_sees_the_writers_volume() {
+    let text = b"services: {reader: {image: i, volumes: ['./data/out:/in:ro']}, a: {image: i, volumes: ['./data:/d']}}";
+    let conversion = project(&[("compose.yaml", text), ("data/out/x", b"x")], None).unwrap();
+    assert_eq!(pod(&conversion, "reader")["volumes"], pod(&conversion, "a")["volumes"]);
+    assert_eq!(pod(&conversion, "reader")["containers"][0]["volumeMounts"][0]["subPath"], "out");
+    assert_eq!(conversion.record.unfilled.len(), 1);
+}
+
+#[test]
+fn an_images_volume_and_health_check_apply() {
+    let image = json!({"Id": "1", "Volumes": {"/db/": {}}, "Healthcheck": {"Test": ["CMD", "ok"], "Retries": 9}});
+    let record =
+        Record { images: [("i".into(), image)].into(), storage_class: Some("fast".into()), ..Record::default() };
+    let files: [(_, &[u8]); 1] = [("compose.yaml", b"services: {a: {image: i, healthcheck: {interval: 5s}}}")];
+    let first = with_settings(&files, Settings { record, ..Settings::default() }).unwrap();
+    let probe = json!({"exec": {"command": ["ok"]}, "periodSeconds": 5, "timeoutSeconds": 30, "failureThreshold": 9});
+    assert_eq!(pod(&first, "a")["containers"][0]["readinessProbe"], probe);
+    let (_, claim) = &first.services[0].image_volumes[0];
+    assert_eq!(object(&first, "PersistentVolumeClaim", claim)["spec"]["storageClassName"], "fast");
+
+    assert_eq!(pod(&with_settings(&files, after(&first, None)).unwrap(), "a"), pod(&first, "a"));
+    let scaled = with_settings(&files, Settings { scale: [("a".into(), 2)].into(), ..after(&first, None) });
+    assert!(scaled.unwrap_err().contains("would all write"));
+}
+
+#[test]
+fn tags_discard_earlier_values() {
+    let base = b"services: {a: {image: i, ports: ['1:1'], cap_add: [X], environment: [A=1, B=2], user: '5', working_dir: /w}, b: {image: i}}";
+    let over =
+        b"x-a: &a {cap_add: !override [Y]}\nservices:\n  b: !reset null\n  a:\n    <<: *a\n    ports: !reset []\n    \
+        user: !reset\n    working_dir: !override /x\n    environment: {A: !reset null}\n";
+    let conversion = project(&[("compose.yaml", base), ("compose.override.yaml", over)], None).unwrap();
+    let container = &pod(&conversion, "a")["containers"][0];
+    assert_eq!(container["env"], json!([{"name": "B", "value": "2"}]));
+    assert_eq!(container["securityContext"], json!({"capabilities": {"add": ["Y"]}}));
+    assert_eq!(container["workingDir"], "/x");
+    assert!(conversion.objects().all(|object| object["spec"]["type"].is_null()));
+    assert_eq!(conversion.defined, ["a"]);
+}
+
+#[test]
+fn traefik_middlewares_that_restrict_access_fail_closed() {
+    let convert = |labels: &[&str]| {
+        let labels = ["routers.r.rule=Host(`a.example`) && (PathPrefix(`/x`) || Path(`/y`))"].iter().chain(labels);
+        let labels: Vec<_> = labels.map(|label| format!("traefik.http.{label}")).collect();
+        let text = json!({"services": {"a": {"image": "i", "labels": labels}}}).to_string();
+        let record = Record { has_ingresses: true, ..Record::default() };
+        with_settings(&[("compose.yaml", text.as_bytes())], Settings { record, ..Settings::default() })
+    };
+
+    let uses = "routers.r.middlewares=m";
+    for (labels, expected) in [
+        (&[uses, "middlewares.m.compress=true"][..], None),
+        (&[uses, "middlewares.m.basicAuth.users=u:p"], Some("auth-secret")),
+        (&[uses, "middlewares.m.ipallowlist.sourcerange=192.0.2.0/24"], Some("allowlist")),
+        (&[uses, "middlewares.m.basicauth.users="], Some("denylist")),
+        (&[uses, "middlewares.m.forwardauth.address=http://auth"], Some("denylist")),
+        (&[uses, "middlewares.m.chain.middlewares=m"], Some("denylist")),
+        (&["routers.r.middlewares=sso@file"], Some("denylist")),
+        (&["routers.r.entrypoints=internal"], Some("denylist")),
+    ] {
+        let conversion = convert(labels).unwrap();
+        let ingresses = conversion.objects().filter(|object| object["kind"] == "Ingress").map(Value::to_string);
+        let found =
+            ingresses.map(|text| ["denylist", "allowlist", "auth-secret"].into_iter().find(|key| text.contains(key)));
+        assert_eq!(found.collect::<Vec<_>>(), [expected; 2], "{labels:?}");
+    }
+    assert!(convert(&[uses, "routers.r.rule=PathRegexp(`^/admin`)"]).unwrap_err().contains("restricts access"));
 }

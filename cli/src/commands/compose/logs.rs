@@ -1,12 +1,12 @@
 //! `skiff compose logs`: the logs of all pods of a project, with a prefix on each line.
 
+use super::containers::{self, Container};
 use super::objects::{Objects, service};
-use crate::commands::shared::{LineReader, encode, flag, print_bytes, query};
+use crate::commands::shared::{LineReader, encode, print_bytes};
 use anyhow::ensure;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use skiff_compose::dns_label;
-use skiff_json::Value;
+use jiff::Timestamp;
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,6 +31,37 @@ pub struct LogsArgs {
     /// Do not start lines with the pod's name
     #[arg(long)]
     no_log_prefix: bool,
+    /// Only lines after this time, such as 2026-01-02T13:00:00Z, or 42m for that long ago
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<Timestamp>,
+    /// Only lines before this time
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "follow")]
+    until: Option<Timestamp>,
+    /// Accepted for compatibility
+    #[arg(long, hide = true)]
+    no_color: bool,
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+    let local =
+        || Some(text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok()?.timestamp());
+    let unix = || Timestamp::from_second(text.parse().ok()?).ok();
+    let ago = || Timestamp::now().checked_sub(skiff_types::duration::parse_or_seconds(text).ok()?).ok();
+    text.parse()
+        .ok()
+        .or_else(unix)
+        .or_else(local)
+        .or_else(ago)
+        .ok_or("expected a time such as 2026-01-02T13:00:00Z, or a duration such as 42m")
+}
+
+impl LogsArgs {
+    /// The part of a line to print, or `None` if it is after `--until`.
+    fn visible<'l>(&self, line: &'l [u8]) -> Option<&'l [u8]> {
+        let Some((until, end)) = self.until.zip(line.iter().position(|byte| *byte == b' ')) else { return Some(line) };
+        let is_late = String::from_utf8_lossy(&line[..end]).parse().is_ok_and(|time: Timestamp| time > until);
+        (!is_late).then(|| if self.timestamps { line } else { &line[end + 1..] })
+    }
 }
 
 pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
@@ -45,22 +76,32 @@ pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
             }
             _ = rescan.tick() => {}
         }
-        let mut pods = objects.list(&["Pod"]).await?;
-        pods.retain(|pod| args.services.is_empty() || args.services.iter().any(|name| dns_label(name) == service(pod)));
+        let found = containers::list(objects, &args.services).await?;
         ensure!(
-            !is_first || !pods.is_empty(),
+            !is_first || !found.is_empty(),
             "no such pods in the project {}; see `skiff compose ps`",
             objects.project
         );
-        for pod in pods {
-            let Some(container) = pod["status"]["containerStatuses"][0]["containerID"].as_str() else { continue };
-            if seen.insert((meta::name(&pod).to_owned(), container.to_owned())) {
-                let tail = if is_first && args.tail != "all" { &args.tail } else { "" };
-                match args.follow {
-                    true => streams.push(copy(objects, args, pod, tail)),
-                    false => copy(objects, args, pod, tail).await?,
-                }
+        for container in found {
+            if !container.status()["containerID"].as_str().is_some_and(|id| seen.insert(id.to_owned())) {
+                continue;
             }
+
+            let mut query = format!("&follow={}&timestamps={}", args.follow, args.timestamps || args.until.is_some());
+            if is_first && args.tail != "all" {
+                query += &format!("&tailLines={}", args.tail);
+            }
+            if let Some(since) = args.since {
+                query += &format!("&sinceTime={}", encode(&meta::format_time(since)));
+            }
+            let prefix = match meta::name(&container.pod) {
+                _ if args.no_log_prefix => String::new(),
+                pod if service(&container.pod) == container.service => format!("{pod} | "),
+                pod => format!("{pod}/{} | ", container.service),
+            };
+
+            let copying = copy(objects, container, query, prefix, Some(args));
+            if args.follow { streams.push(copying) } else { copying.await? }
         }
         if !args.follow {
             return Ok(());
@@ -70,16 +111,23 @@ pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
 }
 
 /// Fails only if the output is closed. A pod whose log is unavailable gets a warning.
-async fn copy(objects: &Objects, args: &LogsArgs, pod: Value, tail: &str) -> anyhow::Result<()> {
-    let name = meta::name(&pod);
-    let prefix = if args.no_log_prefix { String::new() } else { format!("{name} | ") };
-    let pairs = [("follow", flag(args.follow)), ("timestamps", flag(args.timestamps)), ("tailLines", tail)];
-    let path = format!("{}/{}/log{}", objects.collection("Pod"), encode(name), query(&pairs));
+pub async fn copy(
+    objects: &Objects,
+    container: Container,
+    query: String,
+    prefix: String,
+    args: Option<&LogsArgs>,
+) -> anyhow::Result<()> {
+    let name = meta::name(&container.pod);
+    let path = container.path(objects, "log") + &query;
     let error = match objects.api.stream(&path, "*/*").await.map(LineReader::new) {
         Err(error) => error,
         Ok(mut lines) => loop {
             match lines.next().await {
-                Ok(Some(line)) => print_bytes(&[prefix.as_bytes(), &line, b"\n"].concat())?,
+                Ok(Some(line)) => match args.map_or(Some(&line[..]), |args| args.visible(&line)) {
+                    Some(text) => print_bytes(&[prefix.as_bytes(), text, b"\n"].concat())?,
+                    None => return Ok(()),
+                },
                 Ok(None) => return Ok(()),
                 Err(error) => break error,
             }

@@ -1,14 +1,28 @@
 //! `skiff compose`: runs a Compose project on the cluster. `skiff_compose` does the conversion.
 
+mod config;
+mod containers;
+mod cp;
 mod down;
+mod exec;
+mod fill;
+mod helper;
+mod images;
+mod lifecycle;
 mod logs;
+mod ls;
 mod objects;
+mod plan;
+mod ports;
 mod project;
 mod ps;
+mod record;
+mod run;
 mod state;
+mod survey;
 mod up;
+mod writers;
 
-use super::shared::print_bytes;
 use project::{ConvertArgs, ProjectArgs};
 use std::process::ExitCode;
 
@@ -28,6 +42,24 @@ enum Command {
     Down(down::DownArgs),
     Ps(ps::PsArgs),
     Logs(logs::LogsArgs),
+    Exec(exec::ExecArgs),
+    Run(run::RunArgs),
+    Cp(cp::CpArgs),
+    /// Stop services, and keep their settings and volumes
+    Stop(lifecycle::StopArgs),
+    Start(lifecycle::StartArgs),
+    /// Stop and start services, without applying changes of the file
+    Restart(lifecycle::StopArgs),
+    Pull(images::PullArgs),
+    Build(images::BuildArgs),
+    Ls(ls::LsArgs),
+    Config(config::ConfigArgs),
+    /// Print Skiff's version
+    Version {
+        /// Only the number
+        #[arg(long)]
+        short: bool,
+    },
     /// Print the manifests that `up` would apply; needs no cluster
     Convert(ConvertArgs),
 }
@@ -35,29 +67,27 @@ enum Command {
 pub async fn run(ComposeArgs { project, command }: ComposeArgs) -> anyhow::Result<ExitCode> {
     match command {
         Command::Up(args) => up::run(&project, args).await?,
-        Command::Down(args) => down::run(&project.connect()?, args).await?,
+        Command::Down(args) => {
+            // It also works without a readable file.
+            let external = project.load().map(|file| file.external_claims()).unwrap_or_default();
+            down::run(&project.connect_for(&args.stop.services).await?, args, &external).await?;
+        }
         Command::Ps(args) => ps::run(&project.connect()?, &args).await?,
         Command::Logs(args) => logs::run(&project.connect()?, &args).await?,
-        Command::Convert(args) => convert(&project, &args)?,
+        Command::Exec(args) => return exec::run(&project.connect()?, args).await,
+        Command::Run(args) => return run::run(&project, args).await,
+        Command::Cp(args) => cp::run(&project.connect()?, args).await?,
+        Command::Stop(args) => drop(lifecycle::stop(&project.connect_for(&args.services).await?, &args).await?),
+        Command::Start(args) => lifecycle::start(&project.connect_for(&args.services).await?, &args).await?,
+        Command::Restart(args) => lifecycle::restart(&project.connect_for(&args.services).await?, &args).await?,
+        Command::Pull(args) => images::pull(&project, args).await?,
+        Command::Build(args) => images::build(&project, args).await?,
+        Command::Ls(args) => ls::run(&project.connect_to(String::new())?, &args).await?,
+        Command::Config(args) => config::config(&project, &args)?,
+        Command::Version { short } => {
+            tell!("{}{}", if short { "" } else { "skiff compose " }, env!("CARGO_PKG_VERSION"))
+        }
+        Command::Convert(args) => config::convert(&project, &args)?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn convert(project: &ProjectArgs, args: &ConvertArgs) -> anyhow::Result<()> {
-    let conversion = project.convert(args, None)?;
-    conversion.missing.iter().for_each(|missing| eprintln!("warning: {missing}"));
-    for service in &conversion.services {
-        if let Some(build) = &service.build {
-            eprintln!("warning: {} needs the image {}; `skiff compose up` builds it", service.name, build.image);
-        }
-    }
-    if conversion.services.iter().any(|service| !service.depends_on.is_empty()) {
-        eprintln!("warning: manifests have no start order; only `skiff compose up` waits for depends_on");
-    }
-    let mut text = String::new();
-    for object in conversion.objects() {
-        text += "---\n";
-        skiff_types::yaml::write(object, &mut text);
-    }
-    print_bytes(text.as_bytes())
 }

@@ -1,16 +1,22 @@
 //! The flags that select a project and its cluster, and those of the conversion.
 
-use super::objects::Objects;
+use super::containers::specs;
+use super::objects::{Objects, WORKLOADS, template};
 use crate::commands::shared::KubeconfigArgs;
 use skiff_client::Api;
-use skiff_compose::{Conversion, Settings, Source};
+use skiff_compose::{Conversion, Project, Record, Settings, Source, dns_label};
 use std::path::PathBuf;
+
+const VOLUME_SIZE: &str = "10Gi";
 
 #[derive(clap::Args, Debug)]
 pub struct ProjectArgs {
     /// Compose file; repeat it to merge files [default: compose.yaml, and compose.override.yaml]
     #[arg(short, long)]
     file: Vec<PathBuf>,
+    /// Folder for relative paths [default: that of the first file]
+    #[arg(long, value_name = "DIR")]
+    project_directory: Option<PathBuf>,
     /// Project name [default: `name` in the file, or the name of its folder]
     #[arg(short, long, global = true, value_name = "NAME")]
     project_name: Option<String>,
@@ -31,12 +37,25 @@ pub struct ProjectArgs {
 pub struct ConvertArgs {
     /// Only these services and their dependencies
     pub services: Vec<String>,
-    /// Node that has the paths of writable bind mounts, and runs the services that use them
+    /// Node that has the paths of new bind mounts and devices [default: this machine, if it is a node]
     #[arg(long)]
     node: Option<String>,
     /// Size of each new volume
-    #[arg(long, default_value = "10Gi", value_name = "SIZE")]
+    #[arg(long, default_value = VOLUME_SIZE, value_name = "SIZE")]
     volume_size: String,
+    /// StorageClass of the project's volumes, such as replicated [default: as before, or the cluster's]
+    #[arg(long, value_name = "CLASS")]
+    storage_class: Option<String>,
+    /// Turn the routers in Traefik's labels into Ingresses [default: as before, or false]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub traefik: Option<bool>,
+}
+
+impl ConvertArgs {
+    /// The defaults, for these services.
+    pub fn of(services: Vec<String>) -> ConvertArgs {
+        ConvertArgs { services, node: None, volume_size: VOLUME_SIZE.into(), storage_class: None, traefik: None }
+    }
 }
 
 impl ProjectArgs {
@@ -47,6 +66,7 @@ impl ProjectArgs {
         Ok(Source {
             working_dir: std::env::current_dir()?,
             files: self.file.clone(),
+            project_dir: self.project_directory.clone(),
             env_files: self.env_file.clone(),
             name: self.project_name.clone(),
             environment: std::env::vars_os().filter_map(text).collect(),
@@ -54,24 +74,52 @@ impl ProjectArgs {
     }
 
     pub fn connect(&self) -> anyhow::Result<Objects> {
-        let (project, mut api) = (self.source()?.name()?, Api::load(&self.cluster.source())?);
-        api.namespace = self.namespace.clone().unwrap_or_else(|| project.clone());
-        Ok(Objects { api, project })
+        self.connect_to(self.source()?.name()?)
     }
 
-    /// Converts the project and prints its warnings. `own_node` is this machine's node, if it is one.
-    pub fn convert(&self, args: &ConvertArgs, own_node: Option<String>) -> anyhow::Result<Conversion> {
-        let project = self.source()?.load()?;
-        let settings = Settings {
+    pub fn connect_to(&self, project: String) -> anyhow::Result<Objects> {
+        let mut api = Api::load(&self.cluster.source())?;
+        api.namespace = self.namespace.clone().unwrap_or_else(|| project.clone());
+        Ok(Objects::new(api, project))
+    }
+
+    pub fn load(&self) -> anyhow::Result<Project> {
+        self.source()?.load()
+    }
+
+    /// The settings of the flags alone.
+    pub fn settings(&self, project: &Project, args: &ConvertArgs) -> Settings {
+        Settings {
             namespace: self.namespace.clone().unwrap_or_else(|| project.name.clone()),
             services: args.services.clone(),
             profiles: self.profile.clone(),
             node: args.node.clone(),
-            own_node,
             volume_size: args.volume_size.clone(),
-        };
-        let conversion = skiff_compose::convert(&project, &settings)?;
-        conversion.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-        Ok(conversion)
+            record: Record {
+                storage_class: args.storage_class.clone(),
+                has_ingresses: args.traefik == Some(true),
+                ..Record::default()
+            },
+            ..Settings::default()
+        }
+    }
+
+    /// Converts the project without a cluster.
+    pub fn convert(&self, args: &ConvertArgs) -> anyhow::Result<Conversion> {
+        let project = self.load()?;
+        skiff_compose::convert(&project, &self.settings(&project, args))
+    }
+
+    /// Connects, and fails for a service that is neither deployed nor in the file.
+    pub async fn connect_for(&self, services: &[String]) -> anyhow::Result<Objects> {
+        let objects = self.connect()?;
+        let workloads = if services.is_empty() { Vec::new() } else { objects.list(&WORKLOADS).await? };
+        for name in services {
+            let is_deployed =
+                workloads.iter().map(template).flat_map(specs).any(|spec| spec["name"] == dns_label(name).as_str());
+            let is_defined = || self.load().is_ok_and(|project| project.enabled_services(&["*".into()]).contains(name));
+            anyhow::ensure!(is_deployed || is_defined(), "the project {} has no service {name}", objects.project);
+        }
+        Ok(objects)
     }
 }

@@ -1,26 +1,73 @@
 //! `skiff compose ps`: the project's pods, and the addresses of their published ports.
 
-use super::objects::{Objects, service};
-use super::state::status;
-use crate::commands::shared::JsonArgs;
+use super::containers::{self, Container};
+use super::objects::{Objects, WORKLOADS, service, template};
+use super::{lifecycle, ports};
+use crate::commands::shared::{JsonArgs, print_text};
 use serde::Serialize;
 use skiff_compose::dns_label;
-use skiff_json::Value;
+use skiff_json::{Value, json};
 use skiff_types::meta;
+use std::collections::BTreeSet;
 
 /// List the project's pods and published ports
 #[derive(clap::Args, Debug, Default)]
 pub struct PsArgs {
     /// Only these services
-    services: Vec<String>,
-    /// Accepted for compatibility; stopped pods are always listed
-    #[arg(short, long, hide = true)]
+    #[arg(value_name = "SERVICES")]
+    names: Vec<String>,
+    /// Also list stopped services, which have no pod
+    #[arg(short, long)]
     all: bool,
+    /// Print the names of the services
+    #[arg(long)]
+    services: bool,
+    /// Only containers in this state: running, exited, restarting, created or removing
+    #[arg(long, visible_alias = "filter", value_parser = parse_state)]
+    status: Vec<String>,
     #[command(flatten)]
-    output: JsonArgs,
+    output: FormatArgs,
 }
 
-#[derive(Serialize)]
+fn parse_state(text: &str) -> Result<String, &'static str> {
+    match text.trim_start_matches("status=") {
+        state @ ("running" | "exited" | "restarting" | "created" | "removing" | "paused" | "dead") => Ok(state.into()),
+        _ => Err("expected running, exited, restarting, created or removing"),
+    }
+}
+
+#[derive(clap::Args, Debug, Default)]
+pub struct FormatArgs {
+    /// Print only names
+    #[arg(short, long)]
+    quiet: bool,
+    /// Output format, as Docker names the flag
+    #[arg(long, value_parser = ["table", "json"])]
+    format: Option<String>,
+    #[command(flatten)]
+    json: JsonArgs,
+}
+
+impl FormatArgs {
+    pub fn print<'n>(
+        &self,
+        rows: &impl Serialize,
+        names: impl Iterator<Item = &'n String>,
+        table: String,
+    ) -> anyhow::Result<()> {
+        match self.format.as_deref() {
+            _ if self.quiet => print_names(names),
+            Some("json") => print_text(&format!("{:#}\n", json!(rows))),
+            _ => self.json.print(rows, || table),
+        }
+    }
+}
+
+fn print_names<'n>(names: impl Iterator<Item = &'n String>) -> anyhow::Result<()> {
+    names.collect::<BTreeSet<_>>().iter().try_for_each(|name| print_text(&format!("{name}\n")))
+}
+
+#[derive(Default, Serialize)]
 struct Row {
     name: String,
     service: String,
@@ -35,7 +82,10 @@ fn addresses(published: &Value, host: &str) -> Vec<String> {
     let balancers = published["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
     let balancers: Vec<_> = balancers.filter_map(|one| one["ip"].as_str()).collect();
     let own = balancers.iter().find(|ip| **ip == host).or(balancers.first()).copied();
-    let address = own.or(published["spec"]["externalIPs"][0].as_str());
+    let loopback = ports::on_loopback(published).split(',').next().and_then(|entry| entry.rsplit_once(':'));
+    let loopback =
+        loopback.map(|(ip, _)| ip.trim_matches(['[', ']'])).filter(|_| published["spec"]["type"] == "ClusterIP");
+    let address = own.or(published["spec"]["externalIPs"][0].as_str()).or(loopback);
     let describe = |port: &Value| {
         let (ip, number) = address.map_or((host, &port["nodePort"]), |address| (address, &port["port"]));
         let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
@@ -44,34 +94,83 @@ fn addresses(published: &Value, host: &str) -> Vec<String> {
     published["spec"]["ports"].as_array().into_iter().flatten().filter_map(describe).collect()
 }
 
-pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
-    let (mut pods, published) = (objects.list(&["Pod"]).await?, objects.list(&["Service"]).await?);
-    pods.retain(|pod| args.services.is_empty() || args.services.iter().any(|name| dns_label(name) == service(pod)));
-    let row = |pod: &Value| {
-        let own = published.iter().filter(|one| service(one) == service(pod));
-        let host = pod["status"]["hostIP"].as_str();
+impl Row {
+    fn of(container: &Container, published: &[Value]) -> Row {
+        let pod = &container.pod;
+        let own = published.iter().filter(|object| service(object) == container.service);
+        let mut ports: Vec<_> =
+            own.filter_map(|object| Some(addresses(object, pod["status"]["hostIP"].as_str()?))).flatten().collect();
+        let specs = containers::specs(pod).filter(|spec| spec["name"] == container.service.as_str());
+        for port in specs.flat_map(|spec| meta::list_at(spec, &["ports"])) {
+            let protocol = meta::str_at(port, &["protocol"]).to_lowercase();
+            ports.push(format!(
+                "{}:{}->{}/{protocol}",
+                meta::str_at(port, &["hostIP"]),
+                port["hostPort"],
+                port["containerPort"]
+            ));
+        }
+
         Row {
             name: meta::name(pod).into(),
-            service: service(pod).into(),
-            status: status(pod),
-            restarts: pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap_or(0),
-            node: pod["spec"]["nodeName"].as_str().unwrap_or_default().into(),
-            ports: own.flat_map(|one| host.map(|host| addresses(one, host))).flatten().collect(),
+            service: container.service.clone(),
+            status: container.summary(),
+            restarts: container.restarts(),
+            node: meta::str_at(pod, &["spec", "nodeName"]).into(),
+            ports,
         }
-    };
-    let rows: Vec<_> = pods.iter().map(row).collect();
-    args.output.print(&rows, || table(&rows))
+    }
+
+    /// Docker's word for the status.
+    fn state(&self) -> &'static str {
+        match self.status.split(' ').next() {
+            Some("Running") => "running",
+            Some("Exited" | "Stopped") => "exited",
+            Some("CrashLoopBackOff") => "restarting",
+            Some("Terminating") => "removing",
+            _ => "created",
+        }
+    }
 }
 
-fn table(rows: &[Row]) -> String {
+pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
+    let (containers, published) = tokio::try_join!(containers::list(objects, &[]), objects.list(&["Service"]))?;
+    let mut rows: Vec<_> = containers.iter().map(|container| Row::of(container, &published)).collect();
+    if args.all || !args.status.is_empty() {
+        for workload in objects.list(&WORKLOADS).await?.iter().filter(|workload| lifecycle::is_stopped(workload)) {
+            for Container { service, .. } in containers::of_pod(template(workload)) {
+                rows.push(Row {
+                    name: meta::name(workload).into(),
+                    service,
+                    status: "Stopped".into(),
+                    ..Row::default()
+                });
+            }
+        }
+    }
+
+    rows.retain(|row| args.names.is_empty() || args.names.iter().any(|name| dns_label(name) == row.service));
+    rows.retain(|row| args.status.is_empty() || args.status.iter().any(|state| state == row.state()));
+    // Scripts take a name as the sign that the service is up.
+    if (args.services || args.output.quiet) && !args.all && args.status.is_empty() {
+        rows.retain(|row| matches!(row.state(), "running" | "restarting"));
+    }
+    if args.services {
+        return print_names(rows.iter().map(|row| &row.service));
+    }
+
     let cells = |row: &Row| {
         let Row { name, service, status, restarts, node, ports } = row;
         [name, service, status, &restarts.to_string(), node, &ports.join(", ")].map(String::clone)
     };
-    let header = ["NAME", "SERVICE", "STATUS", "RESTARTS", "NODE", "PORTS"].map(String::from);
-    let lines: Vec<_> = [header].into_iter().chain(rows.iter().map(cells)).collect();
+    let text = table(["NAME", "SERVICE", "STATUS", "RESTARTS", "NODE", "PORTS"], rows.iter().map(cells));
+    args.output.print(&rows, rows.iter().map(|row| &row.name), text)
+}
+
+pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let lines: Vec<_> = [header.map(String::from)].into_iter().chain(rows).collect();
     let width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0) + 3;
-    let format = |line: &[String; 6]| {
+    let format = |line: &[String; N]| {
         let padded: String = line.iter().enumerate().map(|(at, cell)| format!("{cell:0$}", width(at))).collect();
         format!("{}\n", padded.trim_end())
     };

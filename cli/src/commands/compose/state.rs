@@ -1,5 +1,6 @@
 //! Decides whether a service has reached a state, and waits for it.
 
+use super::containers::{self, Container};
 use super::objects::{Objects, describe, kind, service};
 use crate::progress::ProgressArgs;
 use anyhow::{bail, ensure};
@@ -8,7 +9,7 @@ use skiff_json::Value;
 use skiff_types::meta;
 use std::time::{Duration, Instant};
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct WaitArgs {
@@ -31,45 +32,43 @@ pub fn is_finished(job: &Value) -> bool {
     is_true(job, "Complete") || is_true(job, "Failed")
 }
 
-/// A pod's state in a word.
-pub fn status(pod: &Value) -> String {
-    let container = &pod["status"]["containerStatuses"][0];
-    let state = &container["state"];
-    match (state["waiting"]["reason"].as_str(), state["terminated"]["exitCode"].as_i64()) {
-        _ if !pod["metadata"]["deletionTimestamp"].is_null() => "Terminating".into(),
-        _ if is_true(pod, skiff_types::suspicion::SUSPECTED) => "Running (not ready)".into(),
-        (Some(reason), _) => reason.into(),
-        (_, Some(code)) => format!("Exited ({code})"),
-        _ if state["running"].is_null() => "Pending".into(),
-        _ if is_true(pod, "Ready") => "Running".into(),
-        _ => "Running (not ready)".into(),
-    }
-}
-
 /// `pods` are those of the workload's service.
 fn has_reached(workload: &Value, pods: &[&Value], wanted: Condition) -> anyhow::Result<bool> {
     let count = |field: &str| workload["status"][field].as_u64().unwrap_or(0);
-    let is_running = |pod: &&Value| !pod["status"]["containerStatuses"][0]["state"]["running"].is_null();
-    let (desired, updated, ready) = match kind(workload) {
+    let is_running = |pod: &&Value| containers::of_pod(pod).any(|container| container.is_running());
+    let (desired, updated) = match kind(workload) {
         "Job" => {
+            if wanted == Condition::Started && is_finished(workload) {
+                return Ok(true);
+            }
             ensure!(!is_true(workload, "Failed"), "{0} failed; see `skiff compose logs {0}`", service(workload));
             let is_up = count("ready") > 0 || (wanted == Condition::Started && pods.iter().any(is_running));
             return Ok(is_true(workload, "Complete") || (wanted != Condition::Completed && is_up));
         }
-        "DaemonSet" => (count("desiredNumberScheduled"), count("updatedNumberScheduled"), count("numberReady")),
-        _ => (workload["spec"]["replicas"].as_u64().unwrap_or(1), count("updatedReplicas"), count("readyReplicas")),
+        "DaemonSet" => (count("desiredNumberScheduled"), count("updatedNumberScheduled")),
+        _ => (workload["spec"]["replicas"].as_u64().unwrap_or(1), count("updatedReplicas")),
     };
     let is_current = workload["status"]["observedGeneration"] == workload["metadata"]["generation"];
-    let has_started =
-        |pod: &&Value| is_running(pod) || !pod["status"]["containerStatuses"][0]["lastState"]["terminated"].is_null();
-    Ok(is_current
-        && match wanted {
-            Condition::Started => desired == 0 || (updated > 0 && pods.iter().any(has_started)),
-            _ => updated == desired && ready == desired && count("replicas") <= desired,
-        })
+    if !is_current || updated < desired || count("replicas") > desired || pods.len() < desired as usize {
+        return Ok(false);
+    }
+
+    let mut all = pods.iter().flat_map(|pod| containers::of_pod(pod));
+    if wanted == Condition::Started {
+        return Ok(all.all(|container| !container.status()["containerID"].is_null()));
+    }
+    all.try_fold(true, |is_ready, container: Container| match container.final_exit_code() {
+        None => Ok(is_ready && container.status()["ready"] == true),
+        Some(0) => Ok(is_ready),
+        Some(code) => bail!("{0} exited with code {code}; see `skiff compose logs {0}`", container.service),
+    })
 }
 
 impl WaitArgs {
+    pub fn has_expired(self, begun: Instant) -> bool {
+        begun.elapsed().as_secs() >= self.wait_timeout
+    }
+
     pub async fn until(self, objects: &Objects, workload: &Value, wanted: Condition) -> anyhow::Result<()> {
         let (name, begun, mut step) = (service(workload), Instant::now(), None);
         loop {
@@ -81,8 +80,11 @@ impl WaitArgs {
                 return Ok(());
             }
             let pod = pods.iter().min_by_key(|pod| is_true(pod, "Ready"));
-            let message = format!("waiting for {name}: {}", pod.map_or("Pending".into(), |pod| status(pod)));
-            if begun.elapsed().as_secs() >= self.wait_timeout {
+            let message = format!(
+                "waiting for {name}: {}",
+                pod.and_then(|pod| containers::of_pod(pod).last()).map_or("Pending".into(), |last| last.summary())
+            );
+            if self.has_expired(begun) {
                 let object = pod.map_or_else(|| describe(workload), |pod| format!("pod/{}", meta::name(pod)));
                 let namespace = &objects.api.namespace;
                 bail!(
@@ -96,6 +98,12 @@ impl WaitArgs {
 
     /// Deletes objects, and waits until they are gone.
     pub async fn remove(self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
+        self.remove_quietly(objects, old).await?;
+        old.iter().for_each(|object| tell!("{} deleted", describe(object)));
+        Ok(())
+    }
+
+    pub async fn remove_quietly(self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
         for object in old {
             objects.delete(object).await?;
         }
@@ -103,14 +111,12 @@ impl WaitArgs {
             let (begun, mut step, name) = (Instant::now(), None, describe(object));
             while objects.get(object).await?.is_some() {
                 ensure!(
-                    begun.elapsed().as_secs() < self.wait_timeout,
+                    !self.has_expired(begun),
                     "{name} is still terminating, perhaps on an unreachable node; run the command again later"
                 );
                 step.get_or_insert_with(|| self.progress.step(format!("waiting until {name} is deleted")));
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            drop(step);
-            tell!("{name} deleted");
         }
         Ok(())
     }

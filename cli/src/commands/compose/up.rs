@@ -1,19 +1,16 @@
-//! `skiff compose up`: checks and builds everything, then applies the services in the order of `depends_on`.
+//! `skiff compose up`: plans and prepares everything, then applies the services in the order of `depends_on`.
 
-use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, kind, service};
+use super::images::ImageArgs;
+use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_workload, kind, service};
+use super::plan::Plan;
 use super::project::{ConvertArgs, ProjectArgs};
-use super::ps;
-use super::state::{POLL_INTERVAL, WaitArgs, is_finished};
-use crate::commands::shared::{encode, query};
-use anyhow::{Context as _, bail, ensure};
-use skiff_client::ApiError;
-use skiff_compose::{Build, Condition, Conversion, HASH_ANNOTATION, PROJECT_LABEL, Service};
-use skiff_json::Value;
-use skiff_runtime::image::ImageName;
-use skiff_types::meta;
-
-/// How often to look for the address of a published port.
-const ADDRESS_ATTEMPTS: usize = 10;
+use super::state::WaitArgs;
+use super::survey::Survey;
+use super::{fill, lifecycle, ports, ps};
+use anyhow::{Context as _, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use skiff_compose::{Condition, Conversion, OneOff, Project, Service, Settings, dns_label};
+use skiff_json::{Value, json};
 
 /// Create or update the project's services, and wait until they are ready
 #[derive(clap::Args, Debug)]
@@ -26,162 +23,254 @@ pub struct UpArgs {
     /// Wait for all services, even with --detach
     #[arg(long)]
     wait: bool,
-    /// Build images even if the cluster has them
+    #[command(flatten)]
+    common: DeployArgs,
+    #[command(flatten)]
+    changes: ChangeArgs,
+}
+
+/// The flags that `up` and `run` share.
+#[derive(clap::Args, Debug)]
+pub struct DeployArgs {
+    #[command(flatten)]
+    images: ImageArgs,
+    /// Leave the dependencies of the named services as they are
     #[arg(long)]
-    build: bool,
+    no_deps: bool,
     /// Remove the services that are no longer in the file
     #[arg(long)]
     remove_orphans: bool,
     #[command(flatten)]
-    waiting: WaitArgs,
+    pub waiting: WaitArgs,
+}
+
+#[derive(clap::Args, Debug, Default)]
+pub struct ChangeArgs {
+    /// Replace the pods even if nothing has changed
+    #[arg(long)]
+    force_recreate: bool,
+    /// Keep the settings of the services that exist
+    #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes", "rebind"])]
+    no_recreate: bool,
+    /// Create new services stopped
+    #[arg(long)]
+    no_start: bool,
+    /// Give the services new anonymous volumes; the old PVCs remain
+    #[arg(short = 'V', long)]
+    renew_anon_volumes: bool,
+    /// Number of pods, in place of the file's; repeatable
+    #[arg(long, value_name = "SERVICE=NUMBER")]
+    scale: Vec<String>,
+    /// Choose the place of the bind mounts at or below this path again; no data is moved or deleted
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["services", "no_deps"])]
+    rebind: Vec<String>,
+    /// Stop the changed services first, and kill their containers after this time
+    #[arg(short, long, value_name = "SECONDS")]
+    timeout: Option<u64>,
+    /// Accepted for compatibility
+    #[arg(long, hide = true)]
+    no_color: bool,
 }
 
 pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<()> {
     let objects = &project.connect()?;
-    let mut conversion = project.convert(&args.convert, own_node(objects).await)?;
-    ensure!(conversion.missing.is_empty(), "{}\nnothing was changed", conversion.missing.join("\n"));
-    let new = check(objects, &conversion).await?;
-    for Service { build, objects: parts, .. } in &mut conversion.services {
-        let (Some(build), Some(workload)) = (build, parts.last_mut()) else { continue };
-        let digest = ensure_image(objects, project, &args, build).await?;
-        let hash = &mut workload["spec"]["template"]["metadata"]["annotations"][HASH_ANNOTATION];
-        *hash = format!("{}{digest}", hash.as_str().unwrap_or_default()).into();
+    let deployment = Deployment::prepare(objects, project, &args.convert, &args.common, &args.changes, None).await?;
+    deployment.apply().await?;
+    if args.wait || !args.detach {
+        deployment.wait(deployment.workloads().map(|workload| (workload, Condition::Healthy)).collect()).await?;
     }
-    for claim in &new {
-        objects.apply(claim, false).await?;
-    }
-    prune(objects, &conversion, &args).await?;
-    let workload = |name: &str| conversion.services.iter().find(|one| one.name == name)?.objects.last();
-    for service in &conversion.services {
-        for (workload, until) in service.depends_on.iter().filter_map(|(name, until)| Some((workload(name)?, until))) {
-            args.waiting.until(objects, workload, *until).await?;
-        }
-        start(objects, service, args.waiting).await?;
-    }
-    for service in conversion.services.iter().filter(|_| args.wait || !args.detach) {
-        args.waiting.until(objects, workload(&service.name).unwrap_or(&Value::Null), Condition::Healthy).await?;
-    }
-    warn_of_taken_ports(objects).await?;
+
+    ports::warn_of_taken_ports(objects).await?;
     ps::run(objects, &ps::PsArgs::default()).await
 }
 
-/// The node that has this machine's name.
-async fn own_node(objects: &Objects) -> Option<String> {
-    let name = nix::unistd::gethostname().ok()?.into_string().ok()?.to_lowercase();
-    objects.api.get(&format!("/api/v1/nodes/{}", encode(&name))).await.ok().map(|_| name)
+/// A change that has passed its checks, and whose images and volumes exist.
+pub struct Deployment<'a> {
+    objects: &'a Objects,
+    waiting: WaitArgs,
+    changes: &'a ChangeArgs,
+    survey: Survey,
+    pub conversion: Conversion,
+    plan: Plan,
 }
 
-/// Creates the namespace, and validates all else without writing it. Returns the PVCs that do not exist yet.
-async fn check(objects: &Objects, conversion: &Conversion) -> anyhow::Result<Vec<Value>> {
-    let (mut new, mut errors) = (Vec::new(), Vec::new());
-    for object in conversion.objects() {
-        let live = match objects.get(object).await {
-            // A user with rights in one namespace may not read the namespace itself.
-            Err(error)
-                if kind(object) == "Namespace" && error.downcast_ref::<ApiError>().is_some_and(|e| e.code == 403) =>
+impl ChangeArgs {
+    fn add_to(&self, settings: &mut Settings, project: &Project) -> anyhow::Result<()> {
+        let enabled = project.enabled_services(&settings.profiles);
+        for entry in &self.scale {
+            let parsed = entry.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)));
+            let (name, count) = parsed.with_context(|| format!("--scale {entry} is not SERVICE=NUMBER"))?;
+            ensure!(
+                enabled.contains(&name) || settings.services.contains(&name),
+                "--scale: there is no service {name}"
+            );
+            settings.scale.insert(dns_label(&name), count);
+        }
+        if self.force_recreate {
+            for name in if settings.services.is_empty() { &enabled } else { &settings.services } {
+                *settings.record.recreations.entry(dns_label(name)).or_default() += 1;
+            }
+        }
+
+        let dir = std::env::current_dir()?;
+        settings.rebind = self.rebind.iter().map(|path| skiff_compose::absolute(&dir, path)).collect();
+        settings.renews_anonymous = self.renew_anon_volumes;
+        Ok(())
+    }
+}
+
+/// Converts the services that the command may change.
+fn convert(project: &Project, settings: &Settings, common: &DeployArgs) -> anyhow::Result<Conversion> {
+    let mut conversion = skiff_compose::convert(project, settings)?;
+    ensure!(conversion.missing.is_empty(), "{}\nnothing was changed", conversion.missing.join("\n"));
+
+    if common.no_deps && !settings.services.is_empty() {
+        let has = |service: &Service, name: &String| service.name == *name || service.guests.contains(name);
+        conversion.services.retain(|service| settings.services.iter().any(|name| has(service, &dns_label(name))));
+        conversion.images.retain(|image| conversion.services.iter().any(|service| has(service, &image.service)));
+    }
+    Ok(conversion)
+}
+
+impl<'a> Deployment<'a> {
+    /// Does everything that can fail without changing a service.
+    pub async fn prepare(
+        objects: &'a Objects,
+        source: &ProjectArgs,
+        selection: &ConvertArgs,
+        common: &DeployArgs,
+        changes: &'a ChangeArgs,
+        one_off: Option<&OneOff>,
+    ) -> anyhow::Result<Deployment<'a>> {
+        let mut project = source.load()?;
+        let mut settings = source.settings(&project, selection);
+        if let Some(one_off) = one_off {
+            one_off.add_to(&mut project, &settings.namespace, &std::env::current_dir()?)?;
+            settings.one_off = Some(one_off.name.clone());
+        }
+        let mut survey = Survey::load(objects).await?;
+        survey.complete(&mut settings)?;
+        settings.record.has_ingresses = selection.traefik.unwrap_or(settings.record.has_ingresses);
+        changes.add_to(&mut settings, &project)?;
+
+        // The first conversion names the images, whose settings the second one needs.
+        let progress = common.waiting.progress;
+        let draft = convert(&project, &settings, common)?;
+        survey.ensure_namespace(objects).await?;
+        common.images.build_all(objects, source, &draft, progress).await?;
+        let failures = common.images.inspect_all(objects, &draft, &mut settings.record, progress).await;
+        ensure!(failures.is_empty(), "{}\nno service was changed", failures.join("\n"));
+
+        let mut conversion = convert(&project, &settings, common)?;
+        conversion.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        if settings.services.is_empty() {
+            conversion.record.images.retain(|name, _| conversion.images.iter().any(|image| image.name == *name));
+        }
+        for service in &mut conversion.services {
+            let live: Vec<_> =
+                survey.live.iter().filter(|live| super::objects::service(live) == service.name).collect();
+            let workload = live.iter().find(|live| is_workload(live));
+            if changes.no_recreate && workload.is_some() {
+                service.objects = live.into_iter().rev().cloned().collect();
+                service.image_volumes.clear();
+            } else if changes.no_start && workload.is_none_or(|live| lifecycle::is_stopped(live)) {
+                service.objects.last_mut().into_iter().for_each(lifecycle::mark_stopped);
+            }
+        }
+        let plan = Plan::new(objects, &survey, &conversion, &settings, common.remove_orphans).await?;
+
+        // The record precedes the data that it describes.
+        survey.stored.record = conversion.record.clone();
+        survey.stored.save(objects).await?;
+        for claim in conversion.objects().filter(|object| kind(object) == CLAIM && plan.changes(object)) {
+            objects.apply(claim, false).await?;
+        }
+        fill::from_folders(objects, &mut survey, &conversion, progress).await.context("no service was changed")?;
+        Ok(Deployment { objects, waiting: common.waiting, changes, survey, conversion, plan })
+    }
+
+    fn workloads(&self) -> impl Iterator<Item = &Value> {
+        self.conversion.services.iter().filter_map(|service| service.objects.last())
+    }
+
+    /// All waiting for services happens here.
+    async fn wait(&self, goals: Vec<(&Value, Condition)>) -> anyhow::Result<()> {
+        for (workload, condition) in goals.into_iter().filter(|_| !self.changes.no_start) {
+            self.waiting.until(self.objects, workload, condition).await?;
+        }
+        Ok(())
+    }
+
+    pub async fn apply(&self) -> anyhow::Result<()> {
+        let objects = self.objects;
+        for service in &self.conversion.services {
+            // It stops at once, so that it accepts no write that the copy lacks.
+            if let Some(copied) = fill::from_container(objects, &self.survey, service).await? {
+                lifecycle::halt(objects, std::slice::from_ref(copied), None, self.waiting).await?;
+            }
+        }
+
+        // The NetworkPolicies protect the pods until they are gone.
+        let (workloads, parts): (Vec<_>, Vec<_>) = self.plan.stale.iter().cloned().partition(is_workload);
+        let mut stopping = self.plan.yielding.clone();
+        if self.changes.timeout.is_some() {
+            let changed = self.workloads().filter(|workload| self.plan.changes(workload));
+            stopping = changed.filter_map(|workload| self.survey.find(workload)).chain(&workloads).cloned().collect();
+        }
+        lifecycle::halt(objects, &stopping, self.changes.timeout, self.waiting).await?;
+        self.waiting.remove(objects, &workloads).await?;
+        self.waiting.remove(objects, &parts).await?;
+
+        let pods = &objects.list(&["Pod"]).await?;
+        for stage in lifecycle::in_stages(&self.workloads().cloned().collect::<Vec<_>>()) {
+            let goal =
+                |(name, until): (String, _)| Some((self.workloads().find(|other| service(other) == name)?, until));
+            self.wait(stage.iter().flat_map(lifecycle::dependencies).filter_map(goal).collect()).await?;
+
+            let services =
+                self.conversion.services.iter().filter(|own| stage.iter().any(|other| service(other) == own.name));
+            stream::iter(services)
+                .map(Ok)
+                .try_for_each_concurrent(REQUESTS_MAX, |service| self.start(service, pods))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn start(&self, service: &Service, pods: &[Value]) -> anyhow::Result<()> {
+        let objects = self.objects;
+        for object in &service.objects {
+            let before = self.survey.find(object);
+            let live = match before {
+                Some(live) if !self.plan.changes(object) => live.clone(),
+                _ => self.replace(object, before).await?,
+            };
+
+            ports::publish_on_loopback(objects, &self.survey, object, &live).await?;
+            if is_workload(object) && !self.changes.no_start {
+                lifecycle::resume(objects, &live).await?;
+                if before.is_some_and(|before| before["spec"]["template"] == live["spec"]["template"]) {
+                    lifecycle::replace_exited(objects, &live, pods).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn replace(&self, object: &Value, before: Option<&Value>) -> anyhow::Result<Value> {
+        match before {
+            Some(job) if kind(job) == "Job" => self.waiting.remove(self.objects, std::slice::from_ref(job)).await?,
+            // Applying does not remove the defaults of the other strategy.
+            Some(live)
+                if object["spec"]["strategy"]["type"] == "Recreate"
+                    && live["spec"]["strategy"]["type"] != "Recreate" =>
             {
-                continue;
+                self.objects
+                    .merge(live, &json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}))
+                    .await?;
             }
-            live => live?,
-        };
-        match (kind(object), live) {
-            ("Namespace", None) => drop(objects.apply(object, false).await?),
-            ("Namespace", Some(_)) => {}
-            (_, Some(live)) if live["metadata"]["labels"][PROJECT_LABEL] != objects.project.as_str() => {
-                errors.push(format!(
-                    "{} exists, but is not part of this project; choose another namespace with -n",
-                    describe(object)
-                ));
-            }
-            (CLAIM, Some(live)) if !live["metadata"]["deletionTimestamp"].is_null() => {
-                errors.push(format!("{} is being deleted; wait until it is gone", describe(object)));
-            }
-            // A PVC keeps its size, and a Job is replaced.
-            (CLAIM | "Job", Some(_)) => {}
-            (kind, _) => {
-                errors.extend(objects.apply(object, true).await.err().map(|error| format!("{error:#}")));
-                new.extend((kind == CLAIM).then(|| object.clone()));
-            }
+            _ => {}
         }
+        self.objects.apply(object, false).await
     }
-    if errors.is_empty() { Ok(new) } else { bail!("{}\nno service was changed", errors.join("\n")) }
-}
-
-/// Builds and pushes an image if necessary, and returns its digest.
-async fn ensure_image(
-    objects: &Objects,
-    project: &ProjectArgs,
-    args: &UpArgs,
-    build: &Build,
-) -> anyhow::Result<String> {
-    let name = ImageName::parse(&build.image)?.to_string();
-    let digest = async || {
-        let images = objects.api.images().await.context("listing the cluster's images")?;
-        anyhow::Ok(images.into_iter().find(|image| image.reference == name).map(|image| image.digest))
-    };
-    if let Some(digest) = digest().await?.filter(|_| !args.build) {
-        return Ok(digest);
-    }
-    let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
-    command.args(["build", "--push", &format!("--tag={name}")]).args(&build.flags).args(project.cluster.arguments());
-    command.args(args.waiting.progress.quiet.then_some("--quiet")).arg(&build.context).stdout(std::io::stderr());
-    ensure!(command.status().await?.success(), "building {} failed; no service was changed", build.image);
-    digest().await?.with_context(|| format!("the cluster does not have {name} after the build"))
-}
-
-/// Removes what the converted services no longer have, such as a published port, and on request whole services.
-async fn prune(objects: &Objects, conversion: &Conversion, args: &UpArgs) -> anyhow::Result<()> {
-    for kinds in [&WORKLOADS[..], &PARTS] {
-        let mut stale = Vec::new();
-        for live in objects.list(kinds).await? {
-            let is_orphan = !conversion.defined.iter().any(|name| name == service(&live));
-            let is_converted = conversion.services.iter().any(|one| one.name == service(&live));
-            let is_wanted = conversion.objects().any(|object| describe(object) == describe(&live));
-            // An alias may belong to a service that was not selected.
-            let is_complete =
-                args.convert.services.is_empty() || kind(&live) != "Service" || live["spec"]["clusterIP"] != "None";
-            if !is_wanted && ((is_converted && is_complete) || (is_orphan && args.remove_orphans)) {
-                stale.push(live);
-            } else if is_orphan && WORKLOADS.contains(&kind(&live)) {
-                eprintln!("warning: {} is no longer in the file; --remove-orphans removes it", service(&live));
-            }
-        }
-        args.waiting.remove(objects, &stale).await?;
-    }
-    Ok(())
-}
-
-async fn start(objects: &Objects, service: &Service, waiting: WaitArgs) -> anyhow::Result<()> {
-    for object in &service.objects {
-        // As in Compose, a service that has exited runs again. A Job's template cannot be changed.
-        if kind(object) == "Job"
-            && let Some(live) = objects.get(object).await?
-            && (is_finished(&live) || objects.apply(object, true).await.is_err())
-        {
-            waiting.remove(objects, &[live]).await?;
-        }
-        objects.apply(object, false).await?;
-    }
-    Ok(())
-}
-
-async fn warn_of_taken_ports(objects: &Objects) -> anyhow::Result<()> {
-    let mut pending = Vec::new();
-    for _ in 0..ADDRESS_ATTEMPTS {
-        pending = objects.list(&["Service"]).await?;
-        pending.retain(|one| {
-            one["spec"]["type"] == "LoadBalancer" && one["status"]["loadBalancer"]["ingress"][0].is_null()
-        });
-        if pending.is_empty() {
-            break;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    for published in pending {
-        let about = format!("involvedObject.uid={},type=Warning", meta::uid(&published));
-        let events = objects.api.get(&(objects.collection("Event") + &query(&[("fieldSelector", &about)]))).await?;
-        let reason = events["items"][0]["message"].as_str().unwrap_or("they have no address yet");
-        eprintln!("warning: the ports of {} are published on node ports instead: {reason}", service(&published));
-    }
-    Ok(())
 }

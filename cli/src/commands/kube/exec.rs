@@ -5,17 +5,19 @@
 
 use super::names;
 use crate::commands::shared::terminal::{RawMode, size};
-use crate::commands::shared::{ClusterArgs, encode, flag, print_bytes, query};
+use crate::commands::shared::{ClusterArgs, encode, flag, query};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
+use skiff_client::Api;
 use skiff_json::{Value, json};
 use std::fmt::Write as _;
-use std::io::{Read as _, Write as _};
+use std::io::{Read, Write};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_util::task::AbortOnDropHandle;
 
 const PROTOCOL: &str = "v5.channel.k8s.io";
 const STDIN: u8 = 0;
@@ -66,41 +68,57 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         let _ = write!(query, "&command={}", encode(word));
     }
     let path = format!("/api/v1/namespaces/{}/pods/{}/exec{query}", encode(&api.namespace), encode(&pod));
-    let socket = api.websocket(&path, PROTOCOL).await?;
-    let _raw = if options.tty && options.stdin { RawMode::enter()? } else { None };
+    let input = options.stdin.then(|| Box::new(std::io::stdin()) as Input);
+    exit_code(&session(&api, &path, options.tty, input, &mut std::io::stdout()).await?)
+}
+
+pub type Input = Box<dyn Read + Send>;
+
+/// Connects the streams of an exec or attach request, and returns its final Status.
+pub async fn session(
+    api: &Api,
+    path: &str,
+    tty: bool,
+    input: Option<Input>,
+    output: &mut dyn Write,
+) -> anyhow::Result<Value> {
+    let socket = api.websocket(path, PROTOCOL).await?;
+    let _raw = if tty && input.is_some() { RawMode::enter()? } else { None };
     let (mut sink, mut stream) = socket.split();
     let (send, mut outgoing) = mpsc::channel(8);
-    if options.stdin {
+    if let Some(input) = input {
         let send = send.clone();
-        std::thread::spawn(move || feed_input(&send));
+        std::thread::spawn(move || feed_input(input, &send));
     }
-    if options.tty {
+    if tty {
         tokio::spawn(feed_size(send.clone()));
     }
     // Hold a sender so that the channel stays open without input.
     let _send = send;
+    // Output is read meanwhile, or a program that echoes its input would block. The reader reports a lost connection.
+    let _sending = AbortOnDropHandle::new(tokio::spawn(async move {
+        while let Some(message) = outgoing.recv().await
+            && sink.send(message).await.is_ok()
+        {}
+    }));
+
     loop {
-        tokio::select! {
-            Some(message) = outgoing.recv() => sink.send(message).await.context("sending to the container")?,
-            message = stream.next() => {
-                let message = message.context("the server closed the connection before the command ended")?;
-                match message.context("the connection to the container was lost")? {
-                    Message::Binary(data) if !data.is_empty() => match data[0] {
-                        STDOUT => print_bytes(&data[1..])?,
-                        STDERR => std::io::stderr().lock().write_all(&data[1..])?,
-                        STATUS => return exit_code(&skiff_json::from_slice(&data[1..]).context("the closing status is not JSON")?),
-                        _ => {}
-                    },
-                    Message::Close(_) => bail!("the server closed the connection before the command ended"),
-                    _ => {}
-                }
-            }
+        let message = stream.next().await.context("the server closed the connection before the command ended")?;
+        match message.context("the connection to the container was lost")? {
+            Message::Binary(data) if !data.is_empty() => match data[0] {
+                STDOUT => output.write_all(&data[1..]).and_then(|()| output.flush())?,
+                STDERR => std::io::stderr().lock().write_all(&data[1..])?,
+                STATUS => return skiff_json::from_slice(&data[1..]).context("the closing status is not JSON"),
+                _ => {}
+            },
+            Message::Close(_) => bail!("the server closed the connection before the command ended"),
+            _ => {}
         }
     }
 }
 
 /// Converts the final Status to this process's exit code.
-fn exit_code(status: &Value) -> anyhow::Result<ExitCode> {
+pub fn exit_code(status: &Value) -> anyhow::Result<ExitCode> {
     if status["status"] == "Success" {
         return Ok(ExitCode::SUCCESS);
     }
@@ -118,11 +136,10 @@ fn exit_code(status: &Value) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs on a separate thread, because a stdin read cannot be cancelled and must not delay exit.
-fn feed_input(send: &mpsc::Sender<Message>) {
-    let mut stdin = std::io::stdin().lock();
+fn feed_input(mut input: Input, send: &mpsc::Sender<Message>) {
     let mut buffer = vec![0; INPUT_BYTES_MAX];
     loop {
-        match stdin.read(&mut buffer) {
+        match input.read(&mut buffer) {
             Ok(0) | Err(_) => {
                 let _ = send.blocking_send(message(CLOSE, &[STDIN]));
                 return;

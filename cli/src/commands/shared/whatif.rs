@@ -107,6 +107,25 @@ impl WhatIf {
         self.pods.get(pod).with_context(|| format!("there is no pod {pod}"))
     }
 
+    /// Adds a pending pod.
+    pub fn add_pod(&mut self, key: &Key, mut pod: Value) -> anyhow::Result<()> {
+        pod["metadata"]["uid"] = key.to_string().into();
+        pod["metadata"]["name"] = key.name.as_str().into();
+        pod["metadata"]["namespace"] = key.namespace.as_str().into();
+        self.pods.insert(key.clone(), pod);
+        self.unplace(key)
+    }
+
+    pub fn remove_pods(&mut self, is_removed: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+        let keys: Vec<_> = self.pods.iter().filter(|(_, pod)| is_removed(pod)).map(|(key, _)| key.clone()).collect();
+        for key in keys {
+            self.pods.remove(&key);
+            let change = self.view.apply(&Resource::new("", "v1", "pods"), &key, None)?;
+            self.notify_scheduler(&change);
+        }
+        Ok(())
+    }
+
     /// Adds a pending spare for the pod, and returns its key.
     pub fn add_spare(&mut self, pod: &Key) -> anyhow::Result<Key> {
         // No real pod has a space in its name.

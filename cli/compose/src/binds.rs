@@ -1,0 +1,245 @@
+//! Decides where the files of a bind mount are. The first choice is recorded, and only `--rebind` changes it.
+
+use crate::names::for_path;
+use crate::output::Context;
+use crate::record::{Bind, Place};
+use crate::{claims, files};
+use skiff_json::Value;
+use skiff_types::meta;
+use std::path::{Path, PathBuf};
+
+/// Paths that every node has, and that hold no data of the service.
+const SYSTEM_PATHS: &str = "/dev /proc /sys /run /var/run /lib/modules /usr/bin /usr/lib /usr/share/zoneinfo \
+    /etc/localtime /etc/timezone /etc/machine-id /etc/os-release /etc/passwd /etc/group /etc/ssl/certs";
+
+pub fn is_system_path(path: &Path) -> bool {
+    let is_listed = SYSTEM_PATHS.split(' ').any(|system| path.starts_with(system));
+    (is_listed && !path.starts_with("/run/media")) || path.parent().is_none()
+}
+
+/// A bind mount that needs a place.
+#[derive(Clone, Copy)]
+pub struct Request<'r> {
+    pub source: &'r Path,
+    pub is_relative: bool,
+    /// Only a path of a node will do.
+    pub needs_node: bool,
+    /// The service that is running has a copy of it.
+    pub is_copied: bool,
+}
+
+/// The sources that any service of the project writes to, and whether each is relative.
+fn written_sources(document: &Value) -> impl Iterator<Item = (&Path, bool)> {
+    let services = document["services"].as_object().into_iter().flat_map(|services| services.values());
+    services
+        .flat_map(|service| meta::list_at(service, &["volumes"]))
+        .filter(|mount| mount["type"] == "bind" && mount["read_only"] != true && mount["read_only"] != "true")
+        .map(|mount| (Path::new(meta::str_at(mount, &["source"])), mount["relative"] == true))
+        .filter(|(source, is_relative)| *is_relative || !is_system_path(source))
+}
+
+impl Request<'_> {
+    /// The key in the record, which is the same in every checkout of the project.
+    fn key(&self, dir: &Path) -> String {
+        let relative = dir
+            .ancestors()
+            .enumerate()
+            .find_map(|(depth, base)| Some(Path::new(&"../".repeat(depth)).join(self.source.strip_prefix(base).ok()?)));
+        relative.filter(|_| self.is_relative).as_deref().unwrap_or(self.source).display().to_string()
+    }
+
+    /// The earlier choice, unless the user has requested a new one.
+    pub fn recorded(&self, context: &Context<'_>) -> Option<Bind> {
+        let binds = &context.result.record.binds;
+        let by_key = binds.get(&self.key(&context.project.dir));
+        let found = by_key.or_else(|| binds.values().find(|bind| bind.source == self.source));
+        found.filter(|_| !self.is_rebound(context)).cloned()
+    }
+
+    fn is_rebound(&self, context: &Context<'_>) -> bool {
+        context.settings.rebind.iter().any(|path| self.source.starts_with(path))
+    }
+
+    fn is_written(&self, context: &Context<'_>) -> bool {
+        self.needs_node || written_sources(&context.project.document).any(|(source, _)| source == self.source)
+    }
+
+    /// Returns the place and records it. `None` if it has to be on a node, and none is known.
+    pub fn resolve(&self, context: &mut Context<'_>) -> anyhow::Result<Option<Bind>> {
+        let recorded = self.recorded(context).filter(|bind| bind.place != Place::Copy || !self.is_written(context));
+        let bind = match recorded.or_else(|| self.adopt(context)) {
+            Some(bind) => self.confirm(context, bind),
+            None => match self.choose(context)? {
+                Some(bind) => bind,
+                None => return Ok(None),
+            },
+        };
+
+        context.result.record.binds.insert(self.key(&context.project.dir), bind.clone());
+        context.result.bind_sources.push(self.source.to_owned());
+        self.warn_of_volumes_below(context, &bind);
+        Ok(Some(bind))
+    }
+
+    /// The place that a release without records chose.
+    fn adopt(&self, context: &mut Context<'_>) -> Option<Bind> {
+        if self.is_rebound(context) {
+            return None;
+        }
+
+        // That release may have run in another folder.
+        let below = self.source.strip_prefix(&context.project.dir).unwrap_or(self.source);
+        let is_same_mount = |path: &Path| {
+            let is_in_file = written_sources(&context.project.document).any(|(source, _)| source == path);
+            self.is_relative && below.file_name().is_some() && path.ends_with(below) && !is_in_file
+        };
+        let claim = for_path("", &below.to_string_lossy());
+        let has_claim = self.is_relative && claims::predates_records(context, &claim);
+        let adopted = &context.result.record.adopted;
+        let elsewhere = || adopted.iter().find(|(path, _)| !has_claim && !self.is_copied && is_same_mount(path));
+        if let Some((path, node)) = adopted.get_key_value(self.source).or_else(elsewhere) {
+            let bind = Bind { source: path.clone(), place: Place::Node(node.clone()) };
+            context.result.record.adopted.remove(&bind.source);
+            if has_claim {
+                context
+                    .warn(format!("the PVC {claim} has earlier data of {}, and is not mounted", self.source.display()));
+            }
+            return Some(bind);
+        }
+
+        let place = if self.is_copied && !self.is_written(context) {
+            Place::Copy
+        } else if has_claim {
+            Place::Volume { claim, path: PathBuf::new() }
+        } else {
+            return None;
+        };
+        Some(Bind { source: self.source.to_owned(), place })
+    }
+
+    /// Tells the user where an earlier choice differs from the folder that they see.
+    fn confirm(&self, context: &mut Context<'_>, mut bind: Bind) -> Bind {
+        let shown = self.source.display();
+        let settings = context.settings;
+        match &bind.place {
+            Place::Copy => {}
+            Place::Volume { claim, .. } => {
+                if !settings.claims.contains_key(claim) && !context.result.record.unfilled.contains_key(claim) {
+                    self.fill_again(context, &bind);
+                }
+                if settings.claims.contains_key(claim) {
+                    context.warn(format!(
+                        "the data of {shown} stays in the PVC {claim}, which does not follow this folder; `skiff compose cp` \
+                         copies files"
+                    ));
+                }
+            }
+            Place::Node(node) => {
+                let is_chosen_node = settings.node.as_ref().or(settings.own_node.as_ref()) == Some(node);
+                let is_here = settings.own_node.as_ref() == Some(node);
+                let stays = format!("{} on the node {node}", bind.source.display());
+                if is_here && !self.is_written(context) && self.source.exists() {
+                    bind.source = self.source.to_owned();
+                } else if is_here && bind.source != self.source && matches!(bind.source.try_exists(), Ok(false)) {
+                    let problem = format!("the data of {shown} was in {stays}; if you moved it, pass --rebind {shown}");
+                    context.result.missing.push(problem);
+                } else if !is_chosen_node || bind.source != self.source {
+                    context
+                        .warn(format!("the data of {shown} stays in {stays}; after moving it, pass --rebind {shown}"));
+                }
+            }
+        }
+        bind
+    }
+
+    /// A PVC that was deleted starts with the source's content again, unless the source is only a part of it.
+    fn fill_again(&self, context: &mut Context<'_>, bind: &Bind) {
+        let Place::Volume { claim, .. } = &bind.place else { return };
+        let is_above = |other: &Bind| {
+            other.source != bind.source && bind.source.starts_with(&other.source) && other.place != Place::Copy
+        };
+        if has_content(self.source) && !context.result.record.binds.values().any(is_above) {
+            context.result.record.unfilled.insert(claim.clone(), self.source.to_owned());
+        }
+    }
+
+    fn choose(&self, context: &mut Context<'_>) -> anyhow::Result<Option<Bind>> {
+        let settings = context.settings;
+        let is_written = self.is_written(context);
+        let node = settings.node.as_ref().or(settings.own_node.as_ref());
+        if (is_written || node.is_some() || !self.source.is_file())
+            && let Some(bind) = self.inherit(context)?
+        {
+            return Ok(Some(bind));
+        }
+
+        // A copy lets the service move to another node, but a folder of this machine may gain files at any time.
+        let is_mobile = context.result.record.storage_class.is_some() && has_content(self.source);
+        let is_remote = settings.own_node.is_none() && (node.is_none() || has_content(self.source));
+        let prefers_copy = !is_written && self.is_relative && (self.source.is_file() || is_mobile || is_remote);
+        let place = match node {
+            _ if prefers_copy && (!self.source.exists() || files::read(self.source)?.is_some()) => Place::Copy,
+            Some(node) => Place::Node(node.clone()),
+            None if is_written && !self.needs_node => self.new_volume(context),
+            None => return Ok(None),
+        };
+        Ok(Some(Bind { source: self.source.to_owned(), place }))
+    }
+
+    /// The place below that of a folder above the source, so that both mounts see the same files.
+    fn inherit(&self, context: &mut Context<'_>) -> anyhow::Result<Option<Bind>> {
+        let project = context.project;
+        for folder in self.source.ancestors().skip(1) {
+            let written = written_sources(&project.document).find(|(source, _)| *source == folder);
+            let is_relative = written.map_or(self.is_relative, |(_, is_relative)| is_relative);
+            let request = Request { source: folder, is_relative, needs_node: false, is_copied: false };
+            let above = if written.is_some() { request.resolve(context)? } else { request.recorded(context) };
+            let Some(above) = above.filter(|_| written.is_some() || !self.is_rebound(context)) else { continue };
+
+            let below = self.source.strip_prefix(folder)?;
+            let place = match above.place {
+                Place::Copy => continue,
+                Place::Volume { claim, path } => Place::Volume { claim, path: path.join(below) },
+                node => node,
+            };
+            return Ok(Some(Bind { source: above.source.join(below), place }));
+        }
+        Ok(None)
+    }
+
+    fn new_volume(&self, context: &mut Context<'_>) -> Place {
+        let below = self.source.strip_prefix(&context.project.dir).unwrap_or(self.source);
+        let claim = claims::unused_name(context, &for_path("", &below.to_string_lossy()));
+        let start = if has_content(self.source) {
+            context.result.record.unfilled.insert(claim.clone(), self.source.to_owned());
+            "with its content"
+        } else {
+            "empty"
+        };
+
+        context.warn(format!(
+            "pods cannot mount this machine's {}, so it becomes the volume {claim}, which starts {start}; for a folder of \
+             a node, pass --node",
+            self.source.display()
+        ));
+        let path = self.source.file_name().filter(|_| self.source.is_file()).unwrap_or_default().into();
+        Place::Volume { claim, path }
+    }
+
+    fn warn_of_volumes_below(&self, context: &mut Context<'_>, bind: &Bind) {
+        for other in context.settings.record.binds.values().filter(|other| other.source != self.source) {
+            if let Place::Volume { claim, .. } = &other.place
+                && other.source.starts_with(self.source)
+                && !matches!(&bind.place, Place::Volume { claim: own, .. } if own == claim)
+            {
+                let [outer, inner] = [self.source, &other.source].map(Path::display);
+                context.warn(format!("the mount of {outer} lacks the data of {inner}, which is in the PVC {claim}"));
+            }
+        }
+    }
+}
+
+/// An unreadable folder counts, so that copying it reports the error.
+fn has_content(path: &Path) -> bool {
+    path.read_dir().map_or(path.exists(), |mut entries| entries.next().is_some())
+}

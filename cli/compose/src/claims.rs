@@ -1,0 +1,59 @@
+//! Creates and names a project's PVCs, and decides which of them `down --volumes` may delete.
+
+use crate::names::dns_label;
+use crate::output::Context;
+use crate::record::{Place, Record};
+use skiff_json::{Value, json};
+use skiff_types::meta;
+
+/// On a PVC: `named`, `anonymous` or `bind`. Releases without records did not set it.
+const PURPOSE: &str = "compose.skiff.dev/volume";
+
+/// Adds a PVC, and returns the volume source for it.
+pub fn add(context: &mut Context<'_>, name: &str, purpose: &str) -> Value {
+    let mut spec =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": context.settings.volume_size}}});
+    if let Some(class) = &context.result.record.storage_class {
+        spec["storageClassName"] = class.as_str().into();
+    }
+
+    let mut claim = context.object("PersistentVolumeClaim", name, None, json!({"spec": spec}));
+    meta::set_annotation(&mut claim, PURPOSE, purpose);
+    if !context.result.shared.iter().any(|other| other["kind"] == claim["kind"] && meta::name(other) == name) {
+        context.share(claim);
+    }
+    json!({"persistentVolumeClaim": {"claimName": name}})
+}
+
+/// Whether a release without records created this PVC.
+pub fn predates_records(context: &Context<'_>, name: &str) -> bool {
+    context.settings.claims.get(name).is_some_and(|claim| meta::annotation(claim, PURPOSE).is_none())
+}
+
+/// `base`, with a number if a PVC has that name.
+pub fn unused_name(context: &Context<'_>, base: &str) -> String {
+    let mut name = base.to_owned();
+    for number in 2.. {
+        if !context.settings.claims.contains_key(&name) {
+            break;
+        }
+        name = dns_label(&format!("{base}-{number}"));
+    }
+    name
+}
+
+/// Whether a PVC holds, or may hold, the data of a bind mount.
+pub fn holds_bind_mount(record: &Record, claim: &Value) -> bool {
+    let name = meta::name(claim);
+    if record.binds.values().any(|bind| matches!(&bind.place, Place::Volume { claim, .. } if claim == name)) {
+        return true;
+    }
+    if let Some(purpose) = meta::annotation(claim, PURPOSE) {
+        return purpose == "bind";
+    }
+
+    // Earlier releases ended the names of bind mounts and of anonymous volumes with a hash.
+    let suffix = name.rsplit('-').next().unwrap_or_default();
+    let has_hash = matches!(suffix.len(), 4 | 8) && suffix.bytes().all(|byte| byte.is_ascii_hexdigit());
+    has_hash && !record.anonymous.values().flat_map(|mounts| mounts.values()).any(|other| other == name)
+}

@@ -1,0 +1,46 @@
+//! The choices of earlier deployments, which the cluster stores so that a project's data stays where it is.
+
+use serde::{Deserialize, Serialize};
+use skiff_json::Value;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Record {
+    /// By the source's path, which is relative to the project's folder if the file gives it so.
+    pub binds: BTreeMap<String, Bind>,
+    /// The node of each path that a release without records mounted, until a bind mount takes it over.
+    pub adopted: BTreeMap<PathBuf, String>,
+    /// The PVCs that still await the content of a file or folder.
+    pub unfilled: BTreeMap<String, PathBuf>,
+    /// The PVCs of anonymous volumes, by service and mount point.
+    pub anonymous: BTreeMap<String, BTreeMap<String, String>>,
+    /// The `Id` and the configuration of each image, by its name in the file.
+    pub images: BTreeMap<String, Value>,
+    /// How often each service was recreated on request.
+    pub recreations: BTreeMap<String, u64>,
+    /// The class of new PVCs.
+    pub storage_class: Option<String>,
+    /// Whether Traefik's labels become Ingresses.
+    pub has_ingresses: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Bind {
+    /// The absolute path when the choice was made.
+    pub source: PathBuf,
+    pub place: Place,
+}
+
+/// Where the files of a bind mount are.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Place {
+    /// At the source's path on this node.
+    Node(String),
+    /// At a path in a PVC, which is empty for its root.
+    Volume { claim: String, path: PathBuf },
+    /// In a ConfigMap or Secret, which each deployment refreshes.
+    Copy,
+}

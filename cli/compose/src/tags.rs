@@ -1,0 +1,94 @@
+//! The YAML tags `!reset` and `!override`, which discard the value that an earlier file gave a key.
+
+use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_yaml::Tagged;
+use skiff_json::Value;
+
+/// The tagged keys of a document.
+#[derive(Default)]
+pub struct Tags(Vec<Tag>);
+
+struct Tag {
+    path: Vec<String>,
+    is_reset: bool,
+}
+
+impl Tags {
+    /// Removes the keys with `!reset` from their own document.
+    pub fn remove_reset(&self, document: &mut Value) {
+        self.0.iter().filter(|tag| tag.is_reset).for_each(|tag| remove(document, &tag.path));
+    }
+
+    /// Removes all tagged keys from `base`, which is the earlier value at `prefix`.
+    pub fn remove_replaced(&self, base: &mut Value, prefix: &[&str]) {
+        for tag in &self.0 {
+            if let Some((start, rest)) = tag.path.split_at_checked(prefix.len())
+                && start == prefix
+            {
+                remove(base, rest);
+            }
+        }
+    }
+}
+
+fn remove(value: &mut Value, path: &[String]) {
+    let Some((last, parents)) = path.split_last() else { return };
+    let parent = parents.iter().try_fold(value, |value, key| value.get_mut(key));
+    if let Some(Value::Object(parent)) = parent {
+        parent.shift_remove(last);
+    }
+}
+
+impl<'de> Deserialize<'de> for Tags {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Tags, D::Error> {
+        input.deserialize_any(Tags::default())
+    }
+}
+
+macro_rules! ignore_scalars {
+    ($($method:ident: $type:ty),*) => {
+        $(fn $method<E>(self, _: $type) -> Result<Tags, E> {
+            Ok(self)
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for Tags {
+    type Value = Tags;
+
+    fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("any value")
+    }
+
+    ignore_scalars!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str);
+
+    fn visit_unit<E>(self) -> Result<Tags, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Tags, A::Error> {
+        while let Some(Tagged(IgnoredAny, tag)) = items.next_element()? {
+            if let Some(tag) = tag.filter(|tag| is_local(tag)) {
+                return Err(A::Error::custom(format!("{tag} has no effect on a list item; put !override on the list")));
+            }
+        }
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Tags, A::Error> {
+        while let Some((key, Tagged(Tags(mut below), tag))) = entries.next_entry::<String, Tagged<Tags>>()? {
+            match tag.as_deref().filter(|tag| is_local(tag)) {
+                None => {}
+                Some(tag @ ("!reset" | "!override")) => below.push(Tag { path: Vec::new(), is_reset: tag == "!reset" }),
+                Some(tag) => return Err(A::Error::custom(format!("the tag {tag} is not !reset or !override"))),
+            }
+            below.iter_mut().for_each(|tag| tag.path.insert(0, key.clone()));
+            self.0.extend(below);
+        }
+        Ok(self)
+    }
+}
+
+fn is_local(tag: &str) -> bool {
+    tag.starts_with('!') && !tag.starts_with("!!")
+}

@@ -1,0 +1,65 @@
+//! Parses a Traefik router's rule into the hosts and paths that it matches.
+
+/// Bounds the nesting of parentheses.
+const DEPTH_MAX: usize = 16;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Match {
+    pub host: Option<String>,
+    pub path: Option<String>,
+    pub is_exact: bool,
+}
+
+/// The alternatives of a rule. `None` if it has anything but `Host`, `Path` and `PathPrefix`.
+pub fn parse(mut rule: &str) -> Option<Vec<Match>> {
+    any_of(&mut rule, 0).filter(|_| rule.trim().is_empty())
+}
+
+fn skip(rest: &mut &str, token: &str) -> bool {
+    rest.trim_start().strip_prefix(token).map(|after| *rest = after).is_some()
+}
+
+fn any_of(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
+    let mut matches = all_of(rest, depth)?;
+    while skip(rest, "||") {
+        matches.extend(all_of(rest, depth)?);
+    }
+    Some(matches)
+}
+
+fn all_of(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
+    let both = |a: &Match, b: &Match| {
+        let overlaps = (a.host.is_some() && b.host.is_some()) || (a.path.is_some() && b.path.is_some());
+        let host = a.host.clone().or(b.host.clone());
+        (!overlaps).then(|| Match { host, path: a.path.clone().or(b.path.clone()), is_exact: a.is_exact || b.is_exact })
+    };
+
+    let mut matches = matcher(rest, depth)?;
+    while skip(rest, "&&") {
+        let others = matcher(rest, depth)?;
+        matches = matches.iter().flat_map(|a| others.iter().map(|b| both(a, b))).collect::<Option<_>>()?;
+    }
+    Some(matches)
+}
+
+fn matcher(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
+    if depth < DEPTH_MAX && skip(rest, "(") {
+        return any_of(rest, depth + 1).filter(|_| skip(rest, ")"));
+    }
+
+    let (name, after) = rest.split_once('(')?;
+    let (arguments, after) = after.split_once(')')?;
+    *rest = after;
+    let convert = |argument: &str| {
+        let value = argument.trim().trim_matches(['`', '"']);
+        match name.trim() {
+            _ if value.is_empty() || value.contains('{') => None,
+            "Host" => Some(Match { host: Some(value.to_lowercase()), ..Match::default() }),
+            name @ ("Path" | "PathPrefix") => {
+                Some(Match { host: None, path: Some(value.into()), is_exact: name == "Path" })
+            }
+            _ => None,
+        }
+    };
+    arguments.split(',').map(convert).collect()
+}

@@ -1,0 +1,91 @@
+//! Finds the containers of services. A container has the name of its service, and may share its pod with others.
+
+use super::objects::Objects;
+use anyhow::Context as _;
+use skiff_compose::dns_label;
+use skiff_json::Value;
+use skiff_types::{compose, meta};
+
+#[derive(Clone)]
+pub struct Container {
+    pub pod: Value,
+    pub service: String,
+}
+
+/// The containers of a pod or pod template.
+pub fn specs(pod: &Value) -> impl Iterator<Item = &Value> {
+    ["initContainers", "containers"].into_iter().flat_map(|list| meta::list_at(pod, &["spec", list]))
+}
+
+pub fn of_pod(pod: &Value) -> impl Iterator<Item = Container> {
+    specs(pod).map(|spec| Container { pod: pod.clone(), service: meta::str_at(spec, &["name"]).to_owned() })
+}
+
+/// The containers of these services, or of all.
+pub async fn list(objects: &Objects, services: &[String]) -> anyhow::Result<Vec<Container>> {
+    let pods = objects.list(&["Pod"]).await?;
+    let is_wanted =
+        |found: &Container| services.is_empty() || services.iter().any(|name| dns_label(name) == found.service);
+    Ok(pods.iter().flat_map(of_pod).filter(is_wanted).collect())
+}
+
+/// The running containers of a service, newest first, or only the one with this index from 1.
+pub async fn running(objects: &Objects, service: &str, index: Option<usize>) -> anyhow::Result<Vec<Container>> {
+    let mut all = list(objects, &[service.to_owned()]).await?;
+    all.retain(|container| container.is_running() && !meta::is_being_deleted(&container.pod));
+    all.sort_by_key(|container| std::cmp::Reverse(meta::creation_timestamp(&container.pod)));
+    anyhow::ensure!(!all.is_empty(), "the service {service} is not running; see `skiff compose ps`");
+
+    let Some(index) = index else { return Ok(all) };
+    let found =
+        all.get(index.wrapping_sub(1)).with_context(|| format!("--index of {service} is from 1 to {}", all.len()))?;
+    Ok(vec![found.clone()])
+}
+
+impl Container {
+    pub fn status(&self) -> &Value {
+        let lists =
+            ["initContainerStatuses", "containerStatuses"].map(|list| meta::list_at(&self.pod, &["status", list]));
+        lists.into_iter().flatten().find(|status| status["name"] == self.service.as_str()).unwrap_or(&Value::Null)
+    }
+
+    pub fn is_running(&self) -> bool {
+        !self.status()["state"]["running"].is_null()
+    }
+
+    pub fn restarts(&self) -> u64 {
+        self.status()["restartCount"].as_u64().unwrap_or(0)
+    }
+
+    /// The exit code, if it will not restart.
+    pub fn final_exit_code(&self) -> Option<i64> {
+        let policies = meta::annotation(&self.pod, compose::RESTART).unwrap_or_default();
+        let code = self.status()["state"]["terminated"]["exitCode"].as_i64()?;
+        let is_final = self.pod["spec"]["restartPolicy"] == "Never"
+            || compose::stays_exited(policies, &self.service, code, self.restarts());
+        is_final.then_some(code)
+    }
+
+    /// Its state in a word.
+    pub fn summary(&self) -> String {
+        let state = &self.status()["state"];
+        let conditions = meta::list_at(&self.pod, &["status", "conditions"]);
+        let has =
+            |name: &str, value: &str| conditions.iter().any(|found| found["type"] == name && found["status"] == value);
+        let is_lost =
+            has(skiff_types::suspicion::SUSPECTED, "True") || (has("ContainersReady", "True") && !has("Ready", "True"));
+        match (state["waiting"]["reason"].as_str(), state["terminated"]["exitCode"].as_i64()) {
+            _ if meta::is_being_deleted(&self.pod) => "Terminating".into(),
+            (Some(reason), _) => reason.into(),
+            (_, Some(code)) => format!("Exited ({code})"),
+            _ if !self.is_running() => "Pending".into(),
+            _ if self.status()["ready"] == true && !is_lost => "Running".into(),
+            _ => "Running (not ready)".into(),
+        }
+    }
+
+    /// The path of a subresource, with the start of its query.
+    pub fn path(&self, objects: &Objects, subresource: &str) -> String {
+        format!("{}/{}/{subresource}?container={}", objects.collection("Pod"), meta::name(&self.pod), self.service)
+    }
+}

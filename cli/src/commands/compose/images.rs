@@ -1,0 +1,246 @@
+//! `skiff compose pull` and `build`. Also reads each image's ID, volumes and health check before a deployment.
+
+use super::containers::specs;
+use super::helper;
+use super::objects::{Objects, template};
+use super::project::{ConvertArgs, ProjectArgs};
+use super::survey::Survey;
+use crate::progress::ProgressArgs;
+use anyhow::{Context as _, ensure};
+use futures_util::{StreamExt as _, stream};
+use skiff_compose::{Build, Conversion, Image, Record, dns_label};
+use skiff_json::{Value, json};
+use skiff_runtime::image::ImageName;
+use skiff_types::compose::{IMAGE_FIELDS, INSPECT_COMMAND};
+use skiff_types::meta;
+use std::collections::BTreeMap;
+
+const PULLS_MAX: usize = 4;
+const CLUSTER_PREFIX: &str = "skiff.local/";
+
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct ImageArgs {
+    /// Build images even if the cluster has them
+    #[arg(long)]
+    build: bool,
+    /// Build no image
+    #[arg(long, conflicts_with = "build")]
+    no_build: bool,
+    /// When to look for a new image under each tag [default: the service's pull_policy]
+    #[arg(long, value_parser = ["always", "missing", "never", "policy"])]
+    pull: Option<String>,
+    /// Accepted for compatibility
+    #[arg(long, hide = true)]
+    quiet_pull: bool,
+}
+
+/// Fetch the newest image under each tag; the next `up` runs it
+#[derive(clap::Args, Debug)]
+pub struct PullArgs {
+    /// Only these services
+    services: Vec<String>,
+    /// Also pull the images of their dependencies
+    #[arg(long)]
+    include_deps: bool,
+    /// Pull what is available, and succeed
+    #[arg(long)]
+    ignore_pull_failures: bool,
+    /// Accepted for compatibility; images with `build` are always skipped
+    #[arg(long, hide = true)]
+    ignore_buildable: bool,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+/// Build images and push them to the cluster; the next `up` runs them
+#[derive(clap::Args, Debug)]
+pub struct BuildArgs {
+    /// Only these services
+    services: Vec<String>,
+    /// Do not use the build cache
+    #[arg(long)]
+    no_cache: bool,
+    /// Look for newer base images
+    #[arg(long)]
+    pull: bool,
+    /// Set a build argument; repeatable
+    #[arg(long, value_name = "NAME=VALUE")]
+    build_arg: Vec<String>,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+fn is_selected(services: &[String], image: &Image) -> bool {
+    services.is_empty() || services.iter().any(|name| dns_label(name) == image.service)
+}
+
+pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
+    let objects = &project.connect()?;
+    let mut conversion = project.convert(&ConvertArgs::of(args.services.clone()))?;
+    conversion.images.retain(|image| image.build.is_none() && image.pull_policy != "never");
+    conversion.images.retain(|image| args.include_deps || is_selected(&args.services, image));
+    let mut survey = Survey::load(objects).await?;
+    survey.ensure_namespace(objects).await?;
+
+    let before = survey.stored.record.images.clone();
+    let flags = ImageArgs { pull: Some("always".into()), ..ImageArgs::default() };
+    let failures = flags.inspect_all(objects, &conversion, &mut survey.stored.record, args.progress).await;
+    survey.stored.save(objects).await?;
+    for (name, image) in survey.stored.record.images.iter().filter(|_| !args.progress.quiet) {
+        if before.get(name) != Some(image) {
+            tell!("{name} is now {}", meta::str_at(image, &["Id"]));
+        }
+    }
+
+    ensure!(failures.is_empty() || args.ignore_pull_failures, "{}", failures.join("\n"));
+    failures.iter().for_each(|failure| eprintln!("warning: {failure}"));
+    Ok(())
+}
+
+pub async fn build(project: &ProjectArgs, args: BuildArgs) -> anyhow::Result<()> {
+    let conversion = project.convert(&ConvertArgs::of(args.services.clone()))?;
+    let selected = conversion.images.into_iter().filter(|image| is_selected(&args.services, image));
+    for mut build in selected.filter_map(|image| image.build) {
+        build.flags.extend(args.build_arg.iter().map(|pair| format!("--build-arg={pair}")));
+        for (is_set, flag) in [(args.no_cache, "--no-cache"), (args.pull, "--pull")] {
+            if is_set && !build.flags.iter().any(|other| other == flag) {
+                build.flags.push(flag.into());
+            }
+        }
+        build_image(project, &build, args.progress).await?;
+    }
+    Ok(())
+}
+
+async fn build_image(project: &ProjectArgs, build: &Build, progress: ProgressArgs) -> anyhow::Result<()> {
+    let mut command = tokio::process::Command::from(skiff_daemon::process::self_command());
+    command
+        .args(["build", "--push", &format!("--tag={}", full_name(&build.image))])
+        .args(&build.flags)
+        .args(project.cluster.arguments());
+    command.args(progress.quiet.then_some("--quiet")).arg(&build.context).stdout(std::io::stderr());
+    ensure!(command.status().await?.success(), "building {} failed; no service was changed", build.image);
+    Ok(())
+}
+
+fn full_name(image: &str) -> String {
+    ImageName::parse(image).map_or_else(|_| image.to_owned(), |name| name.to_string())
+}
+
+/// The IDs in the cluster's registry by full name. A user who may not list them has the nodes inspect each image.
+async fn cluster_images(objects: &Objects) -> BTreeMap<String, String> {
+    let listed = objects.api.images().await.inspect_err(|error| tracing::debug!("cannot list the images: {error:#}"));
+    listed.into_iter().flatten().map(|image| (image.reference, image.digest)).collect()
+}
+
+impl ImageArgs {
+    /// Builds the images that the cluster lacks, or all on request.
+    pub async fn build_all(
+        &self,
+        objects: &Objects,
+        project: &ProjectArgs,
+        conversion: &Conversion,
+        progress: ProgressArgs,
+    ) -> anyhow::Result<()> {
+        for image in conversion.images.iter().filter(|_| !self.no_build) {
+            let Some(build) = &image.build else { continue };
+            if self.build
+                || image.pull_policy == "build"
+                || !cluster_images(objects).await.contains_key(&full_name(&image.name))
+            {
+                build_image(project, build, progress).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the images in the record, and returns the failures.
+    pub async fn inspect_all(
+        &self,
+        objects: &Objects,
+        conversion: &Conversion,
+        record: &mut Record,
+        progress: ProgressArgs,
+    ) -> Vec<String> {
+        let stored = cluster_images(objects).await;
+        let mut unknown = BTreeMap::new();
+        for image in &conversion.images {
+            let policy = match self.pull.as_deref().filter(|policy| *policy != "policy").unwrap_or(&image.pull_policy) {
+                "missing" | "if_not_present" | "build" | "never" => "IfNotPresent",
+                _ => "Always",
+            };
+            let id = stored.get(&full_name(&image.name));
+            let is_current = record.images.get(&image.name).is_some_and(|known| match id {
+                Some(id) => known["Id"] == id.as_str(),
+                None => policy != "Always" && image.build.is_none() && !image.name.starts_with(CLUSTER_PREFIX),
+            });
+            let is_offline =
+                id.is_none() && image.build.is_none() && self.pull.as_ref().unwrap_or(&image.pull_policy) == "never";
+
+            let runs_it =
+                |workload: &&Value| specs(template(workload)).any(|spec| spec["name"] == image.service.as_str());
+            let workload = conversion.objects().find(runs_it).filter(|workload| workload["spec"]["replicas"] != 0);
+            if let Some(workload) = workload.filter(|_| !is_current) {
+                unknown.insert(&image.name, (image, id, if is_offline { "Never" } else { policy }, workload));
+            }
+        }
+
+        let inspect = async |(image, id, policy, workload): (&Image, Option<&String>, &str, &Value)| {
+            if let Some(id) = id {
+                match from_registry(objects, &image.name, id).await {
+                    Ok(found) => return Ok((image.name.clone(), Some(found))),
+                    Err(error) => tracing::debug!(image.name, "cannot read the configuration: {error:#}"),
+                }
+            }
+            let _step = progress.step(format!("pulling {}", image.name));
+            let found = from_node(objects, &image.name, policy, workload).await;
+            found
+                .map(|found| (image.name.clone(), found))
+                .with_context(|| format!("the image {} of {}", image.name, image.service))
+        };
+        let mut results = stream::iter(unknown.into_values()).map(&inspect).buffered(PULLS_MAX);
+        let mut failures = Vec::new();
+        while let Some(result) = results.next().await {
+            match result {
+                Ok((name, Some(found))) => drop(record.images.insert(name, found)),
+                Ok((name, None)) => eprintln!(
+                    "warning: a node of an earlier release cannot report the VOLUME and HEALTHCHECK of {name}; run \
+                     `skiff upgrade`, or name them in the file"
+                ),
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        failures
+    }
+}
+
+async fn from_registry(objects: &Objects, image: &str, id: &str) -> anyhow::Result<Value> {
+    let repository = ImageName::parse(image)?.family();
+    let document =
+        objects.api.get(&format!("/v2/{}/blobs/{id}", repository.trim_start_matches(CLUSTER_PREFIX))).await?;
+    ensure!(document["rootfs"].is_object(), "{id} is not an image configuration");
+
+    let mut description = json!({"Id": id});
+    for key in IMAGE_FIELDS {
+        description[key] = document["config"][key].clone();
+    }
+    Ok(description)
+}
+
+/// Has a node pull the image, with its mirrors and the namespace's pull secrets. `None` if the node is too old.
+async fn from_node(objects: &Objects, image: &str, policy: &str, workload: &Value) -> anyhow::Result<Option<Value>> {
+    let mut pod = helper::pod(objects, image, &[INSPECT_COMMAND]);
+    pod["spec"]["containers"][0]["imagePullPolicy"] = policy.into();
+
+    // Whether the service fits there is checked later.
+    let selector = template(workload)["spec"]["nodeSelector"].as_object().into_iter().flatten();
+    let terms: Value = selector
+        .map(|(key, value)| json!({"weight": 100, "preference": {"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]}}))
+        .collect();
+    pod["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] = terms;
+
+    helper::with_pod(objects, &pod, async |container| {
+        Ok(skiff_json::from_str(meta::str_at(container.status(), &["state", "terminated", "message"])).ok())
+    })
+    .await
+}

@@ -1,0 +1,77 @@
+//! Stores a project's record in a ConfigMap, which `down` keeps.
+
+use super::objects::{Objects, service, template};
+use anyhow::Context as _;
+use skiff_compose::{HOSTNAME, Record, is_system_path};
+use skiff_json::{Value, json};
+use skiff_types::keys::COPY_UP;
+use skiff_types::meta;
+use std::path::Path;
+
+const KEY: &str = "record.json";
+
+pub struct StoredRecord {
+    pub record: Record,
+    object: Value,
+}
+
+impl StoredRecord {
+    /// Reads the record, or derives the first one from the project's live objects.
+    pub async fn load(objects: &Objects, live: &[Value]) -> anyhow::Result<StoredRecord> {
+        // It lacks the project's label, with which earlier releases would delete it.
+        let name = format!("compose.{}", objects.project);
+        let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+        let Some(object) = objects.get(&new).await? else {
+            return Ok(StoredRecord { record: adopt(live), object: new });
+        };
+
+        let record = skiff_json::from_str(meta::str_at(&object, &["data", KEY])).with_context(|| {
+            format!("configmap/{name}, which records where the data is, is damaged; repair or restore it")
+        })?;
+        Ok(StoredRecord { record, object })
+    }
+
+    /// Fails if another command has changed the record since it was read.
+    pub async fn save(&mut self, objects: &Objects) -> anyhow::Result<()> {
+        let text = skiff_json::to_string_pretty(&self.record)?;
+        if self.object["data"][KEY] == text.as_str() {
+            return Ok(());
+        }
+
+        self.object["data"][KEY] = text.into();
+        let saved = match meta::resource_version(&self.object) {
+            "" => objects.api.post(&objects.collection("ConfigMap"), &self.object).await,
+            _ => objects.api.put(&objects.path(&self.object), &self.object).await,
+        };
+        self.object =
+            saved.context("saving the project's record; if another command was running, run this one again")?;
+        Ok(())
+    }
+}
+
+/// Reads the choices of a release without records from its workloads.
+fn adopt(live: &[Value]) -> Record {
+    let mut record = Record::default();
+    for workload in live {
+        let pod = template(workload);
+        let copied_up = meta::annotation(pod, COPY_UP).unwrap_or_default();
+        for volume in meta::list_at(pod, &["spec", "volumes"]) {
+            if let Some(path) = volume["hostPath"]["path"].as_str().filter(|path| !is_system_path(Path::new(path)))
+                && let Some(node) = pod["spec"]["nodeSelector"][HOSTNAME].as_str()
+            {
+                record.adopted.insert(path.into(), node.to_owned());
+            }
+
+            // Bind mounts were never filled from the image.
+            let mounts = meta::list_at(&pod["spec"]["containers"][0], &["volumeMounts"]);
+            if let Some(claim) = volume["persistentVolumeClaim"]["claimName"].as_str()
+                && copied_up.split(',').any(|name| volume["name"] == name)
+                && let Some(mount) = mounts.iter().find(|mount| mount["name"] == volume["name"])
+            {
+                let target = meta::str_at(mount, &["mountPath"]).trim_end_matches('/');
+                record.anonymous.entry(service(workload).to_owned()).or_default().insert(target.into(), claim.into());
+            }
+        }
+    }
+    record
+}

@@ -1,0 +1,106 @@
+//! Reads what a deployment has to know about the cluster and this machine.
+
+use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, if_permitted, kind};
+use super::record::StoredRecord;
+use anyhow::ensure;
+use skiff_compose::{HOSTNAME, Settings};
+use skiff_json::{Value, json};
+use skiff_network::Cidr;
+use skiff_types::meta;
+use std::net::{IpAddr, UdpSocket};
+
+pub struct Survey {
+    /// The project's workloads and their parts.
+    pub live: Vec<Value>,
+    /// All PVCs of the namespace.
+    pub claims: Vec<Value>,
+    /// Empty if the user may not list them.
+    pub nodes: Vec<Value>,
+    pub stored: StoredRecord,
+    lacks_namespace: bool,
+    /// Whether Pod Security lets the project use paths and ports of the nodes.
+    pub allows_host_access: bool,
+}
+
+fn namespace(objects: &Objects) -> Value {
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": objects.api.namespace}})
+}
+
+pub fn addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
+    meta::list_at(node, &["status", "addresses"]).iter().filter_map(|entry| entry["address"].as_str()?.parse().ok())
+}
+
+/// The value with which a pod selects this node.
+fn hostname(node: &Value) -> String {
+    meta::label(node, HOSTNAME).unwrap_or(meta::name(node)).to_owned()
+}
+
+impl Survey {
+    pub async fn load(objects: &Objects) -> anyhow::Result<Survey> {
+        let kinds = [&WORKLOADS[..], &PARTS].concat();
+        let claims_path = objects.collection(CLAIM);
+        let (live, claims, nodes, namespace) = tokio::try_join!(
+            objects.list(&kinds),
+            objects.items(CLAIM, &claims_path),
+            objects.in_cluster("Node", ""),
+            // A user with rights in one namespace may not read the namespace itself.
+            async { if_permitted(objects.get(&namespace(objects)).await) },
+        )?;
+
+        let level =
+            namespace.iter().flatten().find_map(|found| meta::label(found, "pod-security.kubernetes.io/enforce"));
+        Ok(Survey {
+            stored: StoredRecord::load(objects, &live).await?,
+            lacks_namespace: matches!(namespace, Some(None)),
+            allows_host_access: level.is_none_or(|level| level == "privileged"),
+            live,
+            claims,
+            nodes,
+        })
+    }
+
+    pub async fn ensure_namespace(&self, objects: &Objects) -> anyhow::Result<()> {
+        if self.lacks_namespace {
+            objects.apply(&namespace(objects), false).await?;
+        }
+        Ok(())
+    }
+
+    /// The live object with the kind and name of `object`.
+    pub fn find(&self, object: &Value) -> Option<&Value> {
+        let name = describe(object);
+        self.live.iter().chain(&self.claims).find(|live| describe(live) == name)
+    }
+
+    /// The node that this machine is. A workstation may have the name of a node, but not its boot ID.
+    fn own_node(&self) -> Option<&Value> {
+        let boot_id = skiff_runtime::boot_id();
+        let name = nix::unistd::gethostname().ok()?.to_string_lossy().to_lowercase();
+        let same_kernel = || self.nodes.iter().filter(|node| node["status"]["nodeInfo"]["bootID"] == boot_id.trim());
+        let has_address = |node: &&Value| addresses(node).any(|ip| UdpSocket::bind((ip, 0)).is_ok());
+        same_kernel().find(|node| meta::name(node) == name).or_else(|| same_kernel().find(has_address))
+    }
+
+    /// Adds the record and the state of the cluster to the settings of the flags.
+    pub fn complete(&self, settings: &mut Settings) -> anyhow::Result<()> {
+        let flags = std::mem::replace(&mut settings.record, self.stored.record.clone());
+        settings.record.storage_class = flags.storage_class.or(settings.record.storage_class.take());
+        settings.own_node = self.own_node().filter(|_| self.allows_host_access).map(hostname);
+        if let Some(name) = settings.node.as_mut().filter(|_| !self.nodes.is_empty()) {
+            let node = self.nodes.iter().find(|node| meta::name(node) == name || hostname(node) == *name);
+            ensure!(node.is_some(), "--node: there is no node {name}; see `skiff get nodes`");
+            settings.node = node.map(hostname);
+        }
+
+        settings.claims = self.claims.iter().map(|claim| (meta::name(claim).to_owned(), claim.clone())).collect();
+        let copies = self.live.iter().filter(|object| matches!(kind(object), "ConfigMap" | "Secret"));
+        settings.copies = copies.map(|object| meta::name(object).to_owned()).collect();
+
+        for node in &self.nodes {
+            let ranges = meta::list_at(node, &["spec", "podCIDRs"]).iter();
+            let inner = ranges.filter_map(|range| range.as_str()?.parse::<Cidr>().ok()?.nth(1));
+            settings.node_addresses.extend(addresses(node).chain(inner).map(|ip| (ip, hostname(node))));
+        }
+        Ok(())
+    }
+}
