@@ -62,6 +62,8 @@ services:
     image: wordpress:latest
     ports:
       - 80:80
+    # The image's VOLUME would otherwise tie the service to its node.
+    tmpfs: /var/lib/wordpress/wp-content/uploads
     restart: always
     depends_on:
       - db
