@@ -171,7 +171,12 @@ def test_everyday_commands_and_restart_policies(bench):
     project("start")
     wait_for_runs("xx")
 
-    for command, is_replaced in [("up", False), ("restart", True), ("up --force-recreate", True), ("up --no-recreate", False)]:
+    for command, is_replaced in [
+        ("up", False),
+        ("restart", True),
+        ("up --force-recreate", True),
+        ("up --no-recreate", False),
+    ]:
         before = project.rows("app")
         project(*command.split(), "app")
         assert (project.rows("app") != before) == is_replaced, command
@@ -184,12 +189,48 @@ def test_everyday_commands_and_restart_policies(bench):
     assert (project.dir / "back/sub/file").read_text() == (project.dir / "back/file").read_text() == "x" * 3_000_000
 
     project("up", "-d", "flaky")
-    wait_until("it gives up", lambda: [(r["status"], r["restarts"]) for r in project.rows("flaky")] == [("Exited (3)", 1)])
+    wait_until(
+        "it gives up", lambda: [(r["status"], r["restarts"]) for r in project.rows("flaky")] == [("Exited (3)", 1)]
+    )
     project("down", "-t", "1", "app")
     project("up", "--no-start", "app")
     assert not project.rows("app")
     project("start", "app")
     assert project.sh("app", "ls /db") == ""
+
+
+@pytest.mark.long
+def test_a_restarted_container_keeps_its_files_and_image(bench):
+    cluster = Cluster(bench, agents=0, server_flags=PATIENT)
+    build(cluster, "app:1", "ENV RELEASE=1")
+    counting = f"echo -n $$RELEASE. >>/starts; {IDLE}"
+    services = {
+        "db": service(counting, image="app:1", restart="always", volumes=["data:/data"]),
+        "web": service(counting, depends_on={"db": {"condition": "service_started", "restart": True}}),
+    }
+    project = Project(cluster, "shop", services, volumes={"data": None})
+
+    def wait_for_starts(*expected):
+        wait_until(
+            f"{expected}", lambda: (project.sh("db", "cat /starts"), project.sh("web", "cat /starts")) == expected
+        )
+
+    project("up")
+    wait_for_starts("1.", ".")
+    build(cluster, "app:1", "ENV RELEASE=2")
+    project("exec", "db", "kill", "1", check=False)
+    wait_for_starts("1.1.", ".")
+    project("restart", "db")
+    wait_for_starts("1.1.1.", "..")
+    project("up")
+    wait_for_starts("2.", "...")
+
+    project.services = {"web": service(), "test": service("echo verdict; exit 7")}
+    project.top = {}
+    done = project("up", "--remove-orphans", "--exit-code-from=test", check=False)
+    assert (done.returncode, "| verdict" in done.stdout) == (7, True), done.stderr
+    assert not project.rows()
+    assert "kept the volumes data" in project("down", "-v").stderr
 
 
 @pytest.mark.long
@@ -246,6 +287,11 @@ def test_networking_follows_docker(bench):
             wait_until("the Ingress serves", lambda: status("/") == 200)
             assert (status("/admin/x"), status("/staff/")) == (403, 401)
             assert status("/staff/", Authorization="Basic " + base64.b64encode(b"ann:secret").decode()) == 200
+
+    second("down")
+    with network_of(cluster["s1"].pid):
+        assert http_get("127.0.0.1", 8002) == "hello"
+    assert "repaired" not in cluster["s1"].log()
 
 
 @pytest.mark.long

@@ -53,6 +53,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/backup/", &[]),
     // Compose files.
     ("cli/compose/", &[]),
+    ("cli/src/commands/compose/config.rs", &["services", "profiles"]),
+    // An image's configuration.
+    ("cli/src/commands/compose/images.rs", &["Id", "rootfs"]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/endpoints/", &[]),

@@ -52,8 +52,15 @@ pub fn holds_bind_mount(record: &Record, claim: &Value) -> bool {
         return purpose == "bind";
     }
 
-    // Earlier releases ended the names of bind mounts and of anonymous volumes with a hash.
+    has_hash(name) && !record.anonymous.values().flat_map(|mounts| mounts.values()).any(|other| other == name)
+}
+
+pub fn is_named_volume(claim: &Value) -> bool {
+    meta::annotation(claim, PURPOSE).map_or(!has_hash(meta::name(claim)), |purpose| purpose == "named")
+}
+
+/// The names of bind mounts and of anonymous volumes end with a hash.
+fn has_hash(name: &str) -> bool {
     let suffix = name.rsplit('-').next().unwrap_or_default();
-    let has_hash = matches!(suffix.len(), 4 | 8) && suffix.bytes().all(|byte| byte.is_ascii_hexdigit());
-    has_hash && !record.anonymous.values().flat_map(|mounts| mounts.values()).any(|other| other == name)
+    matches!(suffix.len(), 4 | 8) && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

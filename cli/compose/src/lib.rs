@@ -35,13 +35,14 @@ mod volumes;
 mod workload;
 
 pub use binds::is_system_path;
-pub use claims::holds_bind_mount;
+pub use claims::{holds_bind_mount, is_named_volume};
 pub use container::literal;
 pub use convert::convert;
 pub use load::{Project, Source};
 pub use merge::absolute;
 pub use names::{
-    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, LOOPBACK_ANNOTATION, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL, dns_label,
+    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, LOOPBACK_ANNOTATION, ONE_OFF_LABEL, PROJECT_LABEL,
+    RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, dns_label,
 };
 pub use one_off::OneOff;
 pub use output::{Build, Condition, Conversion, HOSTNAME, Image, Service, Settings};

@@ -51,15 +51,12 @@ impl Project {
         services.filter(|(_, service)| is_enabled(service)).map(|(name, _)| name.clone()).collect()
     }
 
-    /// The PVCs of the volumes that are marked as external.
-    pub fn external_claims(&self) -> Vec<String> {
+    /// The PVCs of the named volumes that are not external.
+    pub fn own_claims(&self) -> Vec<String> {
         let volumes = self.document["volumes"].as_object().into_iter().flatten();
-        let external = volumes
-            .filter(|(_, volume)| volume.get("external").is_some_and(|value| *value != false && *value != "false"));
-        external
-            .map(|(key, volume)| {
-                dns_label(volume["name"].as_str().or(volume["external"]["name"].as_str()).unwrap_or(key))
-            })
+        let own = volumes
+            .filter(|(_, volume)| volume.get("external").is_none_or(|value| *value == false || *value == "false"));
+        own.map(|(key, volume)| dns_label(volume["name"].as_str().filter(|name| !name.is_empty()).unwrap_or(key)))
             .collect()
     }
 

@@ -136,7 +136,14 @@ pub fn merge(key: &str, base: &mut Value, over: Value) {
         }
         (Value::Array(base), Value::Array(over)) if !matches!(key, "command" | "entrypoint" | "test") => {
             let identity = |item: &Value| match key {
-                "volumes" | "secrets" | "configs" => item.get("target").unwrap_or(&item["source"]).clone(),
+                "devices" if item.is_string() => {
+                    json!(item.as_str().and_then(|text| text.rsplit(':').find(|part| part.contains('/'))))
+                }
+                "volumes" | "secrets" | "configs" | "devices" => {
+                    json!(
+                        scalar(item.get("target").unwrap_or(&item["source"])).unwrap_or_default().trim_end_matches('/')
+                    )
+                }
                 _ => item.clone(),
             };
             base.retain(|old| !over.iter().any(|new| identity(new) == identity(old)));

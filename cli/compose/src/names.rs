@@ -9,6 +9,8 @@ pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";
 pub const HASH_ANNOTATION: &str = "compose.skiff.dev/hash";
 /// On a workload: its dependencies and their conditions, as JSON.
 pub const DEPENDS_ON_ANNOTATION: &str = "compose.skiff.dev/depends-on";
+/// On a workload: the comma-separated dependencies with `restart: true`.
+pub const RESTARTS_WITH_ANNOTATION: &str = "compose.skiff.dev/restarts-with";
 /// On the objects of `run`.
 pub const ONE_OFF_LABEL: &str = "compose.skiff.dev/one-off";
 /// On a Service: the `ADDRESS:PORT/PROTOCOL` entries that `up` publishes on the nodes' loopback.

@@ -20,6 +20,12 @@ pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) 
     let mut names: Vec<_> = drafts.iter().map(|(name, _)| (name.clone(), name.clone())).collect();
     for (service, draft) in drafts.iter_mut() {
         let mut copy = draft.fields.clone();
+        let is_scaled = context.settings.scale.get(&draft.service.name).is_some_and(|count| *count > 1);
+        ensure!(
+            !is_scaled || !copy.rest.contains_key("container_name"),
+            "{} allows one container; remove it to scale",
+            copy.at("container_name")
+        );
         let mut aliases =
             Vec::from_iter(draft.fields.text("container_name")?.into_iter().chain(copy.text("hostname")?));
         for (_, mut network) in copy.named("networks")? {

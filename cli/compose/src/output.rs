@@ -69,6 +69,8 @@ pub struct Service {
     /// The workload is last.
     pub objects: Vec<Value>,
     pub depends_on: Vec<(String, Condition)>,
+    /// The dependencies after whose update or restart it restarts.
+    pub restarts_with: Vec<String>,
     /// The services that run in its pod, because they use its network.
     pub guests: Vec<String>,
     /// The mount points and PVCs for its image's `VOLUME`s.

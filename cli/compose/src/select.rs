@@ -58,6 +58,7 @@ impl Order<'_> {
                 let mut guest = self.draft(context, other, name)?;
                 guest.host = Some(host.service.name.clone());
                 host.service.depends_on.append(&mut guest.service.depends_on);
+                host.service.restarts_with.append(&mut guest.service.restarts_with);
                 guests.push((other.clone(), guest));
             }
         }
@@ -90,7 +91,7 @@ impl Order<'_> {
             })?;
             let condition = condition.unwrap_or(Condition::Started);
             if settings.is_set("restart")? {
-                context.warn(format!("{} is not supported and has no effect", settings.at("restart")));
+                draft.service.restarts_with.push(dns_label(&other));
             }
 
             let is_needed = settings.flag("required")? != Some(false) || self.enabled.contains(&other);

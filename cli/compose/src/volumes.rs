@@ -257,7 +257,11 @@ fn bind(
     }
     let is_read_only = mount["readOnly"] == true;
     let is_installed = is_read_only && source.starts_with("/usr") && !source.starts_with("/usr/local");
-    if !request.is_relative && (is_system_path(source) || is_installed || draft.is_global) {
+    // A socket or file there belongs to a program of one machine.
+    let has_node =
+        context.settings.node.is_some() || context.settings.own_node.is_some() || request.recorded(context).is_some();
+    let is_local = has_node && ["/run", "/var/run", "/dev/shm"].iter().any(|folder| source.starts_with(folder));
+    if !request.is_relative && ((is_system_path(source) && !is_local) || is_installed || draft.is_global) {
         return Ok(Some(json!({"hostPath": {"path": source}})));
     }
 

@@ -2,7 +2,7 @@
 
 use crate::container::pairs;
 use crate::fields::Fields;
-use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, dns_label, hash, selector};
+use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label, hash, selector};
 use crate::output::{Context, Draft};
 use crate::unsupported;
 use anyhow::{bail, ensure};
@@ -101,6 +101,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         }
     };
     if kind != "Job" {
+        draft.annotate(skiff_types::compose::KEEP_FILES, "true");
         set_restart_policy(draft, restart.as_deref());
     }
 
@@ -123,6 +124,9 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     if !draft.service.depends_on.is_empty() {
         workload["metadata"]["annotations"][DEPENDS_ON_ANNOTATION] =
             skiff_json::to_string(&draft.service.depends_on)?.into();
+    }
+    if !draft.service.restarts_with.is_empty() {
+        workload["metadata"]["annotations"][RESTARTS_WITH_ANNOTATION] = draft.service.restarts_with.join(",").into();
     }
     draft.service.objects.push(workload);
     Ok(())

@@ -3,6 +3,10 @@
 /// Pod annotation with `CONTAINER=no` or `CONTAINER=on-failure[:RETRIES]` pairs. Such a container stays exited while
 /// its pod stays Running, so that no controller replaces the pod.
 pub const RESTART: &str = "skiff.dev/restart";
+/// Pod annotation with `CONTAINER=COUNT:GRACE-SECONDS` pairs. A container restarts if `COUNT` is its next restart.
+pub const RESTART_REQUESTS: &str = "skiff.dev/restart-requests";
+/// Pod annotation that, if `true`, keeps each container's writable layer and image when it restarts.
+pub const KEEP_FILES: &str = "skiff.dev/keep-files";
 /// Pod annotation with `CONTAINER=IMAGE-ID` pairs. A node that has another image under the tag checks for a newer one.
 pub const IMAGE_IDS: &str = "skiff.dev/image-ids";
 /// Pod annotation with `CONTAINER=USER[:GROUP]` pairs, which take precedence over [`crate::keys::IMAGE_USER`].

@@ -523,6 +523,8 @@ impl PodActor {
         let given = self.observed.given.get(name).cloned();
         let pod_level = self.observed.given.get(POD).cloned();
         container.resources = given.as_ref().map(|own| with_pod_limits(own, pod_level.as_ref()));
+        let restarts = self.seen(name).restarts;
+        let is_requested = crate::spec::docker::requested_restart(self.pod(), name, restarts).is_some();
         let seen = self.seen(name);
         (seen.resources, seen.inherited) = (given, pod_level);
         let replaced = std::mem::take(&mut seen.replaced);
@@ -530,7 +532,7 @@ impl PodActor {
             seen.last = Some(exit.clone());
             seen.attempt += 1;
             seen.restarts += 1;
-            if !replaced {
+            if !replaced && !is_requested {
                 seen.backoff.attempt(now);
             }
         }

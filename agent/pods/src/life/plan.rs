@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::life::observed::{ContainerObserved, ObservedPod, PodOutcome, Sandbox, Stage, Volumes};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
-use crate::spec::docker::stays_exited;
+use crate::spec::docker::{requested_restart, stays_exited};
 
 /// The desired state of a pod.
 #[derive(Debug, Clone, Copy)]
@@ -197,6 +197,13 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
             && plan.due(since_ms + PULL_ERROR_SHOWN_MS, now_ms)
         {
             plan.actions.push(Action::NotePullBackOff { name: name.to_owned() });
+        }
+        match (requested_restart(pod, name, state.restarts).filter(|_| restarts(spec, name, 0)), &state.stage) {
+            (Some(grace_seconds), Stage::Running { killing: false, .. }) => {
+                return plan.actions.push(Action::Replace { name: name.to_owned(), grace_seconds });
+            }
+            (Some(_), Stage::Exited(_)) => return plan.actions.push(Action::Start { name: name.to_owned() }),
+            _ => {}
         }
         if let Some(at_ms) =
             next_start(state, |code| restarts(spec, name, code) && !stays_exited(pod, name, code, state.restarts))

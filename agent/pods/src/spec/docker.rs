@@ -23,6 +23,16 @@ pub fn has_docker_network(pod: &Pod) -> bool {
     annotation(pod, DOCKER_NETWORK) == "true" && pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true))
 }
 
+pub fn keeps_files(pod: &Pod) -> bool {
+    annotation(pod, compose::KEEP_FILES) == "true"
+}
+
+/// The grace period in seconds, if the container's next restart was requested.
+pub fn requested_restart(pod: &Pod, container: &str, restarts: u32) -> Option<u64> {
+    let (count, grace) = setting(pod, compose::RESTART_REQUESTS, container)?.split_once(':')?;
+    grace.parse::<u32>().ok().filter(|_| count.parse() == Ok(restarts.saturating_add(1))).map(u64::from)
+}
+
 pub fn stays_exited(pod: &Pod, container: &str, exit_code: i32, restarts: u32) -> bool {
     compose::stays_exited(annotation(pod, RESTART), container, exit_code.into(), restarts.into())
 }

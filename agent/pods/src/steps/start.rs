@@ -27,7 +27,7 @@ use crate::spec::env::environment;
 use crate::spec::seccomp;
 use crate::spec::translate::{ContainerInputs, PodPaths, identity};
 use crate::steps::pull::{ImagePull, peer_summary};
-use crate::steps::{copy_up, node_settings};
+use crate::steps::{copy_up, kept_files, node_settings};
 use crate::storage::volumes::{self, ResolvedVolume, VolumeContent};
 use crate::traits::{EnsuredImage, PullPolicy};
 
@@ -103,6 +103,13 @@ impl ContainerStarter {
     /// Ensures that the container's image is present. If the pod expects another image under the tag than the cached
     /// one, the tag is resolved again.
     async fn container_image(&self, container: &Container, name: String) -> Result<EnsuredImage, StartError> {
+        let previous = docker::keeps_files(&self.pod).then(|| kept_files::image_id(&self.sandbox, container)).flatten();
+        if let Some(id) = previous.filter(|id| self.ctx.deps.runtime.images().resolve(id).is_some())
+            && let Ok(image) = self.image(container, id, Some("Never")).await
+        {
+            return Ok(image);
+        }
+
         let policy = container.image_pull_policy.as_deref();
         let cached = self.image(container, name.clone(), policy).await?;
         let is_expected = docker::setting(&self.pod, IMAGE_IDS, &container.name).is_none_or(|id| id == cached.id);
@@ -223,8 +230,13 @@ impl ContainerStarter {
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
         self.wait_for_lease().await?;
+        if docker::keeps_files(&self.pod) {
+            let restored = kept_files::restore(&self.sandbox, container, attempt, &image.id).await;
+            restored.map_err(|error| failed(format!("restore the container's files: {error}")))?;
+        }
         let starting = log_if_slow("the container's mounts and process", self.sandbox.start_container(spec));
         if let Err(error) = metrics::runtime("start_container", starting).await {
+            kept_files::keep(&self.pod, &self.sandbox, &container.name, attempt);
             let _ = self.sandbox.remove_container(&id).await;
             return Err(match error {
                 // The image was removed after the check, so it is pulled again.

@@ -54,6 +54,9 @@ impl StorageUsage {
             usage.containers.insert(log.file_name().to_string_lossy().into_owned(), disk_usage(&log.path()));
         }
         usage.logs = usage.containers.clone();
+        for (name, used) in &mut usage.containers {
+            *used += disk_usage(&crate::steps::kept_files::dir(sandbox, name));
+        }
         for container in sandbox.state().containers.iter().filter(|container| container.phase != Phase::Exited) {
             let name = container.id.rsplit_once('-').map_or("", |(name, _)| name);
             *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&sandbox.upper_dir(&container.id));

@@ -4,7 +4,7 @@ use super::containers::specs;
 use super::lifecycle::{self, StopArgs};
 use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, claims_of, service, template};
 use super::{helper, record::StoredRecord};
-use skiff_compose::holds_bind_mount;
+use skiff_compose::{holds_bind_mount, is_named_volume};
 use skiff_json::Value;
 use skiff_types::meta;
 
@@ -21,8 +21,8 @@ pub struct DownArgs {
     pub stop: StopArgs,
 }
 
-/// `external` has the PVCs that the file marks so, which the project may have created earlier.
-pub async fn run(objects: &Objects, args: DownArgs, external: &[String]) -> anyhow::Result<()> {
+/// `declared` has the PVCs of the file's own named volumes, if the file is readable.
+pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>>) -> anyhow::Result<()> {
     let StopArgs { services, timeout, waiting } = args.stop;
     let (all, mut parts, mut claims) =
         tokio::try_join!(objects.list(&WORKLOADS), objects.list(&PARTS), objects.list(&[CLAIM]))?;
@@ -51,7 +51,12 @@ pub async fn run(objects: &Objects, args: DownArgs, external: &[String]) -> anyh
     waiting.remove(objects, &parts).await?;
 
     let names = |claims: &[Value]| claims.iter().map(meta::name).collect::<Vec<_>>().join(", ");
-    claims.retain(|claim| !external.iter().any(|name| name == meta::name(claim)));
+    let is_declared =
+        |claim: &Value| declared.as_ref().is_none_or(|all| all.iter().any(|name| name == meta::name(claim)));
+    let released: Vec<_> = claims.extract_if(.., |claim| is_named_volume(claim) && !is_declared(claim)).collect();
+    if !released.is_empty() {
+        eprintln!("kept the volumes {}, which are external or no longer in the file", names(&released));
+    }
     if args.volumes {
         // Another project of the namespace may share a volume.
         let mut others = Vec::new();

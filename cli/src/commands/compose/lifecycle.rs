@@ -1,10 +1,12 @@
 //! `skiff compose stop`, `start` and `restart`, which change whether services run, but not their settings.
 
-use super::containers::{self, specs};
+use super::containers::{self, Container, specs};
+use super::in_place;
 use super::objects::{Objects, WORKLOADS, is_one_off, kind, service, template};
 use super::state::{POLL_INTERVAL, WaitArgs, is_finished};
 use anyhow::ensure;
-use skiff_compose::{Condition, DEPENDS_ON_ANNOTATION, dns_label};
+use futures_util::future::try_join_all;
+use skiff_compose::{Condition, DEPENDS_ON_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label};
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::time::Instant;
@@ -82,15 +84,56 @@ pub fn is_stopped(workload: &Value) -> bool {
     meta::annotation(workload, STOPPED).is_some()
 }
 
-pub async fn stop(objects: &Objects, args: &StopArgs) -> anyhow::Result<Vec<Value>> {
+pub async fn stop(objects: &Objects, args: &StopArgs) -> anyhow::Result<()> {
     let workloads = select(&deployed(objects).await?, &args.services);
-    halt(objects, &workloads, args.timeout, args.waiting).await?;
-    Ok(workloads)
+    halt(objects, &workloads, args.timeout, args.waiting).await
+}
+
+/// The dependencies that have `restart: true`.
+pub fn restarts_with(workload: &Value) -> impl Iterator<Item = &str> {
+    meta::annotation(workload, RESTARTS_WITH_ANNOTATION).unwrap_or_default().split_terminator(',')
 }
 
 pub async fn restart(objects: &Objects, args: &StopArgs) -> anyhow::Result<()> {
-    let workloads = stop(objects, args).await?;
-    resume_all(objects, &workloads, Condition::Started, args.waiting).await
+    let mut names: Vec<_> = args.services.iter().map(|name| dns_label(name)).collect();
+    for stage in in_stages(&deployed(objects).await?) {
+        for workload in &stage {
+            if args.services.is_empty() || restarts_with(workload).any(|other| names.iter().any(|name| name == other)) {
+                names.extend(containers::of_pod(template(workload)).map(|container| container.service));
+            }
+        }
+
+        let is_wanted = |container: &Container| names.contains(&container.service);
+        let wanted =
+            stage.iter().filter(|workload| containers::of_pod(template(workload)).any(|found| is_wanted(&found)));
+        let pods = objects.list(&["Pod"]).await?;
+        try_join_all(
+            wanted.map(|workload| restart_containers(objects, workload, &pods, is_wanted, args.timeout, args.waiting)),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Restarts containers of a live workload in place, or else stops and starts the whole workload.
+pub async fn restart_containers(
+    objects: &Objects,
+    workload: &Value,
+    pods: &[Value],
+    is_wanted: impl Fn(&Container) -> bool,
+    timeout: Option<u64>,
+    waiting: WaitArgs,
+) -> anyhow::Result<()> {
+    let mut is_done = kind(workload) != "Job" && !is_stopped(workload);
+    for pod in pods.iter().filter(|pod| service(pod) == service(workload)) {
+        is_done = is_done && in_place::restart(objects, pod, &is_wanted, timeout).await?;
+    }
+    if is_done {
+        return Ok(());
+    }
+
+    halt(objects, std::slice::from_ref(workload), timeout, waiting).await?;
+    resume_all(objects, std::slice::from_ref(workload), Condition::Started, waiting).await
 }
 
 pub async fn start(objects: &Objects, args: &StartArgs) -> anyhow::Result<()> {
@@ -208,10 +251,10 @@ pub async fn resume(objects: &Objects, live: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Deletes the workload's pods that have a container which will not restart, so that it runs again.
+/// Runs the workload's containers again that have exited and will not restart.
 pub async fn replace_exited(objects: &Objects, workload: &Value, pods: &[Value]) -> anyhow::Result<()> {
     for pod in pods.iter().filter(|pod| service(pod) == service(workload) && kind(workload) != "Job") {
-        if containers::of_pod(pod).all(|container| container.final_exit_code().is_some()) {
+        if !in_place::restart(objects, pod, |container| container.final_exit_code().is_some(), Some(0)).await? {
             objects.delete(pod).await?;
         }
     }
@@ -232,6 +275,9 @@ fn new_job(live: &Value) -> Value {
         for (key, value) in keys.into_iter().filter_map(|key| Some((key, live[part].get(key)?))) {
             job[part][key] = value.clone();
         }
+    }
+    if let Some(Value::Object(annotations)) = job["metadata"].get_mut("annotations") {
+        annotations.shift_remove(STOPPED);
     }
     job
 }

@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How often `--follow` looks for new containers.
-const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
+pub const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Print the logs of the project's pods
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub struct LogsArgs {
     /// Only these services
     services: Vec<String>,
@@ -24,7 +24,7 @@ pub struct LogsArgs {
     follow: bool,
     /// Number of lines to show from the end of each log
     #[arg(long, default_value = "all")]
-    tail: String,
+    pub tail: String,
     /// Include a timestamp on each line
     #[arg(short, long)]
     timestamps: bool,
@@ -56,6 +56,10 @@ fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
 }
 
 impl LogsArgs {
+    pub fn follow_all() -> LogsArgs {
+        LogsArgs { follow: true, tail: "all".into(), ..LogsArgs::default() }
+    }
+
     /// The part of a line to print, or `None` if it is after `--until`.
     fn visible<'l>(&self, line: &'l [u8]) -> Option<&'l [u8]> {
         let Some((until, end)) = self.until.zip(line.iter().position(|byte| *byte == b' ')) else { return Some(line) };

@@ -1,5 +1,6 @@
 //! `skiff compose`: runs a Compose project on the cluster. `skiff_compose` does the conversion.
 
+mod attached;
 mod config;
 mod containers;
 mod cp;
@@ -8,6 +9,7 @@ mod exec;
 mod fill;
 mod helper;
 mod images;
+mod in_place;
 mod lifecycle;
 mod logs;
 mod ls;
@@ -48,7 +50,7 @@ enum Command {
     /// Stop services, and keep their settings and volumes
     Stop(lifecycle::StopArgs),
     Start(lifecycle::StartArgs),
-    /// Stop and start services, without applying changes of the file
+    /// Restart containers, without applying changes of the file
     Restart(lifecycle::StopArgs),
     Pull(images::PullArgs),
     Build(images::BuildArgs),
@@ -64,20 +66,26 @@ enum Command {
     Convert(ConvertArgs),
 }
 
-pub async fn run(ComposeArgs { project, command }: ComposeArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Up(args) => up::run(&project, args).await?,
+        Command::Up(args) => return up::run(&project, args).await,
         Command::Down(args) => {
             // It also works without a readable file.
-            let external = project.load().map(|file| file.external_claims()).unwrap_or_default();
-            down::run(&project.connect_for(&args.stop.services).await?, args, &external).await?;
+            let declared = project.load().ok().map(|file| file.own_claims());
+            down::run(&project.connect_for(&args.stop.services).await?, args, declared).await?;
         }
         Command::Ps(args) => ps::run(&project.connect()?, &args).await?,
-        Command::Logs(args) => logs::run(&project.connect()?, &args).await?,
+        Command::Logs(mut args) => {
+            // Docker's `-n` is `--tail`.
+            if let Some(count) = project.namespace.take_if(|text| text.parse::<u32>().is_ok() && args.tail == "all") {
+                args.tail = count;
+            }
+            logs::run(&project.connect()?, &args).await?;
+        }
         Command::Exec(args) => return exec::run(&project.connect()?, args).await,
         Command::Run(args) => return run::run(&project, args).await,
         Command::Cp(args) => cp::run(&project.connect()?, args).await?,
-        Command::Stop(args) => drop(lifecycle::stop(&project.connect_for(&args.services).await?, &args).await?),
+        Command::Stop(args) => lifecycle::stop(&project.connect_for(&args.services).await?, &args).await?,
         Command::Start(args) => lifecycle::start(&project.connect_for(&args.services).await?, &args).await?,
         Command::Restart(args) => lifecycle::restart(&project.connect_for(&args.services).await?, &args).await?,
         Command::Pull(args) => images::pull(&project, args).await?,

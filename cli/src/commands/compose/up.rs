@@ -1,5 +1,6 @@
 //! `skiff compose up`: plans and prepares everything, then applies the services in the order of `depends_on`.
 
+use super::attached::AttachArgs;
 use super::images::ImageArgs;
 use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_workload, kind, service};
 use super::plan::Plan;
@@ -11,6 +12,7 @@ use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_compose::{Condition, Conversion, OneOff, Project, Service, Settings, dns_label};
 use skiff_json::{Value, json};
+use std::process::ExitCode;
 
 /// Create or update the project's services, and wait until they are ready
 #[derive(clap::Args, Debug)]
@@ -27,6 +29,8 @@ pub struct UpArgs {
     common: DeployArgs,
     #[command(flatten)]
     changes: ChangeArgs,
+    #[command(flatten)]
+    attach: AttachArgs,
 }
 
 /// The flags that `up` and `run` share.
@@ -72,16 +76,29 @@ pub struct ChangeArgs {
     no_color: bool,
 }
 
-pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<()> {
+pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode> {
     let objects = &project.connect()?;
     let deployment = Deployment::prepare(objects, project, &args.convert, &args.common, &args.changes, None).await?;
+    if let Some(name) = &args.attach.exit_code_from {
+        let is_started = deployment.conversion.images.iter().any(|image| image.service == dns_label(name));
+        ensure!(is_started, "--exit-code-from: {name} is not among the services to start");
+    }
+
     deployment.apply().await?;
+    if args.attach.is_set() {
+        deployment.wait(deployment.workloads().map(|workload| (workload, Condition::Started)).collect()).await?;
+        return args
+            .attach
+            .run(objects, &deployment.workloads().cloned().collect::<Vec<_>>(), args.common.waiting)
+            .await;
+    }
     if args.wait || !args.detach {
         deployment.wait(deployment.workloads().map(|workload| (workload, Condition::Healthy)).collect()).await?;
     }
 
     ports::warn_of_taken_ports(objects).await?;
-    ps::run(objects, &ps::PsArgs::default()).await
+    ps::run(objects, &ps::PsArgs::default()).await?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A change that has passed its checks, and whose images and volumes exist.
@@ -251,6 +268,20 @@ impl<'a> Deployment<'a> {
                 lifecycle::resume(objects, &live).await?;
                 if before.is_some_and(|before| before["spec"]["template"] == live["spec"]["template"]) {
                     lifecycle::replace_exited(objects, &live, pods).await?;
+                    let is_updated = |name| {
+                        self.workloads().any(|other| super::objects::service(other) == name && self.plan.changes(other))
+                    };
+                    if !self.plan.changes(object) && lifecycle::restarts_with(object).any(is_updated) {
+                        lifecycle::restart_containers(
+                            objects,
+                            &live,
+                            pods,
+                            |found| found.is_running(),
+                            None,
+                            self.waiting,
+                        )
+                        .await?;
+                    }
                 }
             }
         }
