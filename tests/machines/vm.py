@@ -1,5 +1,6 @@
-"""A Debian virtual machine with systemd and cgroup v2, under qemu. It has no network device."""
+"""A Debian virtual machine with systemd and cgroup v2, under qemu."""
 
+import contextlib
 import io
 import itertools
 import json
@@ -41,9 +42,12 @@ def _write_disk(path, texts, files):
 
 
 class VirtualMachine:
-    """`files` appear in the machine's /opt, and the shipped units in /opt/systemd."""
+    """`files` appear in the machine's /opt, and the shipped units in /opt/systemd.
 
-    def __init__(self, directory, suite, files, kernel_flags=""):
+    It has a network device only with `bench`, on that bench's bridge.
+    """
+
+    def __init__(self, directory, suite, files, kernel_flags="", bench=None):
         self.name, self._ids = suite, itertools.count()
         self._console, disk, control = (directory / f"{suite}.{kind}" for kind in ("console", "tar", "control"))
         texts = {"etc/systemd/system/guest.service": _GUEST_UNIT}
@@ -55,17 +59,28 @@ class VirtualMachine:
             f"systemd.hostname=server systemd.mask=systemd-networkd-wait-online.service {kernel_flags} {_INIT}"
         )
         # With -icount the guest's clock follows its instructions, so slow emulation causes no timeouts in the guest.
+        # On a bench it has to keep the time of its peers instead.
+        clock = [] if bench else ["-icount", "shift=0"]
+        self._monitor = directory / f"{suite}.monitor"
         options = [
-            *(["-enable-kvm", "-cpu", "host"] if _has_kvm() else ["-cpu", "Nehalem", "-icount", "shift=0"]),
+            *(["-enable-kvm", "-cpu", "host"] if _has_kvm() else ["-cpu", "Nehalem", *clock]),
             *("-M", "q35", "-m", "2048", "-nodefaults", "-display", "none", "-serial", f"file:{self._console}"),
             *("-kernel", system / "vmlinuz", "-initrd", system / "initrd.img", "-append", command_line),
             *("-drive", f"file={system}/root.ext4,format=raw,if=virtio,snapshot=on"),
             *("-drive", f"file={disk},format=raw,if=virtio,readonly=on"),
             *("-chardev", f"socket,id=control,path={control},server=on,wait=off", "-device", "virtio-rng-pci"),
             *("-device", "virtio-serial-pci", "-device", "virtserialport,chardev=control,name=control"),
+            *("-qmp", f"unix:{self._monitor},server=on,wait=off"),
         ]
+        launcher = ["nice"]
+        if bench:
+            bench.sh(f"ip tuntap add {suite} mode tap; ip link set {suite} master bridge0 up")
+            options += ["-netdev", f"tap,id=bench,ifname={suite},script=no,downscript=no"]
+            options += ["-device", "virtio-net-pci,netdev=bench,romfile="]
+            launcher = ["nsenter", f"--target={bench.pid}", "--net"]
+
         # With the parent-death signal, the machine cannot outlive the tests.
-        self._qemu = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", "nice", "qemu-system-x86_64", *options])
+        self._qemu = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *launcher, "qemu-system-x86_64", *options])
         self._control, self._received = socket.socket(socket.AF_UNIX), b""
         wait_until("qemu listens", lambda: self._control.connect_ex(str(control)) == 0)
         self._boot_id = None
@@ -109,6 +124,32 @@ class VirtualMachine:
 
     def reboot(self):
         self.sh("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1s systemctl reboot")
+        self._wait_for_boot()
+
+    def _command_qemu(self, command):
+        with socket.socket(socket.AF_UNIX) as monitor, monitor.makefile() as lines:
+            monitor.settimeout(60)
+            monitor.connect(str(self._monitor))
+            for name in "qmp_capabilities", command:
+                monitor.sendall(json.dumps({"execute": name}).encode())
+                response = next(message for message in map(json.loads, lines) if message.keys() & {"return", "error"})
+                assert "error" not in response, response
+
+    @contextlib.contextmanager
+    def paused(self):
+        """Stops the guest's processors and its clock."""
+        self._command_qemu("stop")
+        try:
+            yield
+        finally:
+            self._command_qemu("cont")
+
+    @contextlib.contextmanager
+    def power_cut(self):
+        """The machine is off during the block, then boots with only what had reached its disk."""
+        with self.paused():
+            self._command_qemu("system_reset")
+            yield
         self._wait_for_boot()
 
     def log(self):
