@@ -21,8 +21,6 @@ use tokio::sync::OwnedMutexGuard;
 const MKFS: &str = "mkfs.ext4 -q -F -m 0 -b 4096 -i 8192 -O ^orphan_file -E nodiscard,assume_storage_prezeroed=1";
 /// ext4 drops a last block group that is too small to be useful.
 const UNUSED_BYTES_MAX: u64 = 16 << 20;
-/// After a reboot, pods start together with the bridge. Failing at once would use up their short retry delays.
-const BRIDGE_START_TIMEOUT: Duration = Duration::from_secs(20);
 const OFFLINE_RESIZE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -154,10 +152,6 @@ impl NodeStorage {
         }
 
         let started = Instant::now();
-        while !self.bridge.is_running().await && started.elapsed() < BRIDGE_START_TIMEOUT {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-
         let Image { bytes, was_formatted, .. } = self.image(image).await?;
         let mut attachment = Attachment { id: new_id(), image: image.into(), ..Attachment::default() };
         self.save(&attachment)?;

@@ -13,7 +13,7 @@ use skiff_storage::spec::Phase;
 use skiff_types::replicated::{ATTACHMENT_REVISION, DRIVER};
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 use tonic::{Request, Response, Status};
 
 // The numbers are those of the CSI specification.
@@ -28,12 +28,20 @@ const MULTI_NODE_MODES: std::ops::RangeInclusive<i32> = 3..=5;
 const UNIT_BYTES: i32 = 1;
 const UNIT_INODES: i32 = 2;
 
+const BRIDGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 type Reply<T> = Result<Response<T>, Status>;
 
 /// Serves the driver's socket while replicated storage is enabled.
 pub async fn serve(storage: Arc<NodeStorage>) -> TaskResult {
     loop {
         storage.wait_until_enabled().await?;
+        // The scheduler takes a registered driver as a working one, and a new node may be pulling Ceph's image.
+        if !storage.bridge.is_running().await {
+            tokio::time::sleep(BRIDGE_POLL_INTERVAL).await;
+            continue;
+        }
+
         let dir = storage.kubelet.to_host_path(PLUGIN);
         skiff_runtime::private::dir(&dir)?;
 
