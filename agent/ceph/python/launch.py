@@ -7,19 +7,22 @@ import ctypes
 import os
 import sys
 
+from watchdog import Watchdog
+
 PR_SET_IO_FLUSHER = 57
 
 
 def main(marker: str, command: list[str]) -> None:
-    # Without this, an allocation could wait for the writeback of a volume, which waits for this process (prctl(2)).
-    arguments = map(ctypes.c_ulong, (1, 0, 0, 0))
-    if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_IO_FLUSHER, *arguments) != 0:
-        reason = os.strerror(ctypes.get_errno())
-        print(f"cannot set PR_SET_IO_FLUSHER ({reason}), so memory pressure may stall volumes", file=sys.stderr)
-
     with open(marker, "w") as file:
         file.write(os.environ["IMAGE"])
-    os.execvp(command[0], command)
+
+    # Without this, an allocation could wait for the writeback of a volume, which waits for this process (prctl(2)).
+    arguments = map(ctypes.c_ulong, (1, 0, 0, 0))
+    if ctypes.CDLL(None).prctl(PR_SET_IO_FLUSHER, *arguments) == 0:
+        os.execvp(command[0], command)
+
+    print("the node lacks CAP_SYS_RESOURCE, so a watchdog takes the place of PR_SET_IO_FLUSHER", flush=True)
+    sys.exit(Watchdog(command).run())
 
 
 if __name__ == "__main__":

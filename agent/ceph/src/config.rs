@@ -4,7 +4,7 @@ use skiff_storage::spec::{POOL, Spec};
 use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use std::net::{IpAddr, SocketAddr};
 
-pub const SCRIPTS: [(&str, &str); 7] = [
+pub const SCRIPTS: [(&str, &str); 8] = [
     ("bridge.py", include_str!("../python/bridge.py")),
     ("connection.py", include_str!("../python/connection.py")),
     ("devices.py", include_str!("../python/devices.py")),
@@ -12,6 +12,7 @@ pub const SCRIPTS: [(&str, &str); 7] = [
     ("images.py", include_str!("../python/images.py")),
     ("launch.py", include_str!("../python/launch.py")),
     ("pool.py", include_str!("../python/pool.py")),
+    ("watchdog.py", include_str!("../python/watchdog.py")),
 ];
 
 pub fn monitor_address(ip: IpAddr) -> String {
