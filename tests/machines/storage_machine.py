@@ -85,6 +85,11 @@ class StorageMachine(Machine):
         finally:
             self.is_isolated = False
 
+    def cpu_seconds(self):
+        counter = self.cgroup_file("cpuacct.usage", "cpu.stat")
+        words = counter.read_text().split()
+        return int(words[0]) / 1e9 if counter.name == "cpuacct.usage" else int(words[1]) / 1e6
+
     def memory_bytes(self):
         """The anonymous and shared memory of all processes, which the kernel cannot reclaim."""
         stat = dict(line.split() for line in self.cgroup_file("memory.stat").read_text().splitlines())
