@@ -2,13 +2,17 @@
 
 import base64
 import contextlib
+import hashlib
 import http.client
+import http.server
 import json
 import os
+import tarfile
+import threading
 
 import pytest
 
-from bench import BINARY, IMAGE, Cluster, http_get, network_of, wait_until
+from bench import BINARY, GATEWAY, IMAGE, Cluster, http_get, network_of, wait_until
 from storage import StorageCluster
 
 IDLE = "trap exit TERM; sleep 9999 & wait"
@@ -85,14 +89,16 @@ def test_bind_mounts_keep_their_data(bench):
 def test_projects_of_earlier_releases_keep_their_data(bench, release):
     old = os.environ.get(release) or pytest.skip(f"needs the binary of an earlier release in {release}")
     cluster = Cluster(bench, agents=1, server_flags=PATIENT)
-    build(cluster, "db:1", "VOLUME /db")
+    build(cluster, "db:1", "VOLUME /db /library/inner /large/inner")
     mounts = ["./library:/library", "./large:/large", "named:/named", "/anonymous"]
     for name in ("updated", "removed"):
         project = Project(cluster, name, {"app": service(image="db:1", volumes=mounts)}, volumes={"named": None})
         project.write("large/file", "x" * 300_000)
         project("up", binary=old)
-        folders = "library large named anonymous db"
+        folders = "library/inner large/inner named anonymous db"
         project.sh("app", f"for d in {folders}; do mkdir -p /$d; echo -n $d' ' >/$d/mark; done")
+
+        assert "would lose /db" in project.rejected("restart")
 
         project.write("library/new", "x")
         project.machine = cluster["a1"]
@@ -100,7 +106,7 @@ def test_projects_of_earlier_releases_keep_their_data(bench, release):
             project("down", "-v")
         project("up")
         found = project.sh("app", f"for d in {folders}; do cat /$d/mark; done; true")
-        assert found == (folders if name == "updated" else "library large")
+        assert found == (folders if name == "updated" else "library/inner large/inner")
         assert project.rows()[0]["node"] == "s1"
 
 
@@ -162,6 +168,9 @@ def test_everyday_commands_and_restart_policies(bench):
     for command in (["exec", "-T"], ["run", "--rm", "--no-deps"]):
         done = project(*command, *flags, input="in", check=False)
         assert (done.stdout, done.returncode) == ("7 /tmp b in\n", 4), done.stderr
+    build(cluster, "bare:1", "RUN rm /bin/sh")
+    services["bare"] = {"image": "bare:1", "profiles": ["extra"]}
+    assert project("run", "--rm", "bare", "cat", input="in\n").stdout == "in\n"
     assert len(project.rows()) == 3
 
     project.write("in/sub/file", "x" * 3_000_000)
@@ -231,6 +240,74 @@ def test_a_restarted_container_keeps_its_files_and_image(bench):
     assert (done.returncode, "| verdict" in done.stdout) == (7, True), done.stderr
     assert not project.rows()
     assert "kept the volumes data" in project("down", "-v").stderr
+
+
+@contextlib.contextmanager
+def registry(bench):
+    """Serves one image with a VOLUME on the bench's network. Yields a function that puts a release under its tag."""
+    with tarfile.open(bench.image()) as archive:
+        largest = archive.extractfile(max(archive, key=lambda member: member.size))
+        assert largest
+        content = largest.read()
+    blobs = {}
+
+    def store(data, kind):
+        digest = "sha256:" + hashlib.sha256(data).hexdigest()
+        blobs[digest] = data
+        return {"digest": digest, "size": len(data), "mediaType": f"application/vnd.oci.image.{kind}"}
+
+    def release(number):
+        layer = store(content, "layer.v1.tar")
+        settings = {"Env": ["PATH=/bin", f"RELEASE={number}"], "Volumes": {"/db": {}}}
+        config = {"config": settings, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}}
+        manifest = {
+            "schemaVersion": 2,
+            "config": store(json.dumps(config).encode(), "config.v1+json"),
+            "layers": [layer],
+        }
+        blobs["latest"] = json.dumps(manifest).encode()
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_HEAD(self):
+            self.send_response(200)
+            self.end_headers()
+
+        def do_GET(self):
+            self.do_HEAD()
+            self.wfile.write(blobs.get(self.path.rsplit("/")[-1], b""))
+
+    with network_of(bench.pid):
+        server = http.server.ThreadingHTTPServer((GATEWAY, 5000), Handler)
+    threading.Thread(target=server.serve_forever).start()
+    try:
+        yield release
+    finally:
+        server.shutdown()
+        server.server_close()
+
+
+@pytest.mark.long
+def test_pull_brings_a_new_image_to_every_node(bench):
+    flags = [f"--insecure-registry={GATEWAY}:5000"]
+    cluster = Cluster(bench, agents=1, server_flags=PATIENT + flags, agent_flags=flags)
+    placed = {name: {"placement": {"constraints": [f"node.hostname=={name}"]}} for name in ("s1", "a1")}
+    project = Project(
+        cluster, "shop", {name: service(image=f"{GATEWAY}:5000/app", deploy=placed[name]) for name in placed}
+    )
+
+    def history_after_up():
+        project("up")
+        return {project.sh(name, "echo -n $RELEASE >>/db/history; cat /db/history") for name in placed}
+
+    with registry(bench) as release:
+        release(1)
+        assert history_after_up() == {"1"}
+        release(2)
+        assert history_after_up() == {"11"}
+        project("pull")
+        assert history_after_up() == {"112"}
+    project("stop")
+    assert history_after_up() == {"1122"}
 
 
 @pytest.mark.long

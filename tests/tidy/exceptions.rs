@@ -55,7 +55,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/compose/", &[]),
     ("cli/src/commands/compose/config.rs", &["services", "profiles"]),
     // An image's configuration.
-    ("cli/src/commands/compose/images.rs", &["Id", "rootfs"]),
+    ("cli/src/commands/compose/images.rs", &["Id", "Volumes", "rootfs"]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/endpoints/", &[]),

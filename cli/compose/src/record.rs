@@ -16,6 +16,9 @@ pub struct Record {
     pub unfilled: BTreeMap<String, PathBuf>,
     /// The PVCs of anonymous volumes, by service and mount point.
     pub anonymous: BTreeMap<String, BTreeMap<String, String>>,
+    /// The mount points that a release without records gave each service. They also hold the files of any `VOLUME`
+    /// below them, which a volume of its own would hide.
+    pub adopted_mounts: BTreeMap<String, Vec<PathBuf>>,
     /// The `Id` and the configuration of each image, by its name in the file.
     pub images: BTreeMap<String, Value>,
     /// How often each service was recreated on request.

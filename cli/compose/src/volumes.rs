@@ -11,7 +11,7 @@ use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 use skiff_types::keys::COPY_UP;
 use skiff_types::meta;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// On the pods that must run on one node, because they share volumes.
 const GROUP_LABEL: &str = "compose.skiff.dev/volumes";
@@ -48,7 +48,14 @@ pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow
     for (path, _) in context.image_of(draft)["Volumes"].as_object().into_iter().flatten() {
         let target = clean(path);
         let mounts = meta::list_at(&draft.container, &["volumeMounts"]);
-        if mounts.iter().any(|mount| clean(meta::str_at(mount, &["mountPath"])) == target) {
+        let adopted = context.result.record.adopted_mounts.get(&draft.service.name);
+        let holds_it = |mount: &Value| {
+            let point = PathBuf::from(clean(meta::str_at(mount, &["mountPath"])));
+            let is_adopted = adopted.is_some_and(|points| points.contains(&point))
+                || claims::predates_records(context, meta::str_at(mount, &["name"]));
+            point == Path::new(&target) || (is_adopted && Path::new(&target).starts_with(point))
+        };
+        if mounts.iter().any(holds_it) {
             continue;
         }
 

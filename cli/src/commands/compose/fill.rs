@@ -90,7 +90,7 @@ pub async fn from_container<'s>(
         with_volume(objects, workload, claim, copy).await.with_context(|| {
             format!(
                 "{0} keeps {target} in its container, and copying it to a volume failed; stop its clients and try again, or \
-                 discard those files with `skiff compose stop {0}`",
+                 discard those files with `skiff compose down {0}`",
                 service.name
             )
         })?;

@@ -1,6 +1,6 @@
 //! `skiff compose pull` and `build`. Also reads each image's ID, volumes and health check before a deployment.
 
-use super::containers::specs;
+use super::containers::{self, specs};
 use super::helper;
 use super::objects::{Objects, template};
 use super::project::{ConvertArgs, ProjectArgs};
@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use skiff_compose::{Build, Conversion, Image, Record, dns_label};
 use skiff_json::{Value, json};
 use skiff_runtime::image::ImageName;
-use skiff_types::compose::{IMAGE_FIELDS, INSPECT_COMMAND};
+use skiff_types::compose::{IMAGE_FIELDS, IMAGE_IDS, INSPECT_COMMAND};
 use skiff_types::meta;
 use std::collections::BTreeMap;
 
@@ -212,6 +212,28 @@ impl ImageArgs {
         }
         failures
     }
+}
+
+/// Fails if a container of an earlier release has an image's `VOLUME` among its own files, which a stop would delete.
+pub async fn ensure_volumes_are_mounted(objects: &Objects, services: &[String]) -> anyhow::Result<()> {
+    for container in containers::list(objects, services).await? {
+        if !container.is_running() || meta::annotation(&container.pod, IMAGE_IDS).is_some() {
+            continue;
+        }
+
+        let spec = &container.pod["spec"]["containers"][0];
+        let image =
+            from_node(objects, meta::str_at(spec, &["image"]), "IfNotPresent", &Value::Null).await?.unwrap_or_default();
+        for (path, _) in image["Volumes"].as_object().into_iter().flatten() {
+            let mut mounts = meta::list_at(spec, &["volumeMounts"]).iter();
+            ensure!(
+                mounts.any(|mount| std::path::Path::new(path).starts_with(meta::str_at(mount, &["mountPath"]))),
+                "{} would lose {path}, which an earlier release left in its container; `skiff compose up` moves it to a volume",
+                container.service
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn from_registry(objects: &Objects, image: &str, id: &str) -> anyhow::Result<Value> {

@@ -85,9 +85,9 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
         Command::Exec(args) => return exec::run(&project.connect()?, args).await,
         Command::Run(args) => return run::run(&project, args).await,
         Command::Cp(args) => cp::run(&project.connect()?, args).await?,
-        Command::Stop(args) => lifecycle::stop(&project.connect_for(&args.services).await?, &args).await?,
+        Command::Stop(args) => lifecycle::stop(&connect_to_stop(&project, &args.services).await?, &args).await?,
         Command::Start(args) => lifecycle::start(&project.connect_for(&args.services).await?, &args).await?,
-        Command::Restart(args) => lifecycle::restart(&project.connect_for(&args.services).await?, &args).await?,
+        Command::Restart(args) => lifecycle::restart(&connect_to_stop(&project, &args.services).await?, &args).await?,
         Command::Pull(args) => images::pull(&project, args).await?,
         Command::Build(args) => images::build(&project, args).await?,
         Command::Ls(args) => ls::run(&project.connect_to(String::new())?, &args).await?,
@@ -98,4 +98,10 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
         Command::Convert(args) => config::convert(&project, &args)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn connect_to_stop(project: &ProjectArgs, services: &[String]) -> anyhow::Result<objects::Objects> {
+    let objects = project.connect_for(services).await?;
+    images::ensure_volumes_are_mounted(&objects, services).await?;
+    Ok(objects)
 }

@@ -54,6 +54,12 @@ fn adopt(live: &[Value]) -> Record {
     let mut record = Record::default();
     for workload in live {
         let pod = template(workload);
+        let mounts = meta::list_at(&pod["spec"]["containers"][0], &["volumeMounts"]);
+        for mount in mounts.iter().filter(|mount| mount["readOnly"] != true) {
+            let target = meta::str_at(mount, &["mountPath"]).into();
+            record.adopted_mounts.entry(service(workload).to_owned()).or_default().push(target);
+        }
+
         let copied_up = meta::annotation(pod, COPY_UP).unwrap_or_default();
         for volume in meta::list_at(pod, &["spec", "volumes"]) {
             if let Some(path) = volume["hostPath"]["path"].as_str().filter(|path| !is_system_path(Path::new(path)))
@@ -63,7 +69,6 @@ fn adopt(live: &[Value]) -> Record {
             }
 
             // Bind mounts were never filled from the image.
-            let mounts = meta::list_at(&pod["spec"]["containers"][0], &["volumeMounts"]);
             if let Some(claim) = volume["persistentVolumeClaim"]["claimName"].as_str()
                 && copied_up.split(',').any(|name| volume["name"] == name)
                 && let Some(mount) = mounts.iter().find(|mount| mount["name"] == volume["name"])

@@ -159,7 +159,7 @@ async fn attend(objects: &Objects, plain: &Value, args: &RunArgs) -> anyhow::Res
         exec::stream(objects, &container, &[], tty, Box::new(line.chain(args.process.input())), &mut std::io::stdout())
             .await?;
     } else {
-        let path = container.path(objects, "attach") + "&stdin=true";
+        let path = container.path(objects, "attach") + "&stdin=true&stdout=true";
         let feed = async {
             // It may have exited already.
             let fed = crate::commands::kube::exec::session(

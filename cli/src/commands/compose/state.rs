@@ -98,12 +98,17 @@ impl WaitArgs {
 
     /// Deletes objects, and waits until they are gone.
     pub async fn remove(self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
-        self.remove_quietly(objects, old).await?;
+        self.delete_all(objects, old).await?;
         old.iter().for_each(|object| tell!("{} deleted", describe(object)));
         Ok(())
     }
 
-    pub async fn remove_quietly(self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
+    pub async fn remove_quietly(mut self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
+        self.progress.quiet = true;
+        self.delete_all(objects, old).await
+    }
+
+    async fn delete_all(self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
         for object in old {
             objects.delete(object).await?;
         }
