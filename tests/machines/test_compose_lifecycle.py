@@ -214,7 +214,7 @@ def test_a_restarted_container_keeps_its_files_and_image(bench):
     build(cluster, "app:1", "ENV RELEASE=1")
     counting = f"echo -n $$RELEASE. >>/starts; {IDLE}"
     services = {
-        "db": service(counting, image="app:1", restart="always", volumes=["data:/data"]),
+        "db": service(counting, image="app:1", restart="always", volumes=["data:/data", "./db.ini:/db.ini:ro"]),
         "web": service(counting, depends_on={"db": {"condition": "service_started", "restart": True}}),
     }
     project = Project(cluster, "shop", services, volumes={"data": None})
@@ -224,12 +224,15 @@ def test_a_restarted_container_keeps_its_files_and_image(bench):
             f"{expected}", lambda: (project.sh("db", "cat /starts"), project.sh("web", "cat /starts")) == expected
         )
 
+    project.write("db.ini", "old")
     project("up")
     wait_for_starts("1.", ".")
     build(cluster, "app:1", "ENV RELEASE=2")
     project("exec", "db", "kill", "1", check=False)
     wait_for_starts("1.1.", ".")
+    project.write("db.ini", "new")
     project("restart", "db")
+    assert project.sh("db", "cat /db.ini") == "new"
     wait_for_starts("1.1.1.", "..")
     project("up")
     wait_for_starts("2.", "...")

@@ -2,11 +2,12 @@
 
 use crate::fields::Fields;
 use crate::load::Project;
-use crate::names::{ONE_OFF_LABEL, dns_label};
+use crate::names::{HASH_ANNOTATION, ONE_OFF_LABEL, dns_label, hash};
 use crate::output::{Context, Conversion, Draft, Settings};
 use crate::select::select;
 use crate::{
-    container, devices, files, network, ports, security, shared_pods, traefik, unsupported, volumes, workload,
+    colocation, container, devices, files, network, ports, security, shared_pods, traefik, unsupported, volumes,
+    workload,
 };
 use anyhow::ensure;
 use skiff_json::json;
@@ -15,12 +16,20 @@ use std::collections::BTreeMap;
 
 pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Conversion> {
     let mut conversion = convert_selected(project, settings)?;
-    if settings.services.is_empty() {
-        return Ok(conversion);
+    if !settings.services.is_empty() {
+        copy_placement(project, settings, &mut conversion);
     }
 
-    // A pod's placement depends on all services that share its volumes, and must not change with the selection. An
-    // error in one of the others does not concern the selected ones.
+    for object in conversion.services.iter_mut().flat_map(|service| &mut service.objects) {
+        let digest = hash(object.to_string());
+        meta::set_annotation(object, HASH_ANNOTATION, &digest);
+    }
+    Ok(conversion)
+}
+
+/// A pod's placement depends on all services that share its volumes, and must not change with the selection. An error
+/// in one of the others does not concern the selected ones.
+fn copy_placement(project: &Project, settings: &Settings, conversion: &mut Conversion) {
     let services = [project.enabled_services(&settings.profiles), settings.services.clone()].concat();
     if let Ok(whole) = convert_selected(project, &Settings { services, ..settings.clone() }) {
         for service in &mut conversion.services {
@@ -34,7 +43,6 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
             }
         }
     }
-    Ok(conversion)
 }
 
 fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Conversion> {
@@ -66,7 +74,7 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
         }
     }
 
-    volumes::keep_together(&project.name, &mut pods)?;
+    colocation::find_groups(&mut pods);
     for mut draft in pods {
         network::open_ports(&mut draft);
         workload::convert(&mut context, &mut draft)?;

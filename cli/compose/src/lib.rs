@@ -11,6 +11,7 @@
 
 mod binds;
 mod claims;
+mod colocation;
 mod container;
 mod convert;
 mod devices;

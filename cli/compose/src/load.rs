@@ -51,9 +51,16 @@ impl Project {
         services.filter(|(_, service)| is_enabled(service)).map(|(name, _)| name.clone()).collect()
     }
 
-    /// The PVCs of the named volumes that are not external.
-    pub fn own_claims(&self) -> Vec<String> {
+    /// The PVCs of the named volumes that an enabled service mounts, and that are not external.
+    pub fn own_claims(&self, profiles: &[String]) -> Vec<String> {
+        let services = self.enabled_services(profiles);
+        let mounts: Vec<_> = services
+            .iter()
+            .filter_map(|name| self.document["services"][name]["volumes"].as_array())
+            .flatten()
+            .collect();
         let volumes = self.document["volumes"].as_object().into_iter().flatten();
+        let volumes = volumes.filter(|(key, _)| mounts.iter().any(|mount| mount["source"] == key.as_str()));
         let own = volumes
             .filter(|(_, volume)| volume.get("external").is_none_or(|value| *value == false || *value == "false"));
         own.map(|(key, volume)| dns_label(volume["name"].as_str().filter(|name| !name.is_empty()).unwrap_or(key)))

@@ -5,7 +5,7 @@ use skiff_json::{Value, json};
 
 pub const PROJECT_LABEL: &str = "compose.skiff.dev/project";
 pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";
-/// On a pod template: changes with the files that the pod uses.
+/// On a pod template: changes with the files that the pod uses. On an object: changes with its content.
 pub const HASH_ANNOTATION: &str = "compose.skiff.dev/hash";
 /// On a workload: its dependencies and their conditions, as JSON.
 pub const DEPENDS_ON_ANNOTATION: &str = "compose.skiff.dev/depends-on";

@@ -38,6 +38,8 @@ pub struct Settings {
     pub claims: BTreeMap<String, Value>,
     /// The names of the project's ConfigMaps and Secrets in the cluster.
     pub copies: Vec<String>,
+    /// The project's workloads in the cluster.
+    pub deployed: Vec<Value>,
     /// The addresses of the nodes, including those from which they connect to pods.
     pub node_addresses: BTreeMap<IpAddr, String>,
 }
@@ -131,6 +133,9 @@ pub struct Draft {
     /// An old and a new pod must not run at once, because of their data, devices or host ports.
     pub is_exclusive: bool,
     pub replicas: u32,
+    /// Where it has to run because of the services that share its volumes.
+    pub shared_node: Option<String>,
+    pub volume_group: Option<String>,
     /// Ingress rules for its pod's NetworkPolicy.
     pub admitted: Vec<Value>,
 }
@@ -196,6 +201,22 @@ pub fn push(list: &mut Value, item: Value) {
 }
 
 impl<'p> Context<'p> {
+    /// The workload in the cluster that runs a service, and the service's container in it.
+    pub fn deployed(&self, draft: &Draft) -> Option<(&'p Value, &'p Value)> {
+        self.settings.deployed.iter().find_map(|workload| {
+            let lists =
+                ["containers", "initContainers"].map(|list| workload["spec"]["template"]["spec"][list].as_array());
+            Some((
+                workload,
+                lists
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .find(|container| container["name"] == draft.service.name.as_str())?,
+            ))
+        })
+    }
+
     /// The configuration of a service's image, or null if it is unknown.
     pub fn image_of(&self, draft: &Draft) -> &'p Value {
         self.settings.record.images.get(draft.container["image"].as_str().unwrap_or_default()).unwrap_or(&Value::Null)

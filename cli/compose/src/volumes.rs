@@ -3,18 +3,17 @@
 use crate::binds::{Request, is_system_path};
 use crate::fields::{Fields, scalar};
 use crate::merge::absolute;
-use crate::names::{PROJECT_LABEL, dns_label, for_path};
+use crate::names::{dns_label, for_path};
 use crate::output::{Context, Draft, HOSTNAME};
 use crate::record::Place;
 use crate::{claims, files, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
+use skiff_types::compose::IMAGE_IDS;
 use skiff_types::keys::COPY_UP;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
 
-/// On the pods that must run on one node, because they share volumes.
-const GROUP_LABEL: &str = "compose.skiff.dev/volumes";
 /// The folder of each node for the named volumes of global services.
 const NODE_VOLUMES: &str = "/var/lib/skiff-compose";
 /// Files that are often mounted without `:ro`, which would keep the pod from moving when its node is lost.
@@ -55,7 +54,7 @@ pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow
                 || claims::predates_records(context, meta::str_at(mount, &["name"]));
             point == Path::new(&target) || (is_adopted && Path::new(&target).starts_with(point))
         };
-        if mounts.iter().any(holds_it) {
+        if mounts.iter().any(holds_it) || keep_deployed_mount(context, draft, &target)? {
             continue;
         }
 
@@ -72,7 +71,7 @@ fn clean(target: &str) -> String {
     absolute(Path::new("/"), target).display().to_string()
 }
 
-fn claim_of(volume: &Value) -> Option<&str> {
+pub fn claim_of(volume: &Value) -> Option<&str> {
     volume["persistentVolumeClaim"]["claimName"].as_str()
 }
 
@@ -89,6 +88,45 @@ fn add(draft: &mut Draft, source: Value, mount: Value, is_copied_up: bool) {
     draft.mount(&name, source, mount);
 }
 
+/// The pod spec, mount and volume that the deployed service has at a mount point.
+fn deployed_mount<'p>(context: &Context<'p>, draft: &Draft, target: &str) -> Option<(&'p Value, &'p Value, &'p Value)> {
+    let (workload, container) = context.deployed(draft)?;
+    let pod = &workload["spec"]["template"]["spec"];
+    let mount = meta::list_at(container, &["volumeMounts"])
+        .iter()
+        .find(|mount| clean(meta::str_at(mount, &["mountPath"])) == clean(target))?;
+    Some((pod, mount, meta::list_at(pod, &["volumes"]).iter().find(|volume| volume["name"] == mount["name"])?))
+}
+
+/// As in Docker, a mount point that loses its source in the file keeps the folder or named volume that it has.
+fn keep_deployed_mount(context: &mut Context<'_>, draft: &mut Draft, target: &str) -> anyhow::Result<bool> {
+    let settings = context.settings;
+    let deployed = deployed_mount(context, draft, target);
+    let Some((pod, mount, volume)) = deployed.filter(|_| !is_renewed(context, draft)) else { return Ok(false) };
+
+    let claim = claim_of(volume).and_then(|name| settings.claims.get(name));
+    let is_named = claim.is_some_and(claims::is_named_volume);
+    let source = match (volume["hostPath"]["path"].as_str(), claim) {
+        (Some(path), _) => path,
+        (_, Some(claim)) if is_named || claims::holds_bind_mount(&settings.record, claim) => meta::name(claim),
+        _ => return Ok(false),
+    };
+    if let Some(node) = pod["nodeSelector"][HOSTNAME].as_str().filter(|_| claim.is_none()) {
+        draft.select_nodes(HOSTNAME, node)?;
+    }
+
+    context
+        .warn(format!("{} keeps {source} at {target}; --renew-anon-volumes gives it a new volume", draft.fields.path));
+    add(draft, volume.clone(), mount.clone(), is_named);
+    Ok(true)
+}
+
+fn is_renewed(context: &Context<'_>, draft: &Draft) -> bool {
+    let selected = &context.settings.services;
+    context.settings.renews_anonymous
+        && (selected.is_empty() || selected.iter().any(|name| dns_label(name) == draft.service.name))
+}
+
 /// The volume of a mount point without a source. A container of `run` needs none, because it never restarts.
 fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::Result<Option<Value>> {
     let settings = context.settings;
@@ -97,12 +135,22 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::
         return Ok(None);
     }
 
-    let is_selected = settings.services.is_empty() || settings.services.iter().any(|name| dns_label(name) == *service);
     let base = for_path(service, target);
     let recorded = context.result.record.anonymous.entry(service.clone()).or_default().remove(&clean(target));
-    let earlier = recorded.or_else(|| claims::predates_records(context, &base).then(|| base.clone()));
-    let earlier =
-        earlier.filter(|name| settings.claims.contains_key(name) && !(settings.renews_anonymous && is_selected));
+    let mounted = deployed_mount(context, draft, target).and_then(|(.., volume)| claim_of(volume)).map(str::to_owned);
+    // A service that was deployed without knowledge of its image has not given up the volume.
+    let is_dropped = mounted.is_none()
+        && context
+            .deployed(draft)
+            .is_some_and(|(workload, _)| meta::annotation(&workload["spec"]["template"], IMAGE_IDS).is_some());
+    if let Some(name) = recorded.as_ref().filter(|name| is_dropped && settings.claims.contains_key(*name)) {
+        context
+            .warn(format!("{service} gets a new volume at {target}, as in Docker; its earlier one is the PVC {name}"));
+    }
+    let earlier = mounted
+        .or(recorded.filter(|_| !is_dropped))
+        .or_else(|| claims::predates_records(context, &base).then(|| base.clone()));
+    let earlier = earlier.filter(|name| settings.claims.contains_key(name) && !is_renewed(context, draft));
 
     let has_many_pods = draft.replicas > 1 || draft.is_global;
     let name = match earlier {
@@ -162,6 +210,7 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> any
         ("volume", Some(key)) => {
             named(context, draft, context.definition("volumes", &key, &entry.path)?, &key, &mut mount)?
         }
+        ("volume", None) if keep_deployed_mount(context, draft, &target)? => None,
         ("volume", None) => anonymous(context, draft, &target)?,
         (other, _) => bail!("{}: use the type volume, tmpfs, or bind with a source, instead of {other:?}", entry.path),
     };
@@ -216,11 +265,6 @@ fn named(
         }
         (None, None, _) if options.rest.is_empty() => {
             context.result.global_claims.extend(own_name.map(|_| name.clone()));
-            // As in Docker, an image's `VOLUME` keeps this volume if the mount is later removed from the file.
-            if context.settings.one_off.is_none() && mount.get("subPath").is_none() {
-                let mounts = context.result.record.anonymous.entry(draft.service.name.clone()).or_default();
-                mounts.entry(clean(meta::str_at(mount, &["mountPath"]))).or_insert_with(|| name.clone());
-            }
             claims::add(context, &name, "named")
         }
         (Some("tmpfs"), ..) => memory(Fields::new(options.path, json!({"size": flag("size=")}))?.bytes("size")?),
@@ -318,41 +362,4 @@ fn bind(
 fn is_file_name(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.extension().is_some_and(|end| end != "d") || (name.ends_with("file") && name != "profile") || name == ".env"
-}
-
-/// Keeps services that share PVCs on one node. Otherwise two PVCs of one pod could be created on different nodes.
-pub fn keep_together(project: &str, drafts: &mut [Draft]) -> anyhow::Result<()> {
-    let claims = |draft: &Draft| -> Vec<Value> {
-        let volumes = draft.pod["volumes"].as_array().into_iter().flatten();
-        volumes.filter_map(|volume| volume.get("persistentVolumeClaim").cloned()).collect()
-    };
-    let claims: Vec<_> = drafts.iter().map(claims).collect();
-    let mut groups: Vec<_> = (0..drafts.len()).collect();
-    for (a, b) in (0..drafts.len()).flat_map(|a| (0..a).map(move |b| (a, b))) {
-        if claims[a].iter().any(|claim| claims[b].contains(claim)) {
-            let (from, to) = (groups[a].max(groups[b]), groups[a].min(groups[b]));
-            groups.iter_mut().filter(|group| **group == from).for_each(|group| *group = to);
-        }
-    }
-    for first in 0..drafts.len() {
-        let members: Vec<_> = (0..drafts.len()).filter(|at| groups[*at] == first).collect();
-        let node = members.iter().find_map(|at| drafts[*at].pod["nodeSelector"].get(HOSTNAME).cloned());
-        let name = drafts[first].service.name.clone();
-        let term = json!({"labelSelector": {"matchLabels": {PROJECT_LABEL: project, GROUP_LABEL: name}}, "topologyKey": "kubernetes.io/hostname"});
-        for draft in drafts
-            .iter_mut()
-            .enumerate()
-            .filter(|(at, _)| members.len() > 1 && members.contains(at))
-            .map(|(_, draft)| draft)
-        {
-            if let Some(node) = &node {
-                draft.select_nodes(HOSTNAME, node.as_str().unwrap_or_default())?;
-            } else if members.iter().any(|at| claims[*at].len() > 1) {
-                draft.metadata["labels"][GROUP_LABEL] = name.as_str().into();
-                draft.pod["affinity"] =
-                    json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
-            }
-        }
-    }
-    Ok(())
 }

@@ -4,7 +4,7 @@ use crate::container::pairs;
 use crate::fields::Fields;
 use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label, hash, selector};
 use crate::output::{Context, Draft};
-use crate::unsupported;
+use crate::{colocation, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 
@@ -118,9 +118,11 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         draft.guests.insert(0, own);
     }
     draft.pod["containers"] = json!(draft.guests);
+    let own_hash = colocation::apply(context, draft)?;
     spec["template"] = json!({"metadata": draft.metadata.take(), "spec": draft.pod.take()});
 
     let mut workload = context.object(kind, &name, Some(&name), json!({"spec": spec}));
+    workload["metadata"]["annotations"][colocation::OWN_HASH] = own_hash.into();
     if !draft.service.depends_on.is_empty() {
         workload["metadata"]["annotations"][DEPENDS_ON_ANNOTATION] =
             skiff_json::to_string(&draft.service.depends_on)?.into();

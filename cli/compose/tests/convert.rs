@@ -305,3 +305,13 @@ fn traefik_middlewares_that_restrict_access_fail_closed() {
     }
     assert!(convert(&[uses, "routers.r.rule=PathRegexp(`^/admin`)"]).unwrap_err().contains("restricts access"));
 }
+
+#[test]
+fn a_mount_point_that_loses_its_source_keeps_its_data() {
+    for node in [Some("n"), None] {
+        let first = with_settings(&[WITH_FOLDER], after(&Conversion::default(), node)).unwrap();
+        let settings = Settings { deployed: vec![object(&first, "Deployment", "a").clone()], ..after(&first, None) };
+        let second = with_settings(&[("compose.yaml", b"services: {a: {image: i, volumes: [/data]}}")], settings);
+        assert_eq!(pod(&second.unwrap(), "a"), pod(&first, "a"));
+    }
+}

@@ -524,6 +524,7 @@ impl PodActor {
         let pod_level = self.observed.given.get(POD).cloned();
         container.resources = given.as_ref().map(|own| with_pod_limits(own, pod_level.as_ref()));
         let restarts = self.seen(name).restarts;
+        let is_like_docker = crate::spec::docker::keeps_files(self.pod());
         let is_requested = crate::spec::docker::requested_restart(self.pod(), name, restarts).is_some();
         let seen = self.seen(name);
         (seen.resources, seen.inherited) = (given, pod_level);
@@ -532,7 +533,11 @@ impl PodActor {
             seen.last = Some(exit.clone());
             seen.attempt += 1;
             seen.restarts += 1;
-            if !replaced && !is_requested {
+            if is_requested {
+                seen.backoff = Default::default();
+            } else if is_like_docker {
+                seen.backoff.attempt_like_docker(now);
+            } else if !replaced {
                 seen.backoff.attempt(now);
             }
         }

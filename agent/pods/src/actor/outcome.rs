@@ -9,13 +9,14 @@ use super::{CONFIG_RETRY_MS, Event, PodActor, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
 use crate::life::addresses::PodIps;
 use crate::life::backoff::Backoff;
+use crate::life::backoff::DOCKER_RESET_AFTER_MS;
 use crate::life::observed::{Exit, Sandbox, Stage, Volumes, container_id};
 use crate::life::plan::EVICTED;
 use crate::life::restart::{restarts, start_over};
 use crate::logging::spawn_step;
 use crate::pressure::limit_events::report_pid_limit;
 use crate::probes::probe::{ProbeKind, ProbeUpdate};
-use crate::spec::docker::stays_exited;
+use crate::spec::docker::{keeps_files, stays_exited};
 use crate::spec::resources::containers;
 use crate::spec::translate::identity;
 use crate::steps::kept_files;
@@ -156,6 +157,9 @@ impl PodActor {
         let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code))
             && !stays_exited(self.pod(), name, exit.code, restart_count);
         self.log_exit(name, &exit, again);
+        if keeps_files(self.pod()) && exit.finished_ms.saturating_sub(exit.started_ms) >= DOCKER_RESET_AFTER_MS {
+            self.seen(name).backoff = Default::default();
+        }
 
         let seen = self.seen(name);
         seen.stage = Stage::Exited(exit);

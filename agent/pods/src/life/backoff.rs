@@ -9,6 +9,11 @@ pub const LONGEST_MS: u64 = 300_000;
 /// The backoff resets after this long without a failure.
 pub const RESET_AFTER_MS: u64 = 600_000;
 
+/// Docker's initial and maximum delay, and the run time that resets them.
+const DOCKER_FIRST_MS: u64 = 200;
+const DOCKER_LONGEST_MS: u64 = 60_000;
+pub const DOCKER_RESET_AFTER_MS: u64 = 10_000;
+
 /// The state of one series of attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
@@ -27,6 +32,10 @@ impl Backoff {
     /// Records an attempt.
     pub fn attempt(&mut self, now_ms: u64) {
         self.attempt_within(now_ms, FIRST_MS, LONGEST_MS);
+    }
+
+    pub fn attempt_like_docker(&mut self, now_ms: u64) {
+        self.attempt_within(now_ms, DOCKER_FIRST_MS, DOCKER_LONGEST_MS);
     }
 
     /// Records an attempt with custom delay limits.

@@ -223,9 +223,12 @@ impl ContainerStarter {
         self.add_node_settings(container, &mut spec).await?;
         spec.processes_of = self.processes_of.clone().map_err(StartError::Config)?;
         let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
-        copy_up::fill(self.ctx.deps.runtime.images(), &self.pod, container, &image.id, &places)
-            .await
-            .map_err(failed)?;
+        // A container that continues with its files has filled its volumes, and may have emptied them since.
+        if !docker::keeps_files(&self.pod) || kept_files::image_id(&self.sandbox, container).is_none() {
+            copy_up::fill(self.ctx.deps.runtime.images(), &self.pod, container, &image.id, &places)
+                .await
+                .map_err(failed)?;
+        }
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();

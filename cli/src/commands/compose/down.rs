@@ -55,7 +55,7 @@ pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>
         |claim: &Value| declared.as_ref().is_none_or(|all| all.iter().any(|name| name == meta::name(claim)));
     let released: Vec<_> = claims.extract_if(.., |claim| is_named_volume(claim) && !is_declared(claim)).collect();
     if !released.is_empty() {
-        eprintln!("kept the volumes {}, which are external or no longer in the file", names(&released));
+        eprintln!("kept the volumes {}, which are external or unused in the file", names(&released));
     }
     if args.volumes {
         // Another project of the namespace may share a volume.

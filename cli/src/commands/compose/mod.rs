@@ -19,6 +19,7 @@ mod ports;
 mod project;
 mod ps;
 mod record;
+mod refresh;
 mod run;
 mod state;
 mod survey;
@@ -71,7 +72,7 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
         Command::Up(args) => return up::run(&project, args).await,
         Command::Down(args) => {
             // It also works without a readable file.
-            let declared = project.load().ok().map(|file| file.own_claims());
+            let declared = project.load().ok().map(|file| file.own_claims(&project.profile));
             down::run(&project.connect_for(&args.stop.services).await?, args, declared).await?;
         }
         Command::Ps(args) => ps::run(&project.connect()?, &args).await?,
@@ -87,7 +88,13 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
         Command::Cp(args) => cp::run(&project.connect()?, args).await?,
         Command::Stop(args) => lifecycle::stop(&connect_to_stop(&project, &args.services).await?, &args).await?,
         Command::Start(args) => lifecycle::start(&project.connect_for(&args.services).await?, &args).await?,
-        Command::Restart(args) => lifecycle::restart(&connect_to_stop(&project, &args.services).await?, &args).await?,
+        Command::Restart(args) => {
+            let objects = connect_to_stop(&project, &args.services).await?;
+            if let Err(error) = refresh::copies(&objects, &project, &args.services).await {
+                eprintln!("warning: the copies of mounted files stay as they are: {error:#}");
+            }
+            lifecycle::restart(&objects, &args).await?;
+        }
         Command::Pull(args) => images::pull(&project, args).await?,
         Command::Build(args) => images::build(&project, args).await?,
         Command::Ls(args) => ls::run(&project.connect_to(String::new())?, &args).await?,

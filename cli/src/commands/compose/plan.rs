@@ -289,6 +289,20 @@ async fn admit(objects: &Objects, workload: &Value) -> anyhow::Result<Value> {
     }
 }
 
+/// Whether `live` has every field of `wanted` with the same value.
+fn is_contained(wanted: &Value, live: &Value) -> bool {
+    match (wanted, live) {
+        // The items of a list response have no version.
+        (Value::Object(fields), Value::Object(_)) => {
+            fields.iter().all(|(key, value)| key == "apiVersion" || is_contained(value, &live[key]))
+        }
+        (Value::Array(wanted), Value::Array(live)) => {
+            wanted.len() == live.len() && wanted.iter().zip(live).all(|(wanted, live)| is_contained(wanted, live))
+        }
+        _ => wanted == live,
+    }
+}
+
 /// Validates an object without writing it, and returns whether applying it would change anything.
 async fn differs(objects: &Objects, survey: &Survey, object: &Value) -> anyhow::Result<bool> {
     let name = describe(object);
@@ -313,6 +327,8 @@ async fn differs(objects: &Objects, survey: &Survey, object: &Value) -> anyhow::
         _ if object == live => return Ok(false),
         // As in Compose, a service that has exited runs again.
         "Job" if is_finished(live) => return Ok(true),
+        // Its annotation has a hash of what was applied, so no field has been dropped since.
+        _ if is_contained(object, live) => return Ok(lifecycle::is_stopped(live)),
         _ => objects.apply(&trial, true).await,
     };
     let applied = match result {

@@ -25,7 +25,7 @@ pub struct ProjectArgs {
     env_file: Vec<PathBuf>,
     /// Also select the services of this profile; repeatable
     #[arg(long, global = true)]
-    profile: Vec<String>,
+    pub profile: Vec<String>,
     /// Namespace [default: the project name]
     #[arg(short, long, global = true)]
     pub namespace: Option<String>,

@@ -1,6 +1,6 @@
 //! Reads what a deployment has to know about the cluster and this machine.
 
-use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, if_permitted, kind};
+use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, if_permitted, is_workload, kind};
 use super::record::StoredRecord;
 use anyhow::ensure;
 use skiff_compose::{HOSTNAME, Settings};
@@ -96,6 +96,7 @@ impl Survey {
         let copies = self.live.iter().filter(|object| matches!(kind(object), "ConfigMap" | "Secret"));
         settings.copies = copies.map(|object| meta::name(object).to_owned()).collect();
 
+        settings.deployed = self.live.iter().filter(|object| is_workload(object)).cloned().collect();
         for node in &self.nodes {
             let ranges = meta::list_at(node, &["spec", "podCIDRs"]).iter();
             let inner = ranges.filter_map(|range| range.as_str()?.parse::<Cidr>().ok()?.nth(1));

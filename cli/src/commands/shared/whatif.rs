@@ -39,10 +39,18 @@ impl WhatIf {
 
     /// Also loads resources that the scheduler does not read, given by group and plural.
     pub async fn load_with(api: &Api, more: &[(&str, &str)]) -> anyhow::Result<WhatIf> {
-        let mut objects = Vec::new();
-        for (group, plural) in RESOURCES.iter().chain(more).copied() {
+        let mut requests = Vec::new();
+        for (group, plural) in RESOURCES.iter().chain(more) {
             let base = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/v1") };
-            let list = api.get(&format!("{base}/{plural}")).await.with_context(|| format!("reading the {plural}"))?;
+            requests.push(async move {
+                api.get(&format!("{base}/{plural}")).await.with_context(|| format!("reading the {plural}"))
+            });
+        }
+        let lists = futures_util::future::join_all(requests).await;
+
+        let mut objects = Vec::new();
+        for ((group, plural), list) in RESOURCES.iter().chain(more).copied().zip(lists) {
+            let list = list?;
             objects.extend(items(&list).map(|object| (Resource::new(group, "v1", plural), object.clone())));
         }
 
