@@ -88,7 +88,7 @@ pub struct Workload {
     pub replicas: u32,
     /// Over all its pods, in the order of [`Step`].
     pub phases: Vec<Phase>,
-    /// [`Step::Fence`] and [`Step::Attach`]. They are apart because 0.3.0 cannot decode a list with them.
+    /// [`Step::Fence`] and [`Step::Attach`]. They are apart because older builds cannot decode a list with them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub storage_phases: Vec<Phase>,
     /// The first new pods.
