@@ -205,11 +205,15 @@ def restore_cluster(bench, is_storage_lost):
         if is_storage_lost:
             machine.sh("rm -r /var/lib/skiff/agent/storage")
     steps = s1.skiff("backup", "restore", file).stdout
-    for machine in cluster.machines:
-        machine.start()
-    for machine in cluster.machines:
-        cluster.wait_for_agent(machine)
+    start(cluster, [s1] if is_storage_lost else cluster.machines)
     return cluster, file, steps
+
+
+def start(cluster, machines):
+    for machine in machines:
+        machine.start()
+    for machine in machines:
+        cluster.wait_for_agent(machine)
 
 
 def test_a_restored_cluster_finds_its_storage(bench):
@@ -228,7 +232,7 @@ def test_the_printed_steps_recover_from_lost_storage(bench):
     assert "add --class local-path" in rejected(cluster, "backup", "restore", file, "--volume=db")
 
     command = steps.split("a. skiff ")[1].splitlines()[0]
-    cluster.skiff(*command.replace("NODE", "a1").split())
+    cluster.skiff(*command.replace("NODE", "s1").split())
     assert shell(cluster, "cat rows") == "saved\n"
     wait_for_class(cluster, "local-path")
 
@@ -236,6 +240,8 @@ def test_the_printed_steps_recover_from_lost_storage(bench):
     cluster.skiff("backup", "restore", file, "--volume=db", "--name=copy", "--to=s1")
     assert in_volume(cluster, "copy", "cat rows") == "saved\n"
 
+    start(cluster, cluster.agents)
+    cluster.wait_for_nodes()
     cluster.enable()
     cluster.skiff("volume", "move", "db", "--class=replicated")
     assert shell(cluster, "cat rows") == "saved\n"
