@@ -154,7 +154,7 @@ def test_backups_read_snapshots_and_restore_into_the_class(bench, kind):
     def backup(name):
         return take(cluster["s1"], *([bench.dir / name, "--volumes"] if kind == "file" else []))
 
-    checksum = shell(cluster, "echo first >rows; head -c 70M /dev/urandom >table; md5sum table")
+    checksum = shell(cluster, "echo first >rows; dd if=/dev/urandom of=table bs=1M count=70 && md5sum table")
     first = backup("first")
     assert copies(cluster, first) == {"default/db": "consistent", "default/unused": "consistent"}
     assert shell(cluster, "cat hook") == "post\n"
@@ -236,10 +236,13 @@ def test_the_printed_steps_recover_from_lost_storage(bench):
     assert shell(cluster, "cat rows") == "saved\n"
     wait_for_class(cluster, "local-path")
 
-    cluster.skiff("storage", "disable", "--yes")
+    cluster.kubectl("delete", "node", "a1", "a2")
+    cluster.skiff("storage", "disable", "--yes", "--timeout=1m")
     cluster.skiff("backup", "restore", file, "--volume=db", "--name=copy", "--to=s1")
     assert in_volume(cluster, "copy", "cat rows") == "saved\n"
 
+    for agent in cluster.agents:
+        agent.sh("rm -r /var/lib/skiff")
     start(cluster, cluster.agents)
     cluster.wait_for_nodes()
     cluster.enable()

@@ -19,6 +19,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::runtime::Handle;
 
+const MOUNT_ATTEMPTS: u32 = 3;
+
 /// All methods block.
 pub struct ReplicatedVolumes {
     pub storage: Arc<NodeStorage>,
@@ -82,9 +84,21 @@ impl ReplicatedVolumes {
         let turn = self.turn(image);
         let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
 
-        let data = self.runtime.block_on(self.storage.mount(image, revision)).context("mounting the volume");
-        let result = data.and_then(|data| work(&data));
+        let result = self.mount(image, revision).and_then(|data| work(&data));
         result.and(self.unmount(image))
+    }
+
+    /// An attempt fails if another client opens the image meanwhile, as the deletion of a snapshot does.
+    fn mount(&self, image: &str, revision: u64) -> anyhow::Result<PathBuf> {
+        let attempt = || self.runtime.block_on(self.storage.mount(image, revision));
+
+        for _ in 1..MOUNT_ATTEMPTS {
+            match attempt() {
+                Ok(data) => return Ok(data),
+                Err(error) => tracing::info!(image, "mounting the volume again: {error:#}"),
+            }
+        }
+        attempt().context("mounting the volume")
     }
 
     fn turn(&self, image: &str) -> Arc<Mutex<()>> {

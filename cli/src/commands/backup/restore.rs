@@ -283,6 +283,7 @@ fn print_replicated_steps(backup: &Backup, file: &Path) {
 
     tell!("Only if the storage is lost, once this server runs (add the same --identity and --s3 flags):");
     tell!("  a. skiff backup restore {}{flags} --class local-path --to NODE", file.display());
-    tell!("  b. skiff storage disable, and with three machines skiff storage enable");
-    tell!("  c. For each claim: skiff volume move NAMESPACE/CLAIM --class replicated");
+    tell!("  b. kubectl delete node NAME for each lost machine, and then skiff storage disable");
+    tell!("  c. Once the cluster has three machines: skiff storage enable");
+    tell!("  d. For each claim: skiff volume move NAMESPACE/CLAIM --class replicated");
 }
