@@ -76,7 +76,8 @@ def test_a_volume_changes_its_class_and_mistakes_stop_nothing(bench):
     assert "raise the storage request" in rejected(cluster, *move, "--class=replicated")
     in_volume(cluster, "db", "rm filler; touch -d 2001-02-03 .")
     assert "from a1 to replicated storage" in cluster.skiff(*move, "--class=replicated", "--dry-run").stdout
-    assert running_on(cluster, "db", "a1") == uid and not images(cluster)
+    assert running_on(cluster, "db", "a1") == uid
+    wait_until("the unused image is deleted", lambda: not images(cluster))
 
     for flags, node in ([], "a1"), (["--to=a2"], "a2"):
         cluster.skiff(*move, "--class=replicated")
@@ -98,7 +99,7 @@ def test_a_volume_changes_its_class_and_mistakes_stop_nothing(bench):
     cluster.skiff(*move, "--class=replicated")
     cluster.kubectl("delete", "statefulset/db", "pvc/db")
     wait_until("the volume is reclaimed", lambda: not cluster.get("/api/v1/persistentvolumes")["items"])
-    assert not images(cluster)
+    wait_until("its image is deleted", lambda: not images(cluster))
 
 
 def state_of_move(cluster):
