@@ -54,7 +54,7 @@ class Writer:
         pod = web_pod(prefer, volumes=[{"name": "scratch", "persistentVolumeClaim": {"claimName": name}}])
         loop = "while sleep 0.2; do echo >>/scratch/count && sync /scratch/count && echo >>/tmp/synced; done"
         command = pod["containers"][0]["command"]
-        command[2] = command[2].replace("sleep 1000000", loop)
+        command[2] = command[2].replace("sleep 1000000", f"sh -c '{loop}'")
 
         cluster.apply(claim(name, size, **claimed), workload("StatefulSet", name, pod, annotations))
         self.pod()
@@ -71,7 +71,7 @@ class Writer:
 
     def synced(self):
         """The number of syncs of its one process, read without the API."""
-        (pid,) = self.processes().values()
+        pid = min(self.processes().values(), default=0)
         with open(f"/proc/{pid}/root/tmp/synced") as file:
             return len(file.read())
 
