@@ -163,6 +163,10 @@ def test_enable_is_repeatable_and_recovers_its_secret(cluster, writer):
     assert daemons(cluster, "ceph-mon", "ceph-osd") == before
     assert "ok: replicated storage: All data has 3 copies" in cluster.skiff("doctor", check=False).stdout
     assert "Everything survives" in cluster.skiff("drill").stdout
+    metrics = [("get", "--raw=/metrics", f"--server=https://{server.address}:6443") for server in cluster.servers]
+    wait_until(
+        "the leader has metrics", lambda: any("skiff_storage_copies 3" in cluster.kubectl(*m).stdout for m in metrics)
+    )
     assert "client.admin" not in (cluster["a1"].data_dir / "agent/storage/etc/keyring").read_text()
     assert writer.sh("ls /scratch") == "count\nkept"
     assert "Forbidden" in cluster.kubectl("get", "--raw=/skiff/admin/storage", "--as=tenant", check=False).stderr
@@ -320,6 +324,22 @@ def test_pod_restarts_when_its_client_crashes(cluster, writer):
     writer.wait_for_writes()
     assert writer.events("VolumeLost")
     assert wait_until("the file is read", lambda: writer.sh("cat /scratch/kept")) == "kept"
+
+
+@pytest.mark.long
+def test_clean_shutdown_keeps_unsynced_writes(cluster, writer):
+    machine = cluster[writer.pod()["spec"]["nodeName"]]
+    writer.sh("echo unsynced >/scratch/late")
+
+    machine.skiff("node-shutdown")
+    machine.stop()
+    cluster.power_off(machine)
+    wait_until("the pod moves", lambda: writer.pod()["spec"]["nodeName"] != machine.name)
+    assert writer.sh("cat /scratch/late") == "unsynced"
+
+    cluster.power_on(machine)
+    cluster.wait_for_nodes()
+    cluster.wait_for_health()
 
 
 @pytest.mark.long

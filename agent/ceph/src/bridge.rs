@@ -16,6 +16,13 @@ use tokio::net::UnixStream;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const SLOW_TIMEOUT: Duration = Duration::from_secs(110);
 
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Response {
+    Result(Value),
+    Error(String),
+}
+
 #[derive(Clone)]
 pub struct Bridge {
     socket: PathBuf,
@@ -58,7 +65,7 @@ impl Bridge {
 
             let mut response = Vec::new();
             stream.read_to_end(&mut response).await?;
-            skiff_json::from_slice::<Value>(&response).context("the pod ceph-client exited during a call")
+            skiff_json::from_slice::<Response>(&response).context("the pod ceph-client exited during a call")
         };
 
         let started = std::time::Instant::now();
@@ -67,10 +74,9 @@ impl Bridge {
         };
         tracing::debug!(op, took = ?started.elapsed(), "called Ceph");
 
-        let response = response?;
-        match response["error"].as_str() {
-            Some(error) => bail!("{op}: {error}"),
-            None => Ok(response["result"].clone()),
+        match response? {
+            Response::Error(error) => bail!("{op}: {error}"),
+            Response::Result(result) => Ok(result),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Brings the node's files and static pods in line with the spec.
 //!
-//! A daemon's manifest is rewritten only for a new image or address, so an upgrade of Skiff restarts none. A daemon that
-//! the spec does not mention keeps running.
+//! A daemon's manifest is rewritten only for a new image or address, so an upgrade of Skiff restarts none. A daemon
+//! that the spec does not mention keeps running.
 
 use crate::manifests::{self, CHECKED, Manifest};
 use crate::node::{NodeStorage, lock};

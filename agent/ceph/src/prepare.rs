@@ -6,13 +6,18 @@ use crate::host;
 use crate::manifests::data_dir;
 use crate::paths::{self, Paths, RUN};
 use anyhow::{Context as _, Result};
-use skiff_json::{Value, json};
+use skiff_json::json;
 use skiff_runtime::durable;
 use skiff_storage::spec::{Monitor, Osd, Spec, new_key};
 use std::path::Path;
 
 /// Written last. A daemon never starts without it.
 const PREPARED: &str = "prepared";
+
+#[derive(serde::Deserialize)]
+struct NewOsd {
+    osdid: u64,
+}
 
 pub fn is_prepared(paths: &Paths, id: &str) -> bool {
     paths.daemon(id).join(PREPARED).exists()
@@ -56,8 +61,8 @@ pub async fn osd(paths: &Paths, bridge: &Bridge, own: &Osd) -> Result<()> {
     let key = durable::read(&dir.join("secret"))?.unwrap_or_else(new_key);
     paths::write(&dir.join("secret"), &key)?;
     let request = json!([{"prefix": "osd new", "uuid": uuid}, json!({"cephx_secret": key}).to_string()]);
-    let created: Value = bridge.call("connection.command", request).await.context("waiting for the monitors")?;
-    let number = created["osdid"].as_u64().context("Ceph assigned no ID to the OSD")?.to_string();
+    let created: NewOsd = bridge.call("connection.command", request).await.context("waiting for the monitors")?;
+    let number = created.osdid.to_string();
     paths::write(&dir.join("keyring"), &format!("[osd.{number}]\nkey = {key}\n"))?;
 
     let block = dir.join("block");

@@ -3,7 +3,9 @@
 use crate::edit::{self, Candidate};
 use crate::plan::{self, Action};
 use crate::{World, status};
-use skiff_storage::observed::{CephState, NodeReport, OsdState, PlacementGroup, Survey, even_capacity_bytes};
+use skiff_storage::observed::{
+    CephState, NodeReport, OsdState, PlacementGroup, Survey, TEMPORARY, even_capacity_bytes,
+};
 use skiff_storage::request::Machine;
 use skiff_storage::spec::{Membership, Phase, Spec};
 use skiff_storage::status::Health;
@@ -194,4 +196,13 @@ fn only_the_machine_that_is_down_may_stop() {
     let must_stay =
         ["n0", "n1", "n2", "other"].map(|node| ceph.as_ref().unwrap().reason_to_stay(&spec, node).is_some());
     assert_eq!(must_stay, [true, true, false, false]);
+}
+
+#[test]
+fn a_backup_reserves_nothing() {
+    let mut world = healthy(3);
+    world.state().images = Some([("volume".into(), 20 * GIB), (format!("{TEMPORARY}clone"), 10 * GIB)].into());
+
+    let status = status::describe(&world);
+    assert_eq!((status.reserved_bytes, status.problems), (10 * GIB, vec![]));
 }

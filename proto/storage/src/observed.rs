@@ -78,8 +78,11 @@ impl CephState {
         self.quorum.contains(daemon) || self.osds.get(daemon).is_some_and(|osd| osd.is_up)
     }
 
+    /// A backup's clone, and the snapshot of the same size below it, are short-lived and use the pool's headroom.
     pub fn reserved_bytes(&self) -> Option<u64> {
-        Some(self.images.as_ref()?.values().sum())
+        let images = self.images.as_ref()?;
+        let temporary: u64 = images.iter().filter(|(name, _)| name.starts_with(TEMPORARY)).map(|(_, size)| size).sum();
+        Some(images.values().sum::<u64>().saturating_sub(2 * temporary))
     }
 
     /// The total size of volumes that fits. Ceph does not spread data evenly, so the fullest OSD counts.

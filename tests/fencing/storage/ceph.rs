@@ -49,7 +49,7 @@ impl Ceph {
         Duration::from_millis(self.below(if self.is_faulty() { 12_000 } else { 20 }))
     }
 
-    /// A request may be lost, or take effect after its caller has timed out. The caller may be slow to see the response.
+    /// A request may be lost, or take effect after its caller has timed out. A response may be late.
     async fn call<T: Send + 'static>(&self, effect: impl FnOnce(&mut State) -> T + Send + 'static) -> Result<T> {
         let state = self.state.clone();
         let delay = self.latency();
