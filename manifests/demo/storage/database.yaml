@@ -81,5 +81,5 @@ spec:
               until psql -qh db -c 'create table if not exists commits (id uuid)'; do sleep 1; done
               while sleep 0.2; do
                 id=`cat /proc/sys/kernel/random/uuid`
-                timeout 1 psql -qh db -c "insert into commits values ('$id')" && echo "committed $id"
+                PGCONNECT_TIMEOUT=2 timeout 5 psql -qh db -c "insert into commits values ('$id')" && echo "committed $id"
               done

@@ -66,6 +66,9 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         if args.dashboard {
             guide.open(cluster.api.clone(), &args.serve).await?;
         }
+        let _weight = cpu_weight::raise(cluster.host.instance())
+            .inspect_err(|error| tell!("warning: requests may time out on a busy machine: {error:#}"));
+
         match args.storage {
             true => storage::run(&cluster, &guide, &mut report).await,
             false => run_steps(&cluster, &guide, &mut report).await,
@@ -121,9 +124,6 @@ fn save_logs(dir: &std::path::Path) {
 }
 
 async fn run_steps(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport) -> anyhow::Result<()> {
-    let _weight = cpu_weight::raise(cluster.host.instance())
-        .inspect_err(|error| tell!("warning: requests may time out on a busy machine: {error:#}"));
-
     let world = DemoClient::new(cluster);
     guide.announce("Deploying a web server. Its three pods spread over the three nodes.").await;
     steps::deploy(&world, report).await?;

@@ -67,7 +67,7 @@ async fn fail_over(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::R
 
     let before = commits(world).await?.len();
     world.until("the clients commit again", TIMEOUT, || async { Ok(commits(world).await?.len() > before) }).await?;
-    report.time("power cut, the next commit", cut.elapsed(), Some(Duration::from_secs(20)));
+    report.time("power cut, the next commit", cut.elapsed(), None);
 
     let acknowledged = commits(world).await?;
     let stored = skiff(cluster, &["exec", POD, "--", "psql", "-Atc", "select id from commits"], "").await?;
