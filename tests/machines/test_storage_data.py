@@ -76,7 +76,8 @@ def test_a_volume_changes_its_class_and_mistakes_stop_nothing(bench):
     assert "raise the storage request" in rejected(cluster, *move, "--class=replicated")
     in_volume(cluster, "db", "rm filler; touch -d 2001-02-03 .")
     assert "from a1 to replicated storage" in cluster.skiff(*move, "--class=replicated", "--dry-run").stdout
-    assert running_on(cluster, "db", "a1") == uid and not images(cluster)
+    assert running_on(cluster, "db", "a1") == uid
+    wait_until("the unused image is deleted", lambda: not images(cluster))
 
     for flags, node in ([], "a1"), (["--to=a2"], "a2"):
         cluster.skiff(*move, "--class=replicated")
@@ -98,7 +99,7 @@ def test_a_volume_changes_its_class_and_mistakes_stop_nothing(bench):
     cluster.skiff(*move, "--class=replicated")
     cluster.kubectl("delete", "statefulset/db", "pvc/db")
     wait_until("the volume is reclaimed", lambda: not cluster.get("/api/v1/persistentvolumes")["items"])
-    assert not images(cluster)
+    wait_until("its image is deleted", lambda: not images(cluster))
 
 
 def state_of_move(cluster):
@@ -154,7 +155,7 @@ def test_backups_read_snapshots_and_restore_into_the_class(bench, kind):
     def backup(name):
         return take(cluster["s1"], *([bench.dir / name, "--volumes"] if kind == "file" else []))
 
-    checksum = shell(cluster, "echo first >rows; head -c 70M /dev/urandom >table; md5sum table")
+    checksum = shell(cluster, "echo first >rows; dd if=/dev/urandom of=table bs=1M count=70 && md5sum table")
     first = backup("first")
     assert copies(cluster, first) == {"default/db": "consistent", "default/unused": "consistent"}
     assert shell(cluster, "cat hook") == "post\n"
@@ -205,11 +206,15 @@ def restore_cluster(bench, is_storage_lost):
         if is_storage_lost:
             machine.sh("rm -r /var/lib/skiff/agent/storage")
     steps = s1.skiff("backup", "restore", file).stdout
-    for machine in cluster.machines:
-        machine.start()
-    for machine in cluster.machines:
-        cluster.wait_for_agent(machine)
+    start(cluster, [s1] if is_storage_lost else cluster.machines)
     return cluster, file, steps
+
+
+def start(cluster, machines):
+    for machine in machines:
+        machine.start()
+    for machine in machines:
+        cluster.wait_for_agent(machine)
 
 
 def test_a_restored_cluster_finds_its_storage(bench):
@@ -228,14 +233,19 @@ def test_the_printed_steps_recover_from_lost_storage(bench):
     assert "add --class local-path" in rejected(cluster, "backup", "restore", file, "--volume=db")
 
     command = steps.split("a. skiff ")[1].splitlines()[0]
-    cluster.skiff(*command.replace("NODE", "a1").split())
+    cluster.skiff(*command.replace("NODE", "s1").split())
     assert shell(cluster, "cat rows") == "saved\n"
     wait_for_class(cluster, "local-path")
 
-    cluster.skiff("storage", "disable", "--yes")
+    cluster.kubectl("delete", "node", "a1", "a2")
+    cluster.skiff("storage", "disable", "--yes", "--timeout=1m")
     cluster.skiff("backup", "restore", file, "--volume=db", "--name=copy", "--to=s1")
     assert in_volume(cluster, "copy", "cat rows") == "saved\n"
 
+    for agent in cluster.agents:
+        agent.sh("rm -r /var/lib/skiff")
+    start(cluster, cluster.agents)
+    cluster.wait_for_nodes()
     cluster.enable()
     cluster.skiff("volume", "move", "db", "--class=replicated")
     assert shell(cluster, "cat rows") == "saved\n"
