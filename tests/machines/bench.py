@@ -40,7 +40,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 _CLONE_NEWNET = 0x40000000
 
 
-def wait_until(what, condition, timeout=60):
+def wait_until(what, condition, timeout=60, pause=0.1):
     """Returns the first true result of `condition`. A failed command or connection counts as false."""
     deadline, last = time.monotonic() + timeout, None
     while True:
@@ -50,7 +50,7 @@ def wait_until(what, condition, timeout=60):
         except (OSError, http.client.HTTPException, CommandFailed) as error:
             last = error
         assert time.monotonic() < deadline, f"timed out after {timeout} s waiting until {what}; last result: {last}"
-        time.sleep(0.1)
+        time.sleep(pause)
 
 
 class CommandFailed(Exception):
@@ -315,6 +315,13 @@ class Machine:
     def log(self):
         return (self.dir / "log").read_text(errors="replace")
 
+    def cpu_seconds(self):
+        """The CPU time of all processes since the machine booted."""
+        for cgroup in self._cgroups:
+            if (cgroup / "cpuacct.usage").exists():
+                return int((cgroup / "cpuacct.usage").read_text()) / 1e9
+        return int(re.search(r"usage_usec (\d+)", (self._cgroups[0] / "cpu.stat").read_text())[1]) / 1e6
+
     def processes(self):
         """The arguments of every process on the machine, by pid as the tests see it."""
         found = {}
@@ -383,12 +390,12 @@ def _add(tar, name, content=b"", **attributes):
     tar.addfile(entry, io.BytesIO(content))
 
 
-def write_image(path, name, layer):
+def write_image(path, name, layer, **settings):
     """Writes an image of one uncompressed layer in the format of `docker save`."""
     config = {
         "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine],
         "os": "linux",
-        "config": {"Env": ["PATH=/usr/sbin:/usr/bin:/bin"]},
+        "config": {"Env": ["PATH=/usr/sbin:/usr/bin:/bin"], **settings},
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
     }
     manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
