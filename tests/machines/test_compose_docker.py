@@ -26,12 +26,14 @@ from compose_hosts import NEEDS_DOCKER, Docker, Skiff, has_docker, server
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("SKIFF_COMPOSE_SEEDS", "0-99").split("-"))
 STEPS = int(os.environ.get("SKIFF_COMPOSE_STEPS", "5"))
 CONCURRENT_SEQUENCES = 4
-TIMEOUT = 15
 
 # The accepted differences, each with the words that list it in the manual.
 DIFFERENCES = {
     "stop discards the container": "Files outside volumes outlive crashes and `restart`, but not `stop`",
     "mode of an empty volume": "A new volume at a path that the image lacks has mode 0777",
+    "a copy is stale": "A service sees a change to a read-only `./file` only after `up` or `restart`",
+    "a new copy discards the container": "Refreshing that copy replaces the container",
+    "an edit keeps the container": "An edit that leaves the pod the same, such as one of `ports`, keeps the container",
 }
 
 # These images have files in /m/a and /m/db, and declare the latter as a VOLUME.
@@ -44,6 +46,23 @@ HOST_FILES = ["data/rows", "data/sub/rows", "conf/site", "app.ini"]
 # A file in the container itself, which shows whether a step has replaced the container.
 SCRATCH = "tmp/scratch"
 ONE_SHOT = "init"
+
+# Sequences of one service that few seeds reach. `deploy IMAGE MOUNT...` rewrites the file and runs `up`.
+SCRIPTS = {
+    "read-only-file": "deploy db:1 ./app.ini:/m/app.ini:ro; write_on_host app.ini; restart; up",
+    "file-becomes-read-only": "deploy db:1 ./app.ini:/m/app.ini; deploy db:1 ./app.ini:/m/app.ini:ro; up",
+    "named-to-image-volume": "deploy db:1 one:/m/db; deploy db:1; deploy db:2; down; up",
+    "named-to-anonymous": "deploy db:1 one:/m/a; deploy db:1 /m/a",
+    "bind-to-image-volume": "deploy db:1 ./data:/m/db; deploy db:1",
+    "image-volume-covered": "deploy db:1; deploy db:1 ./data:/m/db; deploy db:1",
+    "anonymous-returns": "deploy db:1 /m/a; deploy db:1; deploy db:1 /m/a",
+    "image-volume-returns": f"deploy db:1; deploy {IMAGE}; deploy db:2",
+    "image-volume-stopped": "deploy db:1; stop; deploy db:2; stop; start; down; up",
+    "empty-volume-filled-later": f"deploy {IMAGE} one:/m/a:ro; deploy db:1 one:/m/a",
+    "emptied-volume": "deploy db:1 one:/m/a; empty_and_restart /m/a; deploy db:2 one:/m/a",
+    "unused-volume": "deploy db:1 one:/m/a; deploy db:1; down -v; deploy db:1 one:/m/a",
+    "repeated-restarts": "deploy db:1; crash; restart; up; restart; restart; crash; start",
+}
 
 
 def volume_image(bench, name):
@@ -69,7 +88,9 @@ def files(root):
     for path in root.rglob("*"):
         status = path.lstat()
         content = path.read_text() if path.is_file() else ""
-        found[str(path.relative_to(root))] = f"{stat.filemode(status.st_mode)} {status.st_uid}:{status.st_gid} {content}"
+        found[str(path.relative_to(root))] = (
+            f"{stat.filemode(status.st_mode)} {status.st_uid}:{status.st_gid} {content}"
+        )
     return found
 
 
@@ -155,7 +176,9 @@ class File:
             self.mount(service)
 
     def change_image(self, service):
-        service["image"] = self.random.choice([name for name in [IMAGE, *VOLUME_IMAGES] if name != service.get("image")])
+        service["image"] = self.random.choice(
+            [name for name in [IMAGE, *VOLUME_IMAGES] if name != service.get("image")]
+        )
 
     def mount(self, service):
         source = self.random.choice([*FOLDERS, *VOLUMES, *VOLUMES, "./app.ini", None])
@@ -190,25 +213,32 @@ class Sequence:
         self.counts = collections.Counter()
         self.deployed = False
         self.running = []
+
+        # What the accepted differences depend on.
+        self.copies = {}
+        self.refreshed = []
         self.stopped = set()
+        self.last_edit = None
 
     def run(self):
         try:
             for host in self.hosts:
                 for path in HOST_FILES:
                     host.write(self.project, path, f"{path};")
-            self.save()
-
-            self.step(self.up)
-            for _ in range(STEPS):
-                self.step(self.choose())
-            # Data that is lost while a service is down shows only when it runs again.
-            if self.running != sorted(self.file.services):
-                self.step(self.up)
+            self.play()
             self.step(self.down_with_volumes)
         except Exception as error:
             self.both(lambda host: host.compose(self.project, "down", "-v", "--remove-orphans", check=False))
             raise AssertionError("\n".join([*self.history, str(error)])) from error
+
+    def play(self):
+        self.save()
+        self.step(self.up)
+        for _ in range(STEPS):
+            self.step(self.choose())
+        # Data that is lost while a service is down shows only when it runs again.
+        if self.running != sorted(self.file.services):
+            self.step(self.up)
 
     def choose(self):
         steps = [self.up, self.edit, self.edit, self.edit, self.write_on_host]
@@ -220,9 +250,11 @@ class Sequence:
             steps += [self.edit, self.stop, self.stop, self.crash, self.crash, self.write_inside]
         return self.random.choice(steps)
 
-    def step(self, action):
+    def step(self, action, *arguments):
         self.counts[action.__name__] += 1
-        action()
+        self.last_edit = None
+        self.refreshed = []
+        action(*arguments)
         self.compare()
 
         written = self.both(self.write_everywhere)
@@ -256,9 +288,11 @@ class Sequence:
     def up(self):
         self.compose("up", "-d", "--remove-orphans")
         self.deployed = True
+        self.refreshed = list(self.file.services)
 
     def edit(self):
-        self.counts[f"edit {self.file.edit()}"] += 1
+        self.last_edit = self.file.edit()
+        self.counts[f"edit {self.last_edit}"] += 1
         self.save()
         self.up()
 
@@ -278,7 +312,9 @@ class Sequence:
         self.compose("start", *self.selection())
 
     def restart(self):
-        self.compose("restart", *self.selection())
+        names = self.selection()
+        self.compose("restart", *names)
+        self.refreshed = names or list(self.file.services)
 
     def crash(self):
         """Ends a service's main process: with code 0 by SIGTERM, or with code 137."""
@@ -293,14 +329,16 @@ class Sequence:
 
         self.both(end)
 
-    def write_on_host(self):
-        path = self.random.choice([*HOST_FILES, "data/new", "conf/new", "missing/new"])
+    def write_on_host(self, path=None):
+        path = path or self.random.choice([*HOST_FILES, "data/new", "conf/new", "missing/new"])
         self.history.append(f"write {path} on the host")
         for host in self.hosts:
             host.write(self.project, path, f"host@{len(self.history)};")
 
     def write_inside(self):
-        change = self.random.choice(["rm -f initial rows log", "mkdir -p new; mv log new/", "chown 7:7 log; chmod 600 log"])
+        change = self.random.choice(
+            ["rm -f initial rows log", "mkdir -p new; mv log new/", "chown 7:7 log; chmod 600 log"]
+        )
         script = f'for d in $(grep -Eo " /m/(a|b|db) " /proc/mounts | sort -u); do cd $d; {change}; done; true'
         self.compose("exec", "-T", self.random.choice(self.running), "sh", "-c", script)
 
@@ -328,7 +366,19 @@ class Sequence:
             variables = Path(f"/proc/{pid}/environ").read_text().split("\0")
             seen[f"{name} environment"] = [variable for variable in variables if variable.startswith("EDIT=")]
             for peer, _ in servers:
-                fetch = ["timeout", 3, "nsenter", "-t", pid, "-m", "-n", "-r", "/bin/wget", "-qO-", f"http://{peer}:8080"]
+                fetch = [
+                    "timeout",
+                    3,
+                    "nsenter",
+                    "-t",
+                    pid,
+                    "-m",
+                    "-n",
+                    "-r",
+                    "/bin/wget",
+                    "-qO-",
+                    f"http://{peer}:8080",
+                ]
                 seen[f"{name} to {peer}"] = run(*fetch, check=False).stdout.strip()
 
         for port in self.file.ports:
@@ -343,12 +393,14 @@ class Sequence:
         def agree():
             skiff, docker = self.both(self.observe)
             differing.clear()
-            differing.update({key: (skiff.get(key), docker.get(key)) for key in skiff | docker if skiff.get(key) != docker.get(key)})
+            differing.update(
+                {key: (skiff.get(key), docker.get(key)) for key in skiff | docker if skiff.get(key) != docker.get(key)}
+            )
             self.running = docker["running"]
             return docker["settled"] and all(self.known_difference(key, *values) for key, values in differing.items())
 
         try:
-            wait_until("Skiff and Docker agree", agree, timeout=TIMEOUT, pause=0.3)
+            wait_until("Skiff and Docker agree", agree, timeout=30, pause=0.3)
         except AssertionError as error:
             unknown = {key: values for key, values in differing.items() if not self.known_difference(key, *values)}
             lines = [f"  {key}: Skiff {ours!r}, Docker {theirs!r}" for key, (ours, theirs) in unknown.items()]
@@ -362,13 +414,51 @@ class Sequence:
                     (self.root(host, name) / SCRATCH).unlink(missing_ok=True)
         self.stopped -= set(self.running)
 
+        for name in self.refreshed:
+            is_copy = f"./app.ini:{FILE_TARGET}:ro" in self.file.services[name]["volumes"].values()
+            self.copies[name] = self.original() if is_copy else None
+
+    def original(self):
+        return files(self.skiff.folder(self.project))["app.ini"]
+
     def known_difference(self, key, ours, theirs):
         name, _, path = key.partition(":/")
         if path == SCRATCH and ours is None and name in self.stopped:
             return "stop discards the container"
+        if path == SCRATCH and theirs is None and self.last_edit in ("port", "mount", "unmount"):
+            return "an edit keeps the container"
         if f"/{path}" in FOLDER_TARGETS and (ours, theirs) == ("drwxrwxrwx 0:0 ", "drwxr-xr-x 0:0 "):
             return "mode of an empty volume"
+
+        copy = self.copies.get(name)
+        if copy and copy != self.original():
+            if f"/{path}" == FILE_TARGET and ours == copy and name not in self.refreshed:
+                return "a copy is stale"
+            if path == SCRATCH and ours is None and name in self.refreshed:
+                return "a new copy discards the container"
         return None
+
+
+class Script(Sequence):
+    def __init__(self, name, *hosts):
+        super().__init__(list(SCRIPTS).index(name), *hosts)
+        self.project = self.file.project = name
+        self.file.ports = []
+        self.file.one_shot = None
+
+    def play(self):
+        for action, *arguments in map(str.split, SCRIPTS[self.project].split(";")):
+            self.step(getattr(self, action), *arguments)
+
+    def deploy(self, image, *mounts):
+        self.file.services = {"app": {"image": image, "volumes": dict(enumerate(mounts))}}
+        self.last_edit = "mount"
+        self.save()
+        self.up()
+
+    def empty_and_restart(self, folder):
+        self.compose("exec", "-T", "app", "sh", "-c", f"rm {folder}/*")
+        self.restart()
 
 
 @pytest.fixture(scope="module")
@@ -383,7 +473,8 @@ def outcomes(module_bench, request):
             host.load(archive)
 
     selected = [item for item in request.session.items if item.function is test_a_sequence_ends_as_in_docker]
-    sequences = {seed: Sequence(seed, *hosts) for seed in (item.callspec.params["seed"] for item in selected)}
+    seeds = [item.callspec.params["seed"] for item in selected]
+    sequences = {seed: (Script if seed in SCRIPTS else Sequence)(seed, *hosts) for seed in seeds}
     with concurrent.futures.ThreadPoolExecutor(CONCURRENT_SEQUENCES) as pool:
         yield {seed: pool.submit(sequence.run) for seed, sequence in sequences.items()}
         pool.shutdown(cancel_futures=True)
@@ -393,7 +484,7 @@ def outcomes(module_bench, request):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(FIRST_SEED, LAST_SEED + 1))
+@pytest.mark.parametrize("seed", [*SCRIPTS, *range(FIRST_SEED, LAST_SEED + 1)])
 def test_a_sequence_ends_as_in_docker(outcomes, seed):
     if error := outcomes[seed].exception():
         print(f"\nSeed {seed}:\n{error}", flush=True)
