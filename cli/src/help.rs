@@ -5,7 +5,7 @@ use clap::Command;
 /// The headings of `skiff --help`, each with its commands.
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Getting started", &["up", "down", "demo", "dashboard"]),
-    ("Workloads", &["apply", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
+    ("Workloads", &["apply", "diff", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
     ("Images and standalone containers", &["build", "image", "container", "run", "ps", "stop", "rm"]),
     ("Troubleshooting", &["status", "doctor", "log-level", "timeline", "explain", "drill", "policy"]),
     ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),

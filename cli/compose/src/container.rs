@@ -230,9 +230,13 @@ fn health_check(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<
     let mut seconds = |key, default| anyhow::Ok(check.seconds(key)?.filter(|seconds| *seconds > 0).unwrap_or(default));
     let (interval, timeout) = (seconds("interval", 30)?, seconds("timeout", 30)?);
     let start_interval = seconds("start_interval", START_INTERVAL_SECONDS)?;
-    // A container may take any time to become healthy, which covers the start period.
-    seconds("start_period", 0)?;
+    let start_period = seconds("start_period", 0)?;
     let retries = check.count("retries")?.filter(|retries| *retries > 0).unwrap_or(3);
+
+    // `up` fails once Docker would report the container as unhealthy. Most checks fail long before their timeout.
+    let limit = interval.saturating_mul(retries.into()).saturating_add(start_period).saturating_add(timeout.min(10));
+    draft.annotate_container("skiff.dev/ready-within", &limit.to_string());
+
     let exec = json!({"command": command.iter().map(|word| literal(word)).collect::<Vec<_>>()});
     let probe = |period, failures| json!({"exec": exec, "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
     draft.container["readinessProbe"] = probe(interval, retries);

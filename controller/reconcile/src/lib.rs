@@ -47,6 +47,7 @@ mod controllers;
 mod credentials;
 mod cronjob;
 mod daemonset;
+pub mod deploy;
 mod deployment;
 mod devices;
 mod disruption;

@@ -23,6 +23,7 @@ mod manifests;
 mod membership;
 mod nodes;
 mod options;
+mod rollouts;
 mod scheduling;
 pub mod settings;
 mod startup;

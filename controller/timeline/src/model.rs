@@ -65,6 +65,9 @@ pub struct Incident {
     pub former_leader: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
+    /// Why Skiff itself started a rollout: a rollback, or a changed ConfigMap or Secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// Nodes that were lost soon after this one and have no incident of their own.
     pub other_nodes: u32,
     /// The leader changed meanwhile, so steps may be missing and the end may be late.

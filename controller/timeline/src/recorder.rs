@@ -296,11 +296,12 @@ impl Recorder {
         let namespace = rollout.metadata.namespace.as_deref().unwrap_or_default();
         let known = self.templates.get(uid).copied();
         if known.is_none_or(|(known, _)| known != generation) {
+            let cause = self.templates.get(uid).and_then(|(known, _)| rollout.cause_since((*known)?));
             let hash = rollout.template_hash();
             self.templates.insert(uid.to_owned(), (generation, hash));
             if known.is_none_or(|(_, known)| known != hash) {
                 self.rollout_of(namespace, uid).inspect(|id| self.end(id, Outcome::Superseded, now_ms));
-                self.begin_rollout(rollout, namespace, now_ms);
+                self.begin_rollout(rollout, namespace, cause, now_ms);
             }
         }
         let Some(id) = self.rollout_of(namespace, uid) else { return };
@@ -311,7 +312,7 @@ impl Recorder {
         }
     }
 
-    fn begin_rollout(&mut self, rollout: &Rollout<'_>, namespace: &str, now_ms: i64) {
+    fn begin_rollout(&mut self, rollout: &Rollout<'_>, namespace: &str, cause: Option<String>, now_ms: i64) {
         let (uid, incidents) = (rollout.uid(), &self.incidents);
         // The pods from now on are not those of an earlier rollout.
         let is_rollout = |id: &String| incidents.get(id).is_some_and(|one| one.r#type == IncidentType::Rollout);
@@ -335,6 +336,7 @@ impl Recorder {
             namespace: namespace.clone(),
             name,
             detected_ms: now_ms,
+            cause,
             workloads: vec![workload],
             ..Incident::default()
         };

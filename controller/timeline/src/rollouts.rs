@@ -3,6 +3,7 @@
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_reconcile::deploy::cause;
 use skiff_view::{Key, View};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -35,6 +36,12 @@ impl<'v> Rollout<'v> {
 
     pub fn uid(&self) -> &'v str {
         self.metadata.uid.as_deref().unwrap_or_default()
+    }
+
+    /// Why Skiff changed the template, if it did after the generation `known`.
+    pub fn cause_since(&self, known: i64) -> Option<String> {
+        let annotation = self.metadata.annotations.as_ref()?.get(cause::ANNOTATION)?;
+        cause::between(annotation, known, self.metadata.generation?).map(String::from)
     }
 
     pub fn template_hash(&self) -> u64 {

@@ -134,6 +134,9 @@ fn result(incident: &Incident) -> String {
         (_, Some((Outcome::Superseded, ms))) => format!("superseded after {}", after(ms)),
         (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", after(ms)),
     };
+    if let Some(cause) = &incident.cause {
+        return format!("{end}; {}", cause.replace(char::is_control, " "));
+    }
     incident.recovered_ms.map_or(end.clone(), |ms| format!("replacements ready after {}; {end}", after(ms)))
 }
 

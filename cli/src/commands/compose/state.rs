@@ -1,11 +1,12 @@
-//! Decides whether a service has reached a state, and waits for it.
+//! Waits until services have reached a state, or objects are gone.
 
-use super::containers::{self, Container};
 use super::objects::{Objects, describe, kind, service};
+use crate::commands::shared::deploy::{Target, Waiter};
 use crate::progress::ProgressArgs;
-use anyhow::{bail, ensure};
-use skiff_compose::Condition;
+use anyhow::ensure;
+use skiff_compose::{Condition, PROJECT_LABEL};
 use skiff_json::Value;
+use skiff_reconcile::deploy::Goal;
 use skiff_types::meta;
 use std::time::{Duration, Instant};
 
@@ -32,36 +33,23 @@ pub fn is_finished(job: &Value) -> bool {
     is_true(job, "Complete") || is_true(job, "Failed")
 }
 
-/// `pods` are those of the workload's service.
-fn has_reached(workload: &Value, pods: &[&Value], wanted: Condition) -> anyhow::Result<bool> {
-    let count = |field: &str| workload["status"][field].as_u64().unwrap_or(0);
-    let is_running = |pod: &&Value| containers::of_pod(pod).any(|container| container.is_running());
-    let (desired, updated) = match kind(workload) {
-        "Job" => {
-            if wanted == Condition::Started && is_finished(workload) {
-                return Ok(true);
-            }
-            ensure!(!is_true(workload, "Failed"), "{0} failed; see `skiff compose logs {0}`", service(workload));
-            let is_up = count("ready") > 0 || (wanted == Condition::Started && pods.iter().any(is_running));
-            return Ok(is_true(workload, "Complete") || (wanted != Condition::Completed && is_up));
-        }
-        "DaemonSet" => (count("desiredNumberScheduled"), count("updatedNumberScheduled")),
-        _ => (workload["spec"]["replicas"].as_u64().unwrap_or(1), count("updatedReplicas")),
-    };
-    let is_current = workload["status"]["observedGeneration"] == workload["metadata"]["generation"];
-    if !is_current || updated < desired || count("replicas") > desired || pods.len() < desired as usize {
-        return Ok(false);
+pub fn target(objects: &Objects, object: &Value) -> Target {
+    Target {
+        label: describe(object),
+        path: objects.path(object),
+        kind: kind(object).into(),
+        namespace: objects.api.namespace.clone(),
+        name: meta::name(object).into(),
     }
+}
 
-    let mut all = pods.iter().flat_map(|pod| containers::of_pod(pod));
-    if wanted == Condition::Started {
-        return Ok(all.all(|container| !container.status()["containerID"].is_null()));
-    }
-    all.try_fold(true, |is_ready, container: Container| match container.final_exit_code() {
-        None => Ok(is_ready && container.status()["ready"] == true),
-        Some(0) => Ok(is_ready),
-        Some(code) => bail!("{0} exited with code {code}; see `skiff compose logs {0}`", container.service),
-    })
+pub fn goal(objects: &Objects, workload: &Value, wanted: Condition) -> (Target, Goal) {
+    let goal = match wanted {
+        Condition::Started => Goal::Started,
+        Condition::Healthy => Goal::Ready,
+        Condition::Completed => Goal::Complete,
+    };
+    (Target { label: service(workload).into(), ..target(objects, workload) }, goal)
 }
 
 impl WaitArgs {
@@ -69,31 +57,18 @@ impl WaitArgs {
         begun.elapsed().as_secs() >= self.wait_timeout
     }
 
-    pub async fn until(self, objects: &Objects, workload: &Value, wanted: Condition) -> anyhow::Result<()> {
-        let (name, begun, mut step) = (service(workload), Instant::now(), None);
-        loop {
-            let Some(live) = objects.get(workload).await? else { bail!("{} was deleted", describe(workload)) };
-            let pods = objects.list(&["Pod"]).await?;
-            let mut pods: Vec<_> = pods.iter().filter(|pod| service(pod) == name).collect();
-            pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-            if has_reached(&live, &pods, wanted)? {
-                return Ok(());
-            }
-            let pod = pods.iter().min_by_key(|pod| is_true(pod, "Ready"));
-            let message = format!(
-                "waiting for {name}: {}",
-                pod.and_then(|pod| containers::of_pod(pod).last()).map_or("Pending".into(), |last| last.summary())
-            );
-            if self.has_expired(begun) {
-                let object = pod.map_or_else(|| describe(workload), |pod| format!("pod/{}", meta::name(pod)));
-                let namespace = &objects.api.namespace;
-                bail!(
-                    "timed out {message}; see `skiff compose logs {name}` and `skiff describe -n {namespace} {object}`"
-                );
-            }
-            step.get_or_insert_with(|| self.progress.step(&message)).set_message(&message);
-            tokio::time::sleep(POLL_INTERVAL).await;
+    pub fn waiter(self, objects: &Objects, settle_time: Duration) -> Waiter<'_> {
+        Waiter {
+            api: &objects.api,
+            selector: format!("{PROJECT_LABEL}={}", objects.project),
+            timeout: Duration::from_secs(self.wait_timeout),
+            settle_time,
+            is_quiet: self.progress.quiet,
         }
+    }
+
+    pub async fn until(self, objects: &Objects, workload: &Value, wanted: Condition) -> anyhow::Result<()> {
+        self.waiter(objects, Duration::ZERO).until(&[goal(objects, workload, wanted)]).await
     }
 
     /// Deletes objects, and waits until they are gone.

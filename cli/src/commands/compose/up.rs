@@ -5,14 +5,20 @@ use super::images::ImageArgs;
 use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_workload, kind, service};
 use super::plan::Plan;
 use super::project::{ConvertArgs, ProjectArgs};
-use super::state::WaitArgs;
+use super::state::{self, WaitArgs};
 use super::survey::Survey;
-use super::{fill, lifecycle, ports, ps};
+use super::{fill, lifecycle, ports, ps, writers};
+use crate::commands::shared::deploy::{Journal, SETTLE_TIME};
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_compose::{Condition, Conversion, OneOff, Project, Service, Settings, dns_label};
 use skiff_json::{Value, json};
+use skiff_types::{compose::IMAGE_IDS, meta};
 use std::process::ExitCode;
+use std::time::Duration;
+
+/// Long enough to see a container exit at its start.
+const BRIEF_SETTLE_TIME: Duration = Duration::from_millis(200);
 
 /// Create or update the project's services, and wait until they are ready
 #[derive(clap::Args, Debug)]
@@ -25,6 +31,9 @@ pub struct UpArgs {
     /// Wait for all services, even with --detach
     #[arg(long)]
     wait: bool,
+    /// Wait, and restore the previous services after a failure or Ctrl-C; no volume is deleted
+    #[arg(long, conflicts_with_all = ["no_start", "renew_anon_volumes", "rebind"])]
+    atomic: bool,
     #[command(flatten)]
     common: DeployArgs,
     #[command(flatten)]
@@ -84,16 +93,13 @@ pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode
         ensure!(is_started, "--exit-code-from: {name} is not among the services to start");
     }
 
-    deployment.apply().await?;
-    if args.attach.is_set() {
-        deployment.wait(deployment.workloads().map(|workload| (workload, Condition::Started)).collect()).await?;
-        return args
-            .attach
-            .run(objects, &deployment.workloads().cloned().collect::<Vec<_>>(), args.common.waiting)
-            .await;
-    }
-    if args.wait || !args.detach {
-        deployment.wait(deployment.workloads().map(|workload| (workload, Condition::Healthy)).collect()).await?;
+    if args.atomic {
+        deployment.apply_atomically().await?;
+    } else {
+        deployment.apply().await?;
+        if args.wait || !args.detach {
+            deployment.wait_for_all(BRIEF_SETTLE_TIME).await?;
+        }
     }
 
     ports::warn_of_taken_ports(objects).await?;
@@ -211,9 +217,74 @@ impl<'a> Deployment<'a> {
     }
 
     /// All waiting for services happens here.
-    async fn wait(&self, goals: Vec<(&Value, Condition)>) -> anyhow::Result<()> {
-        for (workload, condition) in goals.into_iter().filter(|_| !self.changes.no_start) {
-            self.waiting.until(self.objects, workload, condition).await?;
+    async fn wait(&self, mut goals: Vec<(&Value, Condition)>, settle_time: Duration) -> anyhow::Result<()> {
+        if self.changes.no_start {
+            return Ok(());
+        }
+
+        goals.sort_by_key(|(workload, _)| service(workload));
+        goals.dedup();
+        let goals: Vec<_> =
+            goals.into_iter().map(|(workload, until)| state::goal(self.objects, workload, until)).collect();
+        self.waiting.waiter(self.objects, settle_time).until(&goals).await
+    }
+
+    async fn wait_for_all(&self, settle_time: Duration) -> anyhow::Result<()> {
+        self.wait(self.workloads().map(|workload| (workload, Condition::Healthy)).collect(), settle_time).await
+    }
+
+    /// The project's record is not restored, because the volumes that it describes stay.
+    async fn apply_atomically(&self) -> anyhow::Result<()> {
+        let objects = self.objects;
+        for service in self.conversion.services.iter().filter(|service| !service.image_volumes.is_empty()) {
+            let live = service.objects.last().and_then(|workload| self.survey.find(workload));
+            ensure!(
+                live.is_none_or(|live| meta::annotation(&live["spec"]["template"], IMAGE_IDS).is_some()),
+                "the data of {} must move from its container to a volume, which cannot be rolled back; run `skiff compose \
+                 up` once without --atomic\nno service was changed",
+                service.name
+            );
+        }
+
+        let mut journal = Journal::default();
+        let is_written =
+            |object: &&Value| self.plan.changes(object) || self.survey.find(object).is_some_and(lifecycle::is_stopped);
+        for object in self.conversion.objects().filter(is_written).chain(&self.plan.stale) {
+            journal.record(state::target(objects, object), objects.get(object).await?, true);
+        }
+
+        let deploy = async {
+            self.apply().await?;
+            self.wait_for_all(SETTLE_TIME).await
+        };
+        let result =
+            journal.guard(&self.waiting.waiter(objects, Duration::ZERO), deploy, self.halt_new_writers()).await;
+
+        // Loopback ports are in the status of Services, which a rollback does not write.
+        if result.is_err()
+            && let Err(error) = self.republish().await
+        {
+            eprintln!("warning: the previous ports on localhost are not restored: {error:#}");
+        }
+        result
+    }
+
+    /// Stops the services that have taken over the data of another one, which is about to return.
+    async fn halt_new_writers(&self) -> anyhow::Result<()> {
+        let mut stopping = Vec::new();
+        for workload in self.workloads() {
+            let gained = writers::only_of(workload, self.survey.find(workload));
+            let mut former = self.plan.yielding.iter().chain(&self.plan.stale);
+            if former.any(|other| writers::shared(other, &gained).is_some()) {
+                stopping.extend(self.objects.get(workload).await?);
+            }
+        }
+        lifecycle::halt(self.objects, &stopping, None, self.waiting).await
+    }
+
+    async fn republish(&self) -> anyhow::Result<()> {
+        for live in self.objects.list(&["Service"]).await? {
+            ports::publish_on_loopback(self.objects, &self.survey, &live, &live).await?;
         }
         Ok(())
     }
@@ -242,7 +313,8 @@ impl<'a> Deployment<'a> {
         for stage in lifecycle::in_stages(&self.workloads().cloned().collect::<Vec<_>>()) {
             let goal =
                 |(name, until): (String, _)| Some((self.workloads().find(|other| service(other) == name)?, until));
-            self.wait(stage.iter().flat_map(lifecycle::dependencies).filter_map(goal).collect()).await?;
+            self.wait(stage.iter().flat_map(lifecycle::dependencies).filter_map(goal).collect(), Duration::ZERO)
+                .await?;
 
             let services =
                 self.conversion.services.iter().filter(|own| stage.iter().any(|other| service(other) == own.name));

@@ -2,14 +2,13 @@
 
 use super::detached::detached;
 use crate::commands::kube::apply::{Change, changes};
+use crate::commands::kube::diff::sides;
 use axum::extract::{Query, State};
 use axum::routing::post;
 use axum::{Json, Router};
 use skiff_api::manifest::{Document, parse_leniently};
 use skiff_dashboard::{Failure, Upstream};
 use skiff_json::{Value, json};
-
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 pub fn routes() -> Router<Upstream> {
     Router::new().route("/local/apply", post(apply))
@@ -32,7 +31,7 @@ async fn apply(
         let documents = parse(&text).map_err(|problems| Failure::new(422, problems))?;
         let mut api = upstream.api();
         api.namespace = parameters.namespace.unwrap_or(api.namespace);
-        let changes = changes(&api, &documents, parameters.dry_run).await?;
+        let changes = changes(&api, &documents, None, parameters.dry_run).await?;
         let changes = changes.into_iter().map(render).collect::<anyhow::Result<Vec<_>>>()?;
         let mut warnings: Vec<_> = documents.iter().filter_map(|document| document.warning.as_ref()).collect();
         warnings.dedup();
@@ -53,54 +52,10 @@ fn parse(text: &str) -> Result<Vec<Document>, String> {
 }
 
 fn render(change: Change) -> anyhow::Result<Value> {
-    let Change { name, namespace, outcome, before, mut after, is_validated } = change;
-    let mut before = before.unwrap_or_default();
-    if name.starts_with("secret/") {
-        mask(&mut before, &mut after);
-    }
+    let [before, after] = sides(&change)?;
+    let Change { name, namespace, outcome, is_validated, .. } = change;
     Ok(json!({
         "name": name, "namespace": namespace, "outcome": outcome, "isValidated": is_validated,
-        "before": yaml(before)?, "after": yaml(after)?,
+        "before": before, "after": after,
     }))
-}
-
-/// Hides a Secret's values, but not which of them change.
-fn mask(before: &mut Value, after: &mut Value) {
-    for field in ["data", "stringData"] {
-        for (key, value) in after.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
-            *value = Value::from(if before[field][key.as_str()] == *value { "***" } else { "*** (new)" });
-        }
-        for (_, value) in before.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
-            *value = "***".into();
-        }
-    }
-}
-
-/// Omits the fields that the server writes, and kubectl's copy of the object.
-fn yaml(mut object: Value) -> anyhow::Result<String> {
-    let Some(fields) = object.as_object_mut() else { return Ok(String::new()) };
-    fields.retain(|key, _| key != "status");
-    if let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) {
-        let written = ["managedFields", "creationTimestamp", "generation", "resourceVersion", "uid"];
-        metadata.retain(|key, _| !written.contains(&key.as_str()));
-        if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
-            annotations.retain(|key, _| key != LAST_APPLIED);
-        }
-    }
-    Ok(serde_yaml::to_string(&object)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_diff_shows_which_values_of_a_secret_change_but_not_the_values() {
-        let mut before = json!({"data": {"same": "YQ==", "changed": "Yg==", "removed": "Yw=="}});
-        let mut after = json!({"data": {"same": "YQ==", "changed": "ZA=="}, "stringData": {"added": "e"}});
-        mask(&mut before, &mut after);
-        assert_eq!(before, json!({"data": {"same": "***", "changed": "***", "removed": "***"}}));
-        let expect = json!({"data": {"same": "***", "changed": "*** (new)"}, "stringData": {"added": "*** (new)"}});
-        assert_eq!(after, expect);
-    }
 }

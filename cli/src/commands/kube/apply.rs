@@ -5,18 +5,22 @@
 //! resources after their CRDs.
 
 use super::documents;
+use super::waiting::{Planned, WaitFlags};
+use crate::commands::shared::deploy::Target;
 use crate::commands::shared::discovery::{Discovery, Resource};
 use crate::commands::shared::{ClusterArgs, flag, is_missing, print_text, query};
 use anyhow::{Context as _, anyhow, bail};
 use skiff_api::manifest::{Document, field_errors};
 use skiff_client::{Api, ApiError};
 use skiff_json::Value;
+use skiff_reconcile::deploy::edits;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// How long to wait for the server to serve the kind of a new CRD.
 const DEFINITION_TIMEOUT: Duration = Duration::from_secs(30);
+const APPLY: &str = "application/apply-patch+yaml";
 const FIELD_MANAGER: &str = "skiff";
 
 /// Create or update objects from files
@@ -42,6 +46,8 @@ pub struct Options {
     #[arg(num_args = 0..=1, default_missing_value = "client")]
     dry_run: String,
     #[command(flatten)]
+    waiting: WaitFlags,
+    #[command(flatten)]
     cluster: ClusterArgs,
 }
 
@@ -53,6 +59,22 @@ struct ResolvedDocument<'d> {
     name: String,
     /// A CRD in the same files defines its kind.
     has_definition: bool,
+}
+
+impl ResolvedDocument<'_> {
+    fn builtin_kind(&self) -> Option<std::sync::Arc<skiff_api::Kind>> {
+        skiff_api::kinds::by_kind(&self.resource.group, &self.resource.version, &self.resource.kind)
+    }
+
+    fn target(&self) -> Target {
+        Target {
+            label: format!("{}/{}", self.resource.qualified(), self.name),
+            path: self.resource.path(Some(&self.namespace), &self.name),
+            kind: self.builtin_kind().map(|_| self.resource.kind.clone()).unwrap_or_default(),
+            namespace: if self.resource.namespaced { self.namespace.clone() } else { String::new() },
+            name: self.name.clone(),
+        }
+    }
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
@@ -68,11 +90,20 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if ready.len() > 1 || is_dry_run {
         dry_run_all(&api, &options, &ready).await?;
     }
-    let suffix = if is_dry_run { " (server dry run)" } else { "" };
-    for one in &ready {
-        let outcome = if is_dry_run { "serverside-applied" } else { write(&api, &options, one).await? };
-        print_text(&format!("{}/{} {outcome}{suffix}\n", one.resource.qualified(), one.name))?;
+    if is_dry_run {
+        let lines = ready.iter().map(|one| format!("{} serverside-applied (server dry run)\n", one.target().label));
+        return print_text(&lines.collect::<String>()).map(|()| ExitCode::SUCCESS);
     }
+
+    let write_all = async {
+        for one in &ready {
+            let outcome = write(&api, &options, one).await?;
+            print_text(&format!("{} {outcome}\n", one.target().label))?;
+        }
+        Ok(())
+    };
+    let planned = ready.iter().map(|one| Planned { target: one.target(), document: &one.document.value });
+    options.waiting.deploy(&api, planned.collect(), write_all).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -92,13 +123,26 @@ pub(crate) struct Change {
 }
 
 /// Applies documents as `skiff apply` does without flags, and returns the changes instead of printing them.
-pub(crate) async fn changes(api: &Api, documents: &[Document], is_dry_run: bool) -> anyhow::Result<Vec<Change>> {
+pub(crate) async fn changes(
+    api: &Api,
+    documents: &[Document],
+    namespace: Option<&str>,
+    is_dry_run: bool,
+) -> anyhow::Result<Vec<Change>> {
     let options = Options { field_manager: FIELD_MANAGER.into(), ..Options::default() };
     let mut discovery = Discovery::load(api).await?;
-    let ready = prepare(documents, &mut discovery, api, None)?;
+    let ready = prepare(documents, &mut discovery, api, namespace)?;
     let mut changes = Vec::new();
     for (one, result) in ready.iter().zip(dry_run_all(api, &options, &ready).await?) {
         let before = read(api, one).await?;
+        let result = match result {
+            // The namespace or CRD exists already. The object may still need the new version of that CRD.
+            None if before.is_some() => match patch(api, &options, one, before.as_ref(), "All").await {
+                Err(_) if one.has_definition => None,
+                result => Some(result?),
+            },
+            result => result,
+        };
         let is_validated = result.is_some();
         let after = result.unwrap_or_else(|| one.document.value.clone());
         let outcome = if is_dry_run {
@@ -193,7 +237,8 @@ async fn dry_run_all(
             continue;
         }
         let has_version = ["uid", "resourceVersion"].iter().any(|key| !one.document.value["metadata"][key].is_null());
-        let live = if has_version { read(api, one).await? } else { None };
+        let needs_live = has_version || edits::needs_live_object(&one.document.value);
+        let live = if needs_live { read(api, one).await? } else { None };
         match patch(api, options, one, live.as_ref(), "All").await {
             Ok(object) => *result = Some(object),
             Err(error) => errors.push(format!("{error:#}")),
@@ -233,10 +278,17 @@ async fn patch(
         ("dryRun", dry_run),
     ];
     let path = format!("{}{}", one.resource.path(Some(&one.namespace), &one.name), query(&pairs));
-    let object = without_server_fields(one.document.value.clone(), live);
+    let object = edits::normalize(without_server_fields(one.document.value.clone(), live));
+    let adopted = live.filter(|_| force).and_then(|live| edits::adopt(&object, live, &options.field_manager));
+
     let deadline = Instant::now() + DEFINITION_TIMEOUT;
     let response = loop {
-        match api.patch(&path, "application/apply-patch+yaml", &object).await {
+        let response = match &adopted {
+            Some(adopted) if dry_run.is_empty() => adopt_and_apply(api, one, &path, adopted, object.clone()).await,
+            Some(adopted) => preview(api, options, one, adopted, &object).await,
+            None => api.patch(&path, APPLY, &object).await,
+        };
+        match response {
             Err(error) if one.has_definition && is_missing(&error) && Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -255,12 +307,46 @@ async fn patch(
     })
 }
 
-async fn read(api: &Api, one: &ResolvedDocument<'_>) -> anyhow::Result<Option<Value>> {
-    match api.get(&one.resource.path(Some(&one.namespace), &one.name)).await {
-        Ok(object) => Ok(Some(object)),
-        Err(error) if is_missing(&error) => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("reading {}/{}", one.resource.qualified(), one.name)),
+/// Stores the field owners of `adopted`, so that the apply removes the fields that the document rules out.
+async fn adopt_and_apply(
+    api: &Api,
+    one: &ResolvedDocument<'_>,
+    apply_path: &str,
+    adopted: &Value,
+    mut object: Value,
+) -> anyhow::Result<Value> {
+    // The document's precondition holds for the first of the two writes.
+    let mut owners = edits::owners_patch(adopted);
+    if let Some(version) = object["metadata"].as_object_mut().and_then(|fields| fields.shift_remove("resourceVersion"))
+    {
+        owners["metadata"]["resourceVersion"] = version;
     }
+
+    api.patch(&one.target().path, "application/merge-patch+json", &owners).await?;
+    api.patch(apply_path, APPLY, &object).await
+}
+
+/// The dry run of [`adopt_and_apply`]. It cannot store the owners, so it merges here and has the result validated.
+async fn preview(
+    api: &Api,
+    options: &Options,
+    one: &ResolvedDocument<'_>,
+    adopted: &Value,
+    object: &Value,
+) -> anyhow::Result<Value> {
+    let kind = one.builtin_kind().context("the kind is not built in")?;
+    let schema = kind.schema().context("the kind has no schema")?;
+    let now = jiff::Timestamp::now();
+    let mut merged =
+        skiff_api::apply::apply(&kind, schema, Some(adopted), object, &options.field_manager, true, "", now)
+            .map_err(|status| ApiError { code: status.code(), status: status.to_value() })?;
+
+    skiff_types::meta::unset(&mut merged, "resourceVersion");
+    api.put(&format!("{}?dryRun=All&fieldValidation=Strict", one.target().path), &merged).await
+}
+
+async fn read(api: &Api, one: &ResolvedDocument<'_>) -> anyhow::Result<Option<Value>> {
+    one.target().read(api).await
 }
 
 /// Applies one object and returns the outcome.

@@ -11,6 +11,7 @@
 pub mod apply;
 pub mod delete;
 pub mod describe;
+pub mod diff;
 mod documents;
 pub mod exec;
 pub mod explain;
@@ -20,6 +21,8 @@ mod names;
 mod output;
 pub mod port_forward;
 pub mod scale;
+mod unified;
+mod waiting;
 
 use super::shared::exit_code;
 use std::process::ExitCode;
@@ -28,6 +31,7 @@ use std::process::ExitCode;
 #[derive(clap::Subcommand, Debug)]
 pub enum Verb {
     Apply(apply::Options),
+    Diff(diff::Options),
     Get(get::Options),
     Describe(describe::Options),
     Delete(delete::Options),
@@ -42,6 +46,7 @@ pub enum Verb {
 pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
     let result = match verb {
         Verb::Apply(options) => apply::run(options).await,
+        Verb::Diff(options) => diff::run(options).await,
         Verb::Get(options) => get::run(options).await,
         Verb::Describe(options) => describe::run(options).await,
         Verb::Delete(options) => delete::run(options).await,

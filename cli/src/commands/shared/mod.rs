@@ -2,6 +2,7 @@
 
 pub mod backup_flags;
 pub mod debug;
+pub mod deploy;
 pub mod discovery;
 mod errors;
 mod lines;

@@ -1,8 +1,9 @@
 //! Applies one document of a manifest, and words its errors without the content of Secrets.
 
 use skiff_api::manifest::{Document, field_errors};
-use skiff_api::{meta, status::Status};
-use skiff_apiserver::{ApiServer, PatchType, UserInfo};
+use skiff_api::{Kind, meta, status::Status};
+use skiff_apiserver::{ApiServer, Client, PatchType, UserInfo};
+use skiff_reconcile::deploy::edits;
 
 /// All servers share the field manager, so that a field removed from a file is removed whichever server applies it.
 const FIELD_MANAGER: &str = "skiff-manifests";
@@ -43,14 +44,27 @@ pub async fn apply(api: &ApiServer, document: &Document) -> Result<(), Failure> 
         return Err(failure(document, "kind", &problem, true));
     };
     let client = api.client(UserInfo::apiserver()).with_manager(FIELD_MANAGER);
-    let how = PatchType::Apply { force: true };
-    let applied = client.patch(&kind, namespace(document), meta::name(object), "", how, object).await;
+    let applied = write(&client, &kind, document).await;
 
     // Other failures are the document's, and their messages can quote a Secret.
     if applied.as_ref().err().is_none_or(|status| matches!(status.code, 503 | 504 | 507)) {
         skiff_manager::report_write(&document.location(""), applied.as_ref().err());
     }
-    applied.map(drop).map_err(|status| rejection(document, &status))
+    applied.map_err(|status| rejection(document, &status))
+}
+
+async fn write(client: &Client, kind: &Kind, document: &Document) -> Result<(), Status> {
+    let object = edits::normalize(document.value.clone());
+    let namespace = namespace(document);
+    let name = meta::name(&object);
+
+    if edits::needs_live_object(&object)
+        && let Some(live) = client.find(kind, namespace, name).await?
+        && let Some(adopted) = edits::adopt(&object, &live, FIELD_MANAGER)
+    {
+        client.patch(kind, namespace, name, "", PatchType::Merge, &edits::owners_patch(&adopted)).await?;
+    }
+    client.patch(kind, namespace, name, "", PatchType::Apply { force: true }, &object).await.map(drop)
 }
 
 fn rejection(document: &Document, status: &Status) -> Failure {

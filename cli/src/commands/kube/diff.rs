@@ -1,0 +1,103 @@
+//! `skiff diff`: shows what `skiff apply` would change, from a server dry run.
+
+use super::apply::{Change, changes};
+use super::{documents, unified};
+use crate::commands::shared::{ClusterArgs, format_error, print_text};
+use skiff_json::Value;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// Show what apply would change
+///
+/// Exits with 0 if nothing would change, 1 if something would, and 2 on an error. The values of Secrets are masked.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// File, directory, or - for stdin; may be repeated
+    #[arg(short, long = "filename", required = true)]
+    filename: Vec<PathBuf>,
+    /// Process directories recursively
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    Ok(match print_changes(&options).await {
+        Ok(differs) => ExitCode::from(u8::from(differs)),
+        Err(error) => {
+            eprintln!("{}", format_error(&error));
+            ExitCode::from(2)
+        }
+    })
+}
+
+async fn print_changes(options: &Options) -> anyhow::Result<bool> {
+    let documents = documents::read_all(&options.filename, options.recursive)?;
+    let api = options.cluster.api()?;
+
+    let mut text = String::new();
+    for change in changes(&api, &documents, options.cluster.namespace.as_deref(), true).await? {
+        let [before, after] = sides(&change)?;
+        if before != after {
+            let name = change.namespace.map(|namespace| namespace + "/").unwrap_or_default() + &change.name;
+            text += &format!("--- live/{name}\n+++ merged/{name}\n{}", unified::hunks(&before, &after));
+        }
+    }
+    print_text(&text)?;
+    Ok(!text.is_empty())
+}
+
+/// The object before and after the change, as YAML.
+pub(crate) fn sides(change: &Change) -> anyhow::Result<[String; 2]> {
+    let mut before = change.before.clone().unwrap_or_default();
+    let mut after = change.after.clone();
+    if change.name.starts_with("secret/") {
+        mask(&mut before, &mut after);
+    }
+    Ok([yaml(before)?, yaml(after)?])
+}
+
+/// Hides a Secret's values, but not which of them change.
+fn mask(before: &mut Value, after: &mut Value) {
+    for field in ["data", "stringData"] {
+        for (key, value) in after.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
+            *value = Value::from(if before[field][key.as_str()] == *value { "***" } else { "*** (new)" });
+        }
+        for (_, value) in before.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
+            *value = "***".into();
+        }
+    }
+}
+
+/// Omits the fields that the server writes, and kubectl's copy of the object.
+fn yaml(mut object: Value) -> anyhow::Result<String> {
+    let Some(fields) = object.as_object_mut() else { return Ok(String::new()) };
+    fields.retain(|key, _| key != "status");
+    if let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) {
+        let written = ["managedFields", "creationTimestamp", "generation", "resourceVersion", "uid"];
+        metadata.retain(|key, _| !written.contains(&key.as_str()));
+        if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
+            annotations.retain(|key, _| key != LAST_APPLIED);
+        }
+    }
+    Ok(serde_yaml::to_string(&object)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn a_diff_shows_which_values_of_a_secret_change_but_not_the_values() {
+        let mut before = json!({"data": {"same": "YQ==", "changed": "Yg==", "removed": "Yw=="}});
+        let mut after = json!({"data": {"same": "YQ==", "changed": "ZA=="}, "stringData": {"added": "e"}});
+        mask(&mut before, &mut after);
+        assert_eq!(before, json!({"data": {"same": "***", "changed": "***", "removed": "***"}}));
+        let expect = json!({"data": {"same": "***", "changed": "*** (new)"}, "stringData": {"added": "*** (new)"}});
+        assert_eq!(after, expect);
+    }
+}

@@ -1,0 +1,118 @@
+//! Remembers the objects that a deploy changes, and restores them if it fails or is interrupted.
+
+use super::restore::{self, Entry, Outcome};
+use super::target::Target;
+use super::wait::{Waiter, is_transient};
+use crate::commands::shared::interrupted;
+use anyhow::{anyhow, bail, ensure};
+use skiff_json::Value;
+use skiff_reconcile::deploy::{Goal, revision_resource};
+use std::time::{Duration, Instant};
+
+/// How long one object is retried, which covers a leader change.
+const RETRY_TIME: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub struct Journal {
+    entries: Vec<Entry>,
+}
+
+impl Journal {
+    /// Records an object before the first write. Unless the deploy `sets_replicas`, an HPA's changes to them stay.
+    pub fn record(&mut self, target: Target, before: Option<Value>, sets_replicas: bool) {
+        if !self.entries.iter().any(|entry| entry.target.path == target.path) {
+            self.entries.push(Entry { target, before, sets_replicas });
+        }
+    }
+
+    /// Runs `deploy`. After an error, SIGINT or SIGTERM, it runs `before_rollback`, restores the objects and fails.
+    pub async fn guard(
+        &self,
+        waiter: &Waiter<'_>,
+        deploy: impl Future<Output = anyhow::Result<()>>,
+        before_rollback: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        let interrupt = interrupted()?;
+        let result = tokio::select! {
+            result = deploy => result,
+            () = interrupt => Err(anyhow!("interrupted")),
+        };
+        let Err(failure) = result else { return Ok(()) };
+
+        let interrupt = interrupted()?;
+        waiter.show(&format!("rolling back: {}", failure.to_string().lines().next().unwrap_or_default()));
+        let rollback = async {
+            before_rollback.await?;
+            self.roll_back(waiter).await
+        };
+        let result = tokio::select! {
+            result = rollback => result,
+            () = interrupt => Err(anyhow!("interrupted")),
+        };
+        match result {
+            Ok(report) => bail!("{failure:#}\n{report}"),
+            Err(error) => {
+                bail!("{failure:#}\nthe rollback is incomplete: {error:#}\ndeploy the previous files to finish it")
+            }
+        }
+    }
+
+    async fn roll_back(&self, waiter: &Waiter<'_>) -> anyhow::Result<String> {
+        let mut entries: Vec<_> = self.entries.iter().rev().collect();
+        entries.sort_by_key(|entry| stage(entry));
+
+        let mut errors = Vec::new();
+        let mut goals = Vec::new();
+        let mut keeps_data = false;
+        for entry in entries {
+            let target = &entry.target;
+            match undo(waiter, entry, keeps_data).await {
+                Ok(Outcome::Unchanged) => {}
+                Ok(Outcome::Deleted) => waiter.show(&format!("{} deleted", target.label)),
+                Ok(Outcome::Kept) => {
+                    keeps_data = true;
+                    waiter.show(&format!("{} kept, so that no volume is lost", target.label));
+                }
+                Ok(Outcome::Restored) => {
+                    waiter.show(&format!("{} restored", target.label));
+                    goals.extend(revision_resource(&target.kind).map(|_| (target.clone(), Goal::Ready)));
+                }
+                Err(error) => errors.push(format!("{}: {error:#}", target.label)),
+            }
+        }
+        ensure!(errors.is_empty(), "{}", errors.join("\n"));
+
+        Ok(match (Waiter { settle_time: Duration::ZERO, ..waiter.clone() }).until(&goals).await {
+            Ok(()) => "rolled back: the previous objects are restored".into(),
+            Err(error) => format!("rolled back, but the previous version is not ready either: {error:#}"),
+        })
+    }
+}
+
+/// Configuration and routes return before the pods that need them. New workloads end before old ones return, because
+/// they may write to the same data.
+fn stage(entry: &Entry) -> u8 {
+    match (entry.before.is_some(), entry.target.kind.as_str()) {
+        // They may hold a port or the quota that a previous object needs.
+        (false, "Service" | "Ingress" | "ResourceQuota" | "LimitRange" | "HorizontalPodAutoscaler") => 0,
+        (true, _) if !entry.target.is_workload() => 1,
+        (false, _) if entry.target.is_workload() => 2,
+        (true, "Job") => 2,
+        (true, _) => 3,
+        (false, "Namespace") => 5,
+        (false, "CustomResourceDefinition" | "StorageClass") => 6,
+        (false, _) => 4,
+    }
+}
+
+async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyhow::Result<Outcome> {
+    let begun = Instant::now();
+    loop {
+        match restore::undo(waiter, entry, keeps_data).await {
+            Err(error) if is_transient(&error) && begun.elapsed() < RETRY_TIME => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! `--wait` and `--atomic`, for `skiff apply` and `skiff compose up`.
+
+mod atomic;
+mod explain;
+mod restore;
+mod target;
+mod wait;
+
+pub use atomic::Journal;
+pub use target::Target;
+pub use wait::{SETTLE_TIME, Waiter};
