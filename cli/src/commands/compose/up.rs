@@ -32,7 +32,7 @@ pub struct UpArgs {
     #[arg(long)]
     wait: bool,
     /// Wait, and restore the previous services after a failure or Ctrl-C; no volume is deleted
-    #[arg(long, conflicts_with_all = ["no_start", "renew_anon_volumes", "rebind"])]
+    #[arg(long, conflicts_with_all = ["no_start", "renew_anon_volumes", "rebind", "AttachArgs"])]
     atomic: bool,
     #[command(flatten)]
     common: DeployArgs,
@@ -97,6 +97,12 @@ pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode
         deployment.apply_atomically().await?;
     } else {
         deployment.apply().await?;
+        if args.attach.is_set() {
+            let goals = deployment.workloads().map(|workload| (workload, Condition::Started));
+            deployment.wait(goals.collect(), Duration::ZERO).await?;
+            let workloads: Vec<_> = deployment.workloads().cloned().collect();
+            return args.attach.run(objects, &workloads, args.common.waiting).await;
+        }
         if args.wait || !args.detach {
             deployment.wait_for_all(BRIEF_SETTLE_TIME).await?;
         }

@@ -1,1 +1,83 @@
 //! Table tests of the decisions about deploys.
+
+use super::*;
+use skiff_json::{Value, json};
+use std::time::Duration;
+
+fn pod(status: &Value) -> Value {
+    json!({"kind": "Pod", "metadata": {"name": "p"}, "status": {"containerStatuses": [status]}})
+}
+
+fn problems(workload: &Value) -> Vec<Problem> {
+    Rollout { workload, revisions: &[], pods: &[], mount_failures: &[] }.problems()
+}
+
+fn waiting(reason: &str, code: i64, restarts: u64) -> Value {
+    let last = json!({"terminated": {"exitCode": code}});
+    pod(&json!({"name": "c", "state": {"waiting": {"reason": reason}}, "lastState": last, "restartCount": restarts}))
+}
+
+fn unschedulable(message: &str) -> Value {
+    let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
+    json!({"kind": "Pod", "status": {"conditions": [condition]}})
+}
+
+#[test]
+fn each_state_gets_its_own_time_to_resolve() {
+    for (pod, expected) in [
+        (waiting("ContainerCreating", 0, 0), None),
+        (waiting("InvalidImageName", 0, 0), Some(0)),
+        (waiting("ImagePullBackOff", 0, 0), Some(5)),
+        (waiting("CreateContainerConfigError", 0, 0), Some(15)),
+        (waiting("CrashLoopBackOff", 127, 1), Some(0)),
+        (waiting("CrashLoopBackOff", 1, 1), None),
+        (waiting("CrashLoopBackOff", 1, 2), Some(5)),
+        (unschedulable("Insufficient cpu"), Some(5)),
+        (unschedulable("pod has unbound immediate PersistentVolumeClaims"), Some(120)),
+    ] {
+        let mut monitor = Monitor::default();
+        let failed = (0..200).find(|now| monitor.observe(problems(&pod), Duration::from_secs(*now), false).is_some());
+        assert_eq!(failed, expected, "{pod}");
+    }
+}
+
+#[test]
+fn a_crashing_container_gets_one_more_start_after_the_others_are_ready() {
+    let mut monitor = Monitor::default();
+    for (now, restarts, others_are_starting, has_failed) in
+        [(0, 1, true, false), (11, 2, true, false), (25, 2, false, false), (31, 3, false, true)]
+    {
+        let found = problems(&waiting("CrashLoopBackOff", 1, restarts));
+        assert_eq!(
+            monitor.observe(found, Duration::from_secs(now), others_are_starting).is_some(),
+            has_failed,
+            "{now}"
+        );
+    }
+}
+
+#[test]
+fn only_a_change_of_content_rolls_the_pods() {
+    let source = |text: Option<&str>| [(("Secret", "s".to_owned()), text.map(|text| json!({"data": {"k": text}})))];
+    let workload = json!({"metadata": {"generation": 1}, "spec": {"template": {"metadata": {}}}});
+
+    let recorded = reload::plan(&workload, &source(Some("a"))).unwrap();
+    assert_eq!(recorded["spec"], workload["spec"]);
+    assert_eq!(reload::plan(&recorded, &source(Some("a"))), None);
+    assert_eq!(reload::plan(&recorded, &source(None)), None);
+
+    let rolled = reload::plan(&recorded, &source(Some("b"))).unwrap();
+    assert_ne!(rolled["spec"], workload["spec"]);
+    assert_eq!(rolled["metadata"]["annotations"][cause::ANNOTATION], "2: secret/s changed");
+}
+
+#[test]
+fn a_repeated_variable_is_dropped_unless_it_is_used() {
+    for (second, count) in [("2", 1), ("$(A):2", 2)] {
+        let env = json!([{"name": "A", "value": "1"}, {"name": "A", "value": second}]);
+        let pod = edits::normalize(json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"env": env}]}}));
+        let env = pod["spec"]["containers"][0]["env"].as_array().unwrap();
+        assert_eq!(env.len(), count);
+        assert_eq!(env[count - 1]["value"], second);
+    }
+}

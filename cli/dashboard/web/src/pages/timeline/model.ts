@@ -56,6 +56,7 @@ export interface Incident {
   outcome?: "returned" | "complete" | "superseded" | "deleted";
   recoveredMs?: number;
   formerLeader?: string;
+  cause?: string;
   term?: number;
   otherNodes: number;
   interrupted: boolean;
