@@ -120,6 +120,7 @@ export function IncidentView(props: { incident: Incident; aheadMs: number; hasTr
           </div>
         ))}
       </dl>
+      {incident.cause && <Warning>{plain(`Started by Skiff: ${incident.cause}`)}</Warning>}
       {incident.interrupted && (
         <Warning>
           Recording was interrupted, as by a leader change. Steps may be missing, and the end may be late.
