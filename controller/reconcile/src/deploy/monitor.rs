@@ -6,12 +6,15 @@ use std::time::Duration;
 
 /// A container must have crashed after this many restarts.
 const RESTARTS_MIN: u64 = 2;
+/// And after this time, because the containers of Compose services restart within a second.
+const CRASH_TIME_MIN: Duration = Duration::from_secs(8);
 /// How long to wait for the next restart of a container whose dependencies have just become ready.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long other workloads excuse a crash loop. They may be waiting for this one.
 const EXCUSE_MAX: Duration = Duration::from_secs(60);
 
 struct Sighting {
+    since: Duration,
     deadline: Duration,
     first: Problem,
 }
@@ -31,12 +34,14 @@ impl Monitor {
         for problem in problems {
             let key = (problem.pod.clone(), problem.container.clone(), problem.state, problem.patience_seconds);
             let deadline = now.saturating_add(Duration::from_secs(problem.patience_seconds));
-            let mut sighting = earlier.remove(&key).unwrap_or_else(|| Sighting { deadline, first: problem.clone() });
+            let mut sighting =
+                earlier.remove(&key).unwrap_or_else(|| Sighting { since: now, deadline, first: problem.clone() });
             if problem.restarts.is_some() && others_are_starting && now < EXCUSE_MAX {
-                sighting = Sighting { deadline: now + RESTART_TIMEOUT, first: problem.clone() };
+                sighting = Sighting { since: now, deadline: now + RESTART_TIMEOUT, first: problem.clone() };
             }
 
-            let is_due = now >= sighting.deadline || problem.restarts > sighting.first.restarts;
+            let crashed_again = problem.restarts > sighting.first.restarts && now >= sighting.since + CRASH_TIME_MIN;
+            let is_due = now >= sighting.deadline || crashed_again;
             if is_due && problem.restarts.is_none_or(|restarts| restarts >= RESTARTS_MIN) {
                 // The first message has the cause, and later ones may only report a backoff.
                 fatal.get_or_insert_with(|| sighting.first.clone());

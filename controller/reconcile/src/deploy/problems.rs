@@ -86,7 +86,7 @@ fn of_container(pod: &Value, status: &Value, is_job: bool) -> Option<Problem> {
         "CrashLoopBackOff" if matches!(exit["exitCode"].as_i64(), Some(126 | 127)) => Some(of_exit("exited", exit, 0)),
         "CrashLoopBackOff" => Some(Problem {
             restarts: status["restartCount"].as_u64(),
-            ..of_exit("is in a crash loop (CrashLoopBackOff): it exited", exit, SHORT_SECONDS)
+            ..of_exit("is in a crash loop (CrashLoopBackOff): it exited", exit, RETRY_SECONDS)
         }),
         _ => None,
     }

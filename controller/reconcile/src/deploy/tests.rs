@@ -31,7 +31,7 @@ fn each_state_gets_its_own_time_to_resolve() {
         (waiting("CreateContainerConfigError", 0, 0), Some(15)),
         (waiting("CrashLoopBackOff", 127, 1), Some(0)),
         (waiting("CrashLoopBackOff", 1, 1), None),
-        (waiting("CrashLoopBackOff", 1, 2), Some(5)),
+        (waiting("CrashLoopBackOff", 1, 2), Some(15)),
         (unschedulable("Insufficient cpu"), Some(5)),
         (unschedulable("pod has unbound immediate PersistentVolumeClaims"), Some(120)),
     ] {
