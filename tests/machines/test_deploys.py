@@ -43,7 +43,7 @@ def app(name, kind="Deployment", opt_in=(), **container):
 
 def pod_names(cluster, name, count=1):
     cluster.wait_for_pods(count, name)
-    return {pod["metadata"]["name"] for pod in cluster.pods(name)}
+    return set(cluster.pods(name))
 
 
 def wait_for_annotation(cluster, name, key):

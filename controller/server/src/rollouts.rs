@@ -137,16 +137,16 @@ impl Tracked {
         let selector = selector.map_err(|error| Status::bad_request(error.to_string()))?;
         let own = Select::labels(namespace, &selector.to_string());
         let revisions = list(client, "apps", resource, &own).await?;
-        let rollout = Rollout { workload, revisions: &revisions, pods: &[], mount_failures: &[] };
+        let rollout = Rollout { workload, revisions: &revisions, pods: &[], events: &[] };
         if !rollback::is_on_trial(rollout) {
             self.trial = None;
             return Ok(None);
         }
 
         let pods = list(client, "", "pods", &own).await?;
-        let failed_mounts = Select { namespace: namespace.into(), ..Select::fields("reason=FailedMount") };
-        let events = list(client, "", "events", &failed_mounts).await?;
-        let rollout = Rollout { pods: &pods, mount_failures: &events, ..rollout };
+        let of_pods = Select { namespace: namespace.into(), ..Select::fields("involvedObject.kind=Pod") };
+        let events = list(client, "", "events", &of_pods).await?;
+        let rollout = Rollout { pods: &pods, events: &events, ..rollout };
 
         let now = Instant::now();
         let template = workload["spec"]["template"].clone();

@@ -155,10 +155,14 @@ impl Rollout<'_> {
 
     /// A volume's ConfigMap or Secret does not exist. Only an event reports that.
     fn missing_source(self, pod: &Value) -> Option<Problem> {
-        let event = self.mount_failures.iter().find(|event| {
-            event["involvedObject"]["uid"] == meta::uid(pod) && meta::str_at(event, &["message"]).ends_with("not found")
+        let own = || self.events.iter().filter(|event| event["involvedObject"]["uid"] == meta::uid(pod));
+        let event = own().find(|event| {
+            event["reason"] == "FailedMount" && meta::str_at(event, &["message"]).ends_with("not found")
         })?;
-        let is_blocked = pod["status"]["phase"] == "Pending" && !is_true(pod, "PodReadyToStartContainers");
+
+        // A node turns to the images once the volumes are mounted.
+        let has_moved_on = own().any(|event| event["reason"] == "Pulling" || event["reason"] == "Pulled");
+        let is_blocked = pod["status"]["phase"] == "Pending" && !has_moved_on;
         is_blocked.then(|| located(problem("cannot mount a volume", event, RETRY_SECONDS), pod, &Value::Null))
     }
 

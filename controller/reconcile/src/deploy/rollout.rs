@@ -23,8 +23,8 @@ pub struct Rollout<'a> {
     /// See [`revision_resource`].
     pub revisions: &'a [Value],
     pub pods: &'a [Value],
-    /// The events with the reason `FailedMount`.
-    pub mount_failures: &'a [Value],
+    /// The events about pods.
+    pub events: &'a [Value],
 }
 
 /// Whether a deploy waits for this object.

@@ -9,7 +9,7 @@ fn pod(status: &Value) -> Value {
 }
 
 fn problems(workload: &Value) -> Vec<Problem> {
-    Rollout { workload, revisions: &[], pods: &[], mount_failures: &[] }.problems()
+    Rollout { workload, revisions: &[], pods: &[], events: &[] }.problems()
 }
 
 fn waiting(reason: &str, code: i64, restarts: u64) -> Value {

@@ -27,6 +27,7 @@ pub async fn explain(api: &Api, target: &Target, headline: String, problem: Opti
         for previous in ["", "true"] {
             if let Ok(Ok(log)) = timeout(TIMEOUT, log_tail(api, &scope, problem, previous)).await
                 && !log.is_empty()
+                && !log.trim_end().ends_with("has no log: it has not been started")
             {
                 lines.push(format!("  last log lines of pod {}/{}:", target.namespace, problem.pod));
                 lines.extend(log.lines().map(|line| format!("    {line}")));

@@ -39,6 +39,8 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 struct Lists {
     connection: Option<ApiConnection>,
     round: BTreeMap<String, Value>,
+    /// Events are numerous, and a quick deploy does not need them.
+    reads_events: bool,
 }
 
 impl Lists {
@@ -89,6 +91,7 @@ impl Waiter<'_> {
 
         loop {
             lists.round.clear();
+            lists.reads_events = begun.elapsed() >= SETTLE_TIME;
             let round = async {
                 for ((target, goal), state) in goals.iter().zip(&mut states) {
                     self.refresh(&mut lists, target, *goal, state).await?;
@@ -142,12 +145,12 @@ impl Waiter<'_> {
             None => Vec::new(),
         };
         let pods = lists.get(self.api, format!("/api/{scope}/pods{selected}")).await?;
-        let events_path = format!("/api/{scope}/events{}", query(&[("fieldSelector", "reason=FailedMount")]));
+        let events_path = format!("/api/{scope}/events{}", query(&[("fieldSelector", "involvedObject.kind=Pod")]));
         let events = match state.straggler {
-            Some(_) => lists.get_if_permitted(self.api, events_path).await?,
-            None => Vec::new(),
+            Some(_) if lists.reads_events => lists.get_if_permitted(self.api, events_path).await?,
+            _ => Vec::new(),
         };
-        let rollout = Rollout { workload: &workload, revisions: &revisions, pods: &pods, mount_failures: &events };
+        let rollout = Rollout { workload: &workload, revisions: &revisions, pods: &pods, events: &events };
 
         let generation = meta::generation(&workload);
         let annotation = meta::annotation(&workload, cause::ANNOTATION).unwrap_or_default();
