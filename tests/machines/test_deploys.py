@@ -216,7 +216,7 @@ def test_compose_up_explains_and_undoes_an_unhealthy_service(cluster):
         print(result.stderr)
         return result
 
-    assert up(web=web, old=base, once={**base, "restart": "no", "command": "true"}).returncode == 0
+    assert up(web=web, old=base, once={**base, "restart": "no"}).returncode == 0
     address = project.address("web")
     with Traffic(cluster["s1"].service_pid(), lambda: http_get(*address, timeout=20)) as traffic:
         result = up(web={**web, "command": "sh -c 'echo stuck; sleep 999'"}, new={**base, "volumes": ["data:/data"]})
@@ -225,6 +225,6 @@ def test_compose_up_explains_and_undoes_an_unhealthy_service(cluster):
     assert traffic.failures == []
     assert result.returncode == 1
     assert all(text in result.stderr for text in ["is unhealthy", "stuck", "previous objects are restored"])
-    deployments = live(cluster, "-n", "atomic", "deployments")["items"]
-    assert {item["metadata"]["name"] for item in deployments} == {"web", "old", "once"}
+    workloads = live(cluster, "-n", "atomic", "deployments,jobs")["items"]
+    assert {item["metadata"]["name"] for item in workloads} == {"web", "old", "once"}
     assert len(live(cluster, "-n", "atomic", "pvc")["items"]) == 1

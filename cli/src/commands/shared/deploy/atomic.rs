@@ -97,7 +97,6 @@ fn stage(entry: &Entry) -> u8 {
         (false, "Service" | "Ingress" | "ResourceQuota" | "LimitRange" | "HorizontalPodAutoscaler") => 0,
         (true, _) if !entry.target.is_workload() => 1,
         (false, _) if entry.target.is_workload() => 2,
-        (true, "Job") => 2,
         (true, _) => 3,
         (false, "Namespace") => 5,
         (false, "CustomResourceDefinition" | "StorageClass") => 6,

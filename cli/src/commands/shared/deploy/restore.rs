@@ -35,13 +35,12 @@ pub async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyho
     let target = &entry.target;
     let mut live = target.read(api).await?;
     match (target.kind.as_str(), &entry.before, &live) {
-        (_, None, None) | ("Job", _, None) => return Ok(Outcome::Unchanged),
+        (_, None, None) => return Ok(Outcome::Unchanged),
         ("PersistentVolumeClaim" | "PersistentVolume", ..) => return Ok(Outcome::Kept),
         ("CustomResourceDefinition" | "StorageClass", None, _) if keeps_data => return Ok(Outcome::Kept),
         (_, None, Some(live)) => return delete(waiter, target, live).await,
-        // Creating the previous Job would run it again.
-        ("Job", Some(before), Some(live)) if meta::uid(before) != meta::uid(live) => {
-            return delete(waiter, target, live).await;
+        ("Job", Some(before), live) if live.as_ref().is_none_or(|live| meta::uid(before) != meta::uid(live)) => {
+            return restore_job(waiter, target, before, live.as_ref()).await;
         }
         _ => {}
     }
@@ -75,6 +74,35 @@ pub async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyho
 
     // That write took ownership of the restored fields, so the next apply could not remove them.
     api.patch(&target.path, MERGE, &edits::owners_patch(before)).await?;
+    Ok(Outcome::Restored)
+}
+
+/// Reverts the replacement or removal of a Job. One that had finished is not created, which would run it again.
+async fn restore_job(
+    waiter: &Waiter<'_>,
+    target: &Target,
+    before: &Value,
+    live: Option<&Value>,
+) -> anyhow::Result<Outcome> {
+    let outcome = match live {
+        Some(live) => delete(waiter, target, live).await?,
+        None => Outcome::Unchanged,
+    };
+    if before["status"]["active"].as_u64().unwrap_or(0) == 0 && before["spec"]["suspend"] != true {
+        return Ok(outcome);
+    }
+
+    // The selector and some labels have the UID of the previous Job.
+    let mut job = before.clone();
+    ["uid", "resourceVersion", "managedFields"].into_iter().for_each(|key| meta::unset(&mut job, key));
+    for (pointer, suffix) in [("/spec", "selector"), ("/spec/template/metadata/labels", "controller-uid")] {
+        if let Some(fields) = job.pointer_mut(pointer).and_then(Value::as_object_mut) {
+            fields.retain(|key, _| !key.as_str().ends_with(suffix));
+        }
+    }
+
+    waiter.api.post(target.collection(), &job).await?;
+    waiter.api.patch(&target.path, MERGE, &edits::owners_patch(before)).await?;
     Ok(Outcome::Restored)
 }
 
