@@ -67,7 +67,7 @@ def test_a_broken_atomic_deploy_fails_no_request_and_restores_everything(cluster
     pods = pod_names(cluster, "web")
 
     diff = skiff(cluster, "diff", *bad, code=1)
-    assert "-  b: '2'" in diff and "*** (new)" in diff
+    assert '-  b: "2"' in diff and "*** (new)" in diff
     assert "second" not in diff and "c2Vjb25k" not in diff
     skiff(cluster, "diff", core("ConfigMap", "web", typo=1), code=2)
 

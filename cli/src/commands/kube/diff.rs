@@ -57,7 +57,23 @@ pub(crate) fn sides(change: &Change) -> anyhow::Result<[String; 2]> {
     if change.name.starts_with("secret/") {
         mask(&mut before, &mut after);
     }
-    Ok([yaml(before)?, yaml(after)?])
+    Ok([yaml(sorted(&before))?, yaml(sorted(&after))?])
+}
+
+/// An apply can reorder keys, which is no change.
+fn sorted(value: &Value) -> Value {
+    if let Some(items) = value.as_array() {
+        return items.iter().map(sorted).collect::<Vec<_>>().into();
+    }
+    let Some(fields) = value.as_object() else { return value.clone() };
+
+    let mut entries: Vec<_> = fields.iter().collect();
+    entries.sort_by_key(|(key, _)| key.as_str());
+    let mut object = skiff_json::json!({});
+    for (key, field) in entries {
+        object[key.as_str()] = sorted(field);
+    }
+    object
 }
 
 /// Hides a Secret's values, but not which of them change.
