@@ -25,7 +25,7 @@ const BRIEF_SETTLE_TIME: Duration = Duration::from_millis(200);
 pub struct UpArgs {
     #[command(flatten)]
     convert: ConvertArgs,
-    /// Wait only for the services that others depend on
+    /// Return once the containers have started, ready or not
     #[arg(short, long)]
     detach: bool,
     /// Wait for all services, even with --detach
@@ -97,15 +97,16 @@ pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode
         deployment.apply_atomically().await?;
     } else {
         deployment.apply().await?;
-        if args.attach.is_set() {
+        if args.attach.is_set() || (args.detach && !args.wait) {
             let goals = deployment.workloads().map(|workload| (workload, Condition::Started));
             deployment.wait(goals.collect(), Duration::ZERO).await?;
-            let workloads: Vec<_> = deployment.workloads().cloned().collect();
-            return args.attach.run(objects, &workloads, args.common.waiting).await;
-        }
-        if args.wait || !args.detach {
+        } else {
             deployment.wait_for_all(BRIEF_SETTLE_TIME).await?;
         }
+    }
+    if args.attach.is_set() {
+        let workloads: Vec<_> = deployment.workloads().cloned().collect();
+        return args.attach.run(objects, &workloads, args.common.waiting).await;
     }
 
     ports::warn_of_taken_ports(objects).await?;
