@@ -49,6 +49,8 @@ pub const CYCLES: &[&[&str]] = &[
 /// Field accesses that look like Kubernetes fields but belong to other JSON, as (path prefix, fields). An empty field
 /// list exempts all fields.
 pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
+    // A field set of `managedFields`.
+    ("controller/reconcile/src/deploy/edits.rs", &["f:stringData"]),
     // The output of `skiff backup`, and the responses of the backup API.
     ("cli/src/commands/backup/", &[]),
     // Compose files.

@@ -1,4 +1,4 @@
-//! The leader's task for workloads that opt in to automatic rollbacks, or to a rollout when their configuration changes.
+//! The leader's task for workloads that opt in to rollbacks, or to a rollout when their configuration changes.
 //!
 //! It is not a controller, because the view holds neither the data of ConfigMaps and Secrets nor full pod statuses.
 
