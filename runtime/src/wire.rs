@@ -49,7 +49,7 @@ pub enum Request {
     },
     /// Let the containers run without a lease. Helpers before 0.2.0 do not know this request.
     Release,
-    /// Move the deadline of an existing lease, and resume frozen containers. It arms no lease. Helpers up to 0.3.0 do
+    /// Move the deadline of an existing lease, and resume frozen containers. It arms no lease. Older helpers do
     /// not know this request.
     ExtendLease { deadline_boottime_ms: u64 },
 }
