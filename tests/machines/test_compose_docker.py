@@ -62,6 +62,7 @@ SCRIPTS = {
     "emptied-volume": "deploy db:1 one:/m/a; empty_and_restart /m/a; deploy db:2 one:/m/a",
     "unused-volume": "deploy db:1 one:/m/a; deploy db:1; down -v; deploy db:1 one:/m/a",
     "repeated-restarts": "deploy db:1; crash; restart; up; restart; restart; crash; start",
+    "exec-at-once": "deploy db:1 one:/m/a; down; up_and_exec db:1; up_and_exec db:2",
 }
 
 
@@ -455,6 +456,18 @@ class Script(Sequence):
         self.last_edit = "mount"
         self.save()
         self.up()
+
+    def up_and_exec(self, image):
+        """As in a shell script, nothing waits between the two commands."""
+        self.file.services["app"]["image"] = image
+        self.save()
+        self.history.append("compose up -d && compose exec")
+
+        def commands(host):
+            host.compose(self.project, "up", "-d")
+            host.compose(self.project, "exec", "-T", "app", "cp", "/m/version", "/m/a/migrated")
+
+        self.both(commands)
 
     def empty_and_restart(self, folder):
         self.compose("exec", "-T", "app", "sh", "-c", f"rm {folder}/*")
