@@ -32,7 +32,7 @@ DIFFERENCES = {
     "stop discards the container": "Files outside volumes outlive crashes and `restart`, but not `stop`",
     "mode of an empty volume": "A new volume at a path that the image lacks has mode 0777",
     "a copy is stale": "A service sees a change to a read-only `./file` only after `up` or `restart`",
-    "a new copy discards the container": "Refreshing that copy replaces the container",
+    "a new copy discards the container": "The next `up` after that change replaces the container",
     "an edit keeps the container": "An edit that leaves the pod the same, such as one of `ports`, keeps the container",
 }
 
@@ -217,6 +217,8 @@ class Sequence:
 
         # What the accepted differences depend on.
         self.copies = {}
+        self.copies_at_up = {}
+        self.is_up = False
         self.refreshed = []
         self.stopped = set()
         self.last_edit = None
@@ -255,6 +257,7 @@ class Sequence:
         self.counts[action.__name__] += 1
         self.last_edit = None
         self.refreshed = []
+        self.is_up = False
         action(*arguments)
         self.compare()
 
@@ -289,6 +292,7 @@ class Sequence:
     def up(self):
         self.compose("up", "-d", "--remove-orphans")
         self.deployed = True
+        self.is_up = True
         self.refreshed = list(self.file.services)
 
     def edit(self):
@@ -418,6 +422,8 @@ class Sequence:
         for name in self.refreshed:
             is_copy = f"./app.ini:{FILE_TARGET}:ro" in self.file.services[name]["volumes"].values()
             self.copies[name] = self.original() if is_copy else None
+        if self.is_up:
+            self.copies_at_up = dict(self.copies)
 
     def original(self):
         return files(self.skiff.folder(self.project))["app.ini"]
@@ -431,12 +437,11 @@ class Sequence:
         if f"/{path}" in FOLDER_TARGETS and (ours, theirs) == ("drwxrwxrwx 0:0 ", "drwxr-xr-x 0:0 "):
             return "mode of an empty volume"
 
-        copy = self.copies.get(name)
-        if copy and copy != self.original():
-            if f"/{path}" == FILE_TARGET and ours == copy and name not in self.refreshed:
-                return "a copy is stale"
-            if path == SCRATCH and ours is None and name in self.refreshed:
-                return "a new copy discards the container"
+        if f"/{path}" == FILE_TARGET and ours and ours == self.copies.get(name) and name not in self.refreshed:
+            return "a copy is stale"
+        has_new_copy = self.is_up and self.copies_at_up.get(name) not in (None, self.original())
+        if path == SCRATCH and ours is None and has_new_copy:
+            return "a new copy discards the container"
         return None
 
 
