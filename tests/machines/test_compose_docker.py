@@ -32,7 +32,7 @@ DIFFERENCES = {
     "stop discards the container": "Files outside volumes outlive crashes and `restart`, but not `stop`",
     "mode of an empty volume": "A new volume at a path that the image lacks has mode 0777",
     "a copy is stale": "A service sees a change to a read-only `./file` only after `up` or `restart`",
-    "a new copy discards the container": "Refreshing that copy replaces the container",
+    "a new copy discards the container": "The next `up` after that change replaces the container",
     "an edit keeps the container": "An edit that leaves the pod the same, such as one of `ports`, keeps the container",
 }
 
@@ -62,6 +62,7 @@ SCRIPTS = {
     "emptied-volume": "deploy db:1 one:/m/a; empty_and_restart /m/a; deploy db:2 one:/m/a",
     "unused-volume": "deploy db:1 one:/m/a; deploy db:1; down -v; deploy db:1 one:/m/a",
     "repeated-restarts": "deploy db:1; crash; restart; up; restart; restart; crash; start",
+    "exec-at-once": "deploy db:1 one:/m/a; down; up_and_exec db:1; up_and_exec db:2",
 }
 
 
@@ -216,6 +217,8 @@ class Sequence:
 
         # What the accepted differences depend on.
         self.copies = {}
+        self.copies_at_up = {}
+        self.is_up = False
         self.refreshed = []
         self.stopped = set()
         self.last_edit = None
@@ -254,6 +257,7 @@ class Sequence:
         self.counts[action.__name__] += 1
         self.last_edit = None
         self.refreshed = []
+        self.is_up = False
         action(*arguments)
         self.compare()
 
@@ -288,6 +292,7 @@ class Sequence:
     def up(self):
         self.compose("up", "-d", "--remove-orphans")
         self.deployed = True
+        self.is_up = True
         self.refreshed = list(self.file.services)
 
     def edit(self):
@@ -417,6 +422,8 @@ class Sequence:
         for name in self.refreshed:
             is_copy = f"./app.ini:{FILE_TARGET}:ro" in self.file.services[name]["volumes"].values()
             self.copies[name] = self.original() if is_copy else None
+        if self.is_up:
+            self.copies_at_up = dict(self.copies)
 
     def original(self):
         return files(self.skiff.folder(self.project))["app.ini"]
@@ -430,12 +437,11 @@ class Sequence:
         if f"/{path}" in FOLDER_TARGETS and (ours, theirs) == ("drwxrwxrwx 0:0 ", "drwxr-xr-x 0:0 "):
             return "mode of an empty volume"
 
-        copy = self.copies.get(name)
-        if copy and copy != self.original():
-            if f"/{path}" == FILE_TARGET and ours == copy and name not in self.refreshed:
-                return "a copy is stale"
-            if path == SCRATCH and ours is None and name in self.refreshed:
-                return "a new copy discards the container"
+        if f"/{path}" == FILE_TARGET and ours and ours == self.copies.get(name) and name not in self.refreshed:
+            return "a copy is stale"
+        has_new_copy = self.is_up and self.copies_at_up.get(name) not in (None, self.original())
+        if path == SCRATCH and ours is None and has_new_copy:
+            return "a new copy discards the container"
         return None
 
 
@@ -455,6 +461,18 @@ class Script(Sequence):
         self.last_edit = "mount"
         self.save()
         self.up()
+
+    def up_and_exec(self, image):
+        """As in a shell script, nothing waits between the two commands."""
+        self.file.services["app"]["image"] = image
+        self.save()
+        self.history.append("compose up -d && compose exec")
+
+        def commands(host):
+            host.compose(self.project, "up", "-d")
+            host.compose(self.project, "exec", "-T", "app", "cp", "/m/version", "/m/a/migrated")
+
+        self.both(commands)
 
     def empty_and_restart(self, folder):
         self.compose("exec", "-T", "app", "sh", "-c", f"rm {folder}/*")
