@@ -316,8 +316,8 @@ def test_deletes_work_and_readyz_fails_while_the_stores_disk_is_full(bench):
         def __getattr__(self, name):
             return getattr(bench, name)
 
-        def boot(self, name):
-            machine = bench.boot(name)
+        def boot(self, name, kind):
+            machine = bench.boot(name, kind)
             machine.sh(f"mkdir -p {STORE}; mount -t tmpfs -o size=48m,mode=700 store {STORE}")
             return machine
 
