@@ -122,6 +122,13 @@ fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
             rule.push(Expr::Verdict(Verdict::Goto(other.to_string())));
             batch.add_rule(chain, &rule);
         }
+        ChainRule::FromNode(other) => {
+            let local = u32::from(libc::RTN_LOCAL).to_ne_bytes().to_vec();
+            let mut rule = vec![Expr::Load(Load::SourceKind, REG_1), Expr::Equal(REG_1, local)];
+            rule.extend(Expr::add_to_mark(layout::MARK));
+            rule.push(Expr::Verdict(Verdict::Goto(other.to_string())));
+            batch.add_rule(chain, &rule);
+        }
         ChainRule::Mark => batch.add_rule(chain, &Expr::add_to_mark(layout::MARK)),
         ChainRule::Host(address, to) => {
             let mut rule = address.map(|address| Expr::address_is(Load::Destination, address)).unwrap_or_default();

@@ -27,13 +27,18 @@ pub enum ChainId {
     External(PortKey),
     /// Connections to a load balancer address with source ranges.
     SourceRestricted(PortKey),
+    /// Connections from a pod or the node to an external address, if both traffic policies are `Local`.
+    ClusterWide(PortKey),
     Host(Protocol, u16),
 }
 
 impl ChainId {
     pub(crate) fn protocol(&self) -> Protocol {
         match self {
-            ChainId::ClusterIp(key) | ChainId::External(key) | ChainId::SourceRestricted(key) => key.protocol,
+            ChainId::ClusterIp(key)
+            | ChainId::External(key)
+            | ChainId::SourceRestricted(key)
+            | ChainId::ClusterWide(key) => key.protocol,
             ChainId::Host(protocol, _) => *protocol,
         }
     }
@@ -45,6 +50,7 @@ impl fmt::Display for ChainId {
             ChainId::ClusterIp(key) => ("svc", key),
             ChainId::External(key) => ("ext", key),
             ChainId::SourceRestricted(key) => ("from", key),
+            ChainId::ClusterWide(key) => ("all", key),
             ChainId::Host(protocol, port) => return write!(f, "host/{}/{port}", protocol.as_str()),
         };
         write!(f, "{kind}/{}/{}/{}/{}", key.namespace, key.service, key.protocol.as_str(), key.port)
@@ -61,6 +67,8 @@ pub enum ChainRule {
     },
     /// Send connections from this range to another chain.
     From(Cidr, ChainId),
+    /// Send the node's own connections to another chain, marked: their source may be a load balancer address.
+    FromNode(ChainId),
     /// Mark for masquerading, so that replies return through this node.
     Mark,
     /// Send to a pod's port if the destination is this node address (any, if `None`).
@@ -96,7 +104,7 @@ impl ChainRule {
         match self {
             ChainRule::Balance { endpoints, .. } => endpoints,
             ChainRule::Host(_, endpoint) => std::slice::from_ref(endpoint),
-            ChainRule::From(..) | ChainRule::Mark | ChainRule::Drop | ChainRule::Reject => &[],
+            ChainRule::From(..) | ChainRule::FromNode(_) | ChainRule::Mark | ChainRule::Drop | ChainRule::Reject => &[],
         }
     }
 }
@@ -157,6 +165,7 @@ impl Program {
             next.put(ChainId::ClusterIp(key.clone()), port.map(|port| inside(key, port)));
             next.put(ChainId::External(key.clone()), port.and_then(|port| outside(key, port, cluster)));
             next.put(ChainId::SourceRestricted(key.clone()), port.and_then(|port| guarded(key, port)));
+            next.put(ChainId::ClusterWide(key.clone()), port.and_then(|port| cluster_wide(key, port)));
         }
         let hosts = host_chains(hosts);
         let first = ChainId::Host(Protocol::Tcp, 0);
@@ -171,14 +180,15 @@ impl Program {
     }
 
     /// The endpoints for a client's new connection: empty if the table drops or rejects it, `None` if no rule applies.
-    /// `is_local` means that the destination is an address of this node.
+    /// `local` has the addresses of this node.
     pub(crate) fn backends(
         &self,
         protocol: Protocol,
         client: IpAddr,
         to: SocketAddr,
-        is_local: bool,
+        local: &BTreeSet<IpAddr>,
     ) -> Option<&[Endpoint]> {
+        let is_local = to.ip().is_loopback() || local.contains(&to.ip());
         let by_port = [NODE_PORTS, HOST_PORTS].map(|map| (map, port_key(protocol, to.port())));
         let by_port = by_port.into_iter().filter(|(map, _)| is_local && (*map == HOST_PORTS || !to.ip().is_loopback()));
         let mut elements = [(SERVICE_IPS, address_key(to.ip(), protocol, to.port()))].into_iter().chain(by_port);
@@ -190,7 +200,8 @@ impl Program {
                     return Some(std::slice::from_ref(endpoint));
                 }
                 ChainRule::From(range, other) if range.contains(client) => lines = lines_of(other)?,
-                ChainRule::Host(..) | ChainRule::From(..) | ChainRule::Mark => {}
+                ChainRule::FromNode(other) if local.contains(&client) => lines = lines_of(other)?,
+                ChainRule::Host(..) | ChainRule::From(..) | ChainRule::FromNode(_) | ChainRule::Mark => {}
                 last => return Some(last.endpoints()),
             }
         }
@@ -269,13 +280,27 @@ fn outside(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Option<ChainB
     let external = external.map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     let node_port = port.node_port.map(|number| (NODE_PORTS, port_key(key.protocol, number)));
     let elements: Vec<_> = external.chain(node_port).collect();
-    let from_pods = cluster.iter().map(|range| ChainRule::From(*range, ChainId::ClusterIp(key.clone())));
-    let mut lines = if port.preserve_client_ip { from_pods.collect() } else { vec![ChainRule::Mark] };
+    let mut lines = if port.preserve_client_ip { from_cluster(key, port, cluster) } else { vec![ChainRule::Mark] };
     let is_wanted = !elements.is_empty() || !port.balancer_ips.is_empty();
     is_wanted.then(|| {
         lines.push(balance(key, &port.outside, port.sticky));
         ChainBody { lines, elements, by_address_only: false }
     })
+}
+
+/// Exempts pods and the node from `externalTrafficPolicy: Local`: a load balancer would take them to any endpoint.
+fn from_cluster(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Vec<ChainRule> {
+    let chain = match port.cluster_wide {
+        Some(_) => ChainId::ClusterWide(key.clone()),
+        None => ChainId::ClusterIp(key.clone()),
+    };
+
+    let from_pods = cluster.iter().map(|range| ChainRule::From(*range, chain.clone()));
+    from_pods.chain([ChainRule::FromNode(chain.clone())]).collect()
+}
+
+fn cluster_wide(key: &PortKey, port: &ServicePort) -> Option<ChainBody> {
+    Some(ChainBody { lines: vec![balance(key, port.cluster_wide.as_ref()?, port.sticky)], ..ChainBody::default() })
 }
 
 /// `None` if the port has no source range restriction.

@@ -2,7 +2,7 @@
 //!
 //! Endpoint selection follows the Kubernetes reference, "Virtual IPs and Service Proxies": ready endpoints, or else
 //! terminating ones that are still serving. A `Local` traffic policy uses only this node's endpoints, and drops traffic
-//! if there are none.
+//! if there are none. Neither policy applies when a pod or the node itself connects to an external address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -66,6 +66,8 @@ pub struct ServicePort {
     pub inside: EndpointSet,
     /// For connections to a node port or an external IP.
     pub outside: EndpointSet,
+    /// The endpoints of all nodes, if both traffic policies are `Local`.
+    pub cluster_wide: Option<EndpointSet>,
     /// Preserves the client address by sending external traffic only to local endpoints (`externalTrafficPolicy:
     /// Local`).
     pub preserve_client_ip: bool,
@@ -78,7 +80,7 @@ impl ServicePort {
         for ips in [&mut port.cluster_ips, &mut port.external_ips, &mut port.balancer_ips] {
             ips.retain(|ip| family.has(*ip));
         }
-        for choice in [&mut port.inside, &mut port.outside] {
+        for choice in [&mut port.inside, &mut port.outside].into_iter().chain(&mut port.cluster_wide) {
             choice.endpoints.retain(|endpoint| family.has(endpoint.ip));
         }
         // A list with no range in this family denies the entire family.
@@ -274,6 +276,7 @@ pub fn ports(
             sticky,
             inside: choice(inside_local),
             outside: choice(preserve_client_ip),
+            cluster_wide: (inside_local && preserve_client_ip).then(|| choice(false)),
             preserve_client_ip,
         };
         Some((key, decided))
@@ -323,7 +326,8 @@ impl External {
         let is_own = |ip: &IpAddr| protected.assigned.get(ip).is_none_or(|owners| owners.contains(namespace));
         let mut named = limited(ports, external_ips(service).collect());
         named.retain(|ip| protected.permits(*ip, false) && is_own(ip));
-        let given = balancer(service).filter_map(|given| {
+        // A proxy may terminate TLS or add the PROXY protocol, so clients in the cluster must not bypass it.
+        let given = balancer(service).filter(|given| given.ip_mode.as_deref() != Some("Proxy")).filter_map(|given| {
             let ip = given.ip.as_ref()?.parse().ok().filter(|ip| protected.permits(*ip, true))?;
             let listed = given.ports.as_ref().filter(|ports| !ports.is_empty()).map(|ports| {
                 let working = ports.iter().filter(|one| one.error.is_none());
@@ -631,6 +635,7 @@ mod tests {
         };
         check("", true);
         check(r#","ports":[]"#, true);
+        check(r#","ipMode":"Proxy""#, false);
         check(r#","ports":[{"port":80,"protocol":"TCP"}]"#, true);
         check(r#","ports":[{"port":80,"protocol":"UDP"},{"port":81,"protocol":"TCP"}]"#, false);
         check(r#","ports":[{"port":80,"protocol":"TCP","error":"example.com/Taken"}]"#, false);

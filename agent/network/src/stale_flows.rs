@@ -32,12 +32,12 @@ impl StaleFlows<'_> {
         let protocol = protocols.find(|protocol| protocol.number() == original.protocol);
         let Some(protocol) = protocol.filter(|_| Some(original.destination) != self.dns_ip) else { return false };
         let (ip, backend) = (original.destination, Endpoint { ip: reply.source, port: reply.source_port });
-        let (to, is_local) = ((ip, original.destination_port).into(), ip.is_loopback() || self.local.contains(&ip));
-        match self.program.backends(protocol, original.source, to, is_local) {
+        let to = (ip, original.destination_port).into();
+        match self.program.backends(protocol, original.source, to, &self.local) {
             Some(endpoints) => !endpoints.contains(&backend),
             None if self.services.contains(ip) => true,
             None => {
-                let was_ours = |old: &Program| old.backends(protocol, original.source, to, is_local).is_some();
+                let was_ours = |old: &Program| old.backends(protocol, original.source, to, &self.local).is_some();
                 self.previous.is_some_and(was_ours)
                     || ip != backend.ip && self.pods.iter().any(|range| range.contains(backend.ip))
             }

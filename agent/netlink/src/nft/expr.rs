@@ -38,6 +38,8 @@ pub enum Load {
     ConnectionStatus,
     /// The destination's address type in host byte order: `RTN_LOCAL` for an address of this node.
     DestinationKind,
+    /// The same for the source.
+    SourceKind,
     /// The input device name, 16 bytes.
     InputName,
     /// The output device name, 16 bytes.
@@ -308,6 +310,9 @@ fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>)
         }),
         Load::ConnectionState | Load::ConnectionStatus => named("ct", &|data| {
             data.number_be(1, register).number_be(2, if load == Load::ConnectionState { 0 } else { 2 });
+        }),
+        Load::SourceKind => named("fib", &|data| {
+            data.number_be(1, register).number_be(2, 3).number_be(3, 1);
         }),
         Load::DestinationKind => named("fib", &|data| {
             data.number_be(1, register).number_be(2, 3).number_be(3, 2);

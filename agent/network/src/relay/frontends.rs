@@ -57,7 +57,9 @@ impl Frontends {
                     return Some((std::slice::from_ref(to), false));
                 }
                 ChainRule::From(range, other) if range.contains(client) => lines = lines_of(other)?,
-                ChainRule::Host(..) | ChainRule::From(..) | ChainRule::Mark => {}
+                // A connection to a local address has that address as its source.
+                ChainRule::FromNode(other) if client == frontend.at.ip() => lines = lines_of(other)?,
+                ChainRule::Host(..) | ChainRule::From(..) | ChainRule::FromNode(_) | ChainRule::Mark => {}
                 ChainRule::Drop | ChainRule::Reject => return None,
             }
         }
@@ -112,6 +114,7 @@ mod tests {
         check("10.43.0.5:80", "10.42.1.1", Some(1));
         check("10.43.0.10:80", "10.42.1.1", None);
         check("192.0.2.1:30080", "10.42.1.1", Some(1));
+        check("192.0.2.1:30080", "192.0.2.1", Some(1));
         check("192.0.2.1:30080", "203.0.113.1", Some(2));
         check("192.0.2.9:80", "198.51.100.1", Some(2));
         check("192.0.2.9:80", "203.0.113.1", None);
