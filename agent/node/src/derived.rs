@@ -364,7 +364,7 @@ mod tests {
                 assert_eq!(kept.policies, anew.policies, "{at}");
                 fed.apply(&Update::between(sent.replace(tables.clone()).as_ref(), &tables, "n0"));
                 let mut direct = served();
-                direct.apply(&Update { objects: all, is_snapshot: true });
+                direct.apply(&Update { objects: all, is_snapshot: true, ..Update::default() });
                 assert_eq!((&fed.ingress, &fed.zone), (&direct.ingress, &direct.zone), "{at}");
             }
         }

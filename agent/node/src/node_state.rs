@@ -112,6 +112,7 @@ impl AppliedState<'_> {
         let routes = self.apply_routes().await.context("could not set routes to other nodes");
         let rules = self.apply_rules().await.context("could not apply service rules");
         metrics::RULE_SYNCS.observe(&[], begun.elapsed());
+        agent.dataplane.report_rule_sync(rules.is_ok());
         policies.and(rules)?;
 
         // One node's bad address must not block Services, so the revision is applied also without its route.

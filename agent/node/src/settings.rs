@@ -20,6 +20,9 @@ pub struct NodeSettings {
     /// Port of the kubelet API, which monitoring systems scrape; 0 disables it
     #[arg(long, value_name = "PORT", default_value_t = 10250)]
     pub kubelet_port: u16,
+    /// Port of kube-proxy's /healthz and /livez, which external load balancers check; 0 disables it
+    #[arg(long, value_name = "PORT", default_value_t = 10256)]
+    pub proxy_health_port: u16,
     /// Maximum number of pods on this node; at most 253 can have a pod IP
     #[arg(long, default_value_t = 110)]
     pub max_pods: u32,

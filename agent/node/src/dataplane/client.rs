@@ -47,8 +47,14 @@ impl Client {
 
     /// Syncs the process to `tables`; with `None`, its state is unchanged. Returns its status and whether anything
     /// changed.
-    pub async fn sync(&mut self, tables: Option<Arc<Tables>>, node: &str) -> anyhow::Result<(Status, bool)> {
+    pub async fn sync(
+        &mut self,
+        tables: Option<Arc<Tables>>,
+        node: &str,
+        rules_failing_seconds: u32,
+    ) -> anyhow::Result<(Status, bool)> {
         let update = tables.as_ref().map(|now| Update::between(self.sent.as_deref(), now, node)).unwrap_or_default();
+        let update = Update { rules_failing_seconds, ..update };
         self.sent = tables;
         let exchange = async {
             protocol::write(&mut self.stream, &update).await?;

@@ -1,8 +1,9 @@
-//! Serves `healthCheckNodePort`, which reports to external load balancers whether this node has ready endpoints of a
-//! Service with `externalTrafficPolicy: Local`. Source: Kubernetes documentation, "Virtual IPs and Service Proxies".
+//! Serves the ports that external load balancers check: the node's own, and the `healthCheckNodePort` of each Service
+//! with `externalTrafficPolicy: Local`. Source: Kubernetes documentation, "Virtual IPs and Service Proxies".
 
+use super::node_health::NodeHealth;
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -22,10 +23,16 @@ const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// By Service: its health check port and the number of ready local endpoints.
 pub type DesiredHealthChecks = BTreeMap<Key, (u16, usize)>;
 
+type HealthResponse = http::Result<Response<Full<Bytes>>>;
+/// Responds to a request for a path.
+type Handler = Arc<dyn Fn(&str) -> HealthResponse + Send + Sync>;
+
 /// The open health check ports, which close when this is dropped.
 pub struct HealthCheckServers {
     sockets: Sockets,
     open: BTreeMap<(Key, u16), HealthCheckServer>,
+    pub node: watch::Sender<NodeHealth>,
+    _serving_node: Tasks,
 }
 
 struct HealthCheckServer {
@@ -34,8 +41,16 @@ struct HealthCheckServer {
 }
 
 impl HealthCheckServers {
-    pub fn new(sockets: Sockets) -> HealthCheckServers {
-        HealthCheckServers { sockets, open: BTreeMap::new() }
+    /// `node_port` is 0 for none.
+    pub fn new(sockets: Sockets, node_port: u16, is_eligible: bool) -> HealthCheckServers {
+        let (node, health) = watch::channel(NodeHealth { is_eligible, rules_failing_seconds: 0 });
+        let serving = Tasks::new(());
+        if node_port != 0 {
+            let sockets = sockets.clone();
+            serving.spawn("proxy-health-port", move |()| serve_node(sockets.clone(), node_port, health.clone()));
+        }
+
+        HealthCheckServers { sockets, open: BTreeMap::new(), node, _serving_node: serving }
     }
 
     pub fn update(&mut self, wanted: &DesiredHealthChecks) {
@@ -46,9 +61,9 @@ impl HealthCheckServers {
                 let serving = Tasks::new(()).about(format!("{}/{}", service.0, service.1));
                 let sockets = self.sockets.clone();
                 let service = service.clone();
-                serving.spawn("health-check-port", move |()| {
-                    serve_with_retry(sockets.clone(), service.clone(), port, counts.clone())
-                });
+                let node = self.node.subscribe();
+                let respond: Handler = Arc::new(move |_| service_response(&service, *counts.borrow(), *node.borrow()));
+                serving.spawn("health-check-port", move |()| serve_service(sockets.clone(), port, respond.clone()));
                 HealthCheckServer { ready, _serving: serving }
             };
             self.open.entry((service.clone(), port)).or_insert_with(open).ready.send_replace(count);
@@ -56,22 +71,39 @@ impl HealthCheckServers {
     }
 }
 
-async fn serve_with_retry(sockets: Sockets, service: Key, port: u16, ready: watch::Receiver<usize>) -> TaskResult {
-    while let Err(error) = serve(&sockets, &service, port, &ready).await {
+/// A taken port fails no task: a CNI plugin that replaces kube-proxy may serve it, and most clusters never use it.
+async fn serve_node(sockets: Sockets, port: u16, health: watch::Receiver<NodeHealth>) -> TaskResult {
+    let respond: Handler = Arc::new(move |path| {
+        let (status, body) = health.borrow().respond(path, jiff::Timestamp::now());
+        json_response(status).body(body.to_string().into())
+    });
+
+    let mut logged = None;
+    while let Err(error) = serve(&sockets, port, &respond).await {
+        if logged.replace(error.kind()) != Some(error.kind()) {
+            tracing::warn!("cannot serve /healthz on port {port}: {error}; free the port or set --proxy-health-port");
+        }
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
+    }
+    Ok(())
+}
+
+async fn serve_service(sockets: Sockets, port: u16, respond: Handler) -> TaskResult {
+    while let Err(error) = serve(&sockets, port, &respond).await {
         tasks::report_error(&format!("cannot serve the Service's health checks on port {port}: {error}"));
         tokio::time::sleep(BIND_RETRY_DELAY).await;
     }
     Ok(())
 }
 
-async fn serve(sockets: &Sockets, service: &Key, port: u16, ready: &watch::Receiver<usize>) -> std::io::Result<()> {
+async fn serve(sockets: &Sockets, port: u16, respond: &Handler) -> std::io::Result<()> {
     let ((listener, _registration), slots) = (sockets.listen(port)?, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     tasks::report_success();
 
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let stream = TokioIo::new(listener.accept().await?.0);
-        let (service, ready) = (service.clone(), *ready.borrow());
-        let handler = service_fn(move |_| std::future::ready(response(&service, ready)));
+        let respond = respond.clone();
+        let handler = service_fn(move |request: Request<_>| std::future::ready(respond(request.uri().path())));
         let connection = hyper::server::conn::http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
         // Detached, so that closing the port drops no request in flight.
         tokio::spawn(async move { drop((tokio::time::timeout(CONNECTION_TIMEOUT, connection).await, slot)) });
@@ -79,11 +111,19 @@ async fn serve(sockets: &Sockets, service: &Key, port: u16, ready: &watch::Recei
     Ok(())
 }
 
-fn response((namespace, name): &Key, ready: usize) -> http::Result<Response<Full<Bytes>>> {
-    let body = skiff_json::json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": ready, "serviceProxyHealthy": true});
+fn json_response(status: StatusCode) -> http::response::Builder {
     Response::builder()
-        .status(if ready > 0 { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE })
+        .status(status)
         .header("content-type", "application/json")
+        .header("x-content-type-options", "nosniff")
+}
+
+fn service_response((namespace, name): &Key, ready: usize, node: NodeHealth) -> HealthResponse {
+    let is_healthy = node.has_current_rules();
+    let service = skiff_json::json!({"namespace": namespace, "name": name});
+    let body = skiff_json::json!({"service": service, "localEndpoints": ready, "serviceProxyHealthy": is_healthy});
+
+    json_response(if ready > 0 && is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE })
         .header("x-load-balancing-endpoint-weight", ready)
         .body(body.to_string().into())
 }

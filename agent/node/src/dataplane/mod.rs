@@ -13,6 +13,7 @@ mod debug;
 mod dns;
 mod health;
 mod ingress;
+mod node_health;
 mod process;
 mod protocol;
 mod services;
@@ -66,6 +67,8 @@ struct Inner {
     applied: watch::Sender<u64>,
     /// None while no process is running.
     status: watch::Sender<Option<Status>>,
+    /// None while the Service rules are current.
+    rules_failing_since: watch::Sender<Option<Instant>>,
 }
 
 impl DataPlane {
@@ -81,6 +84,7 @@ impl DataPlane {
             cgroup: runtime.helper_cgroup(),
             dns_ip: welcome.cluster_dns.parse().context("the cluster DNS address from the server")?,
             cluster_domain: welcome.cluster_domain.clone(),
+            health_port: options.settings.proxy_health_port,
             dns_upstreams: options.network.dns_upstream.iter().map(ToString::to_string).collect(),
             http_port: options.ingress.http,
             https_port: options.ingress.https,
@@ -94,6 +98,7 @@ impl DataPlane {
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
             status: watch::Sender::default(),
+            rules_failing_since: watch::Sender::default(),
         })))
     }
 
@@ -122,6 +127,13 @@ impl DataPlane {
 
     pub(super) fn publish(&self, tables: Arc<Tables>) {
         self.0.wanted.send_modify(|wanted| *wanted = (wanted.0 + 1, Some(tables)));
+    }
+
+    /// Records an attempt to apply the Service rules, for the health checks of load balancers.
+    pub(super) fn report_rule_sync(&self, is_applied: bool) {
+        self.0
+            .rules_failing_since
+            .send_modify(|since| *since = (!is_applied).then(|| since.unwrap_or_else(Instant::now)));
     }
 
     /// Waits until all published state applies to new requests.
@@ -181,7 +193,8 @@ impl Inner {
         loop {
             let (sequence, tables) = wanted.borrow_and_update().clone();
             let has_state = tables.is_some();
-            let (status, has_changed) = client.sync(tables, &self.node).await?;
+            let failing_seconds = self.rules_failing_since.borrow().map_or(0, |since| since.elapsed().as_secs() as u32);
+            let (status, has_changed) = client.sync(tables, &self.node, failing_seconds).await?;
             let is_outdated = status.config != self.config;
             let poll = if self.report_responses(&status) { POLL_UNDER_TRAFFIC } else { POLL_EVERY };
             self.observe(status);

@@ -188,6 +188,7 @@ async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: 
 
 impl Shared {
     async fn apply(&self, update: Update) {
+        self.services.lock().await.set_rules_failing(update.rules_failing_seconds);
         if !update.is_empty() {
             self.services.lock().await.apply(&update);
             let _ = self.forward.send(update);

@@ -46,6 +46,8 @@ pub struct Config {
     pub dns_ip: IpAddr,
     pub cluster_domain: String,
     pub dns_upstreams: Vec<String>,
+    /// 0 for none.
+    pub health_port: u16,
     pub http_port: Option<u16>,
     pub https_port: Option<u16>,
     /// CIDRs of load balancers that send the PROXY protocol.
@@ -61,6 +63,9 @@ pub struct Update {
     /// If set, unlisted objects are deleted.
     #[prost(bool, tag = "2")]
     pub is_snapshot: bool,
+    /// For how long the agent has failed to apply the Service rules. Every update has it, also an empty one.
+    #[prost(uint32, tag = "3")]
+    pub rules_failing_seconds: u32,
 }
 
 /// The response to an [`Update`], sent once the update applies to new requests.
@@ -85,7 +90,7 @@ pub struct Status {
 impl Update {
     /// The changes from `before` to `now` that concern DNS and Ingress on `node`; a snapshot without `before`.
     pub fn between(before: Option<&Tables>, now: &Tables, node: &str) -> Update {
-        let (mut update, empty) = (Update { objects: Vec::new(), is_snapshot: before.is_none() }, Tables::default());
+        let (mut update, empty) = (Update { is_snapshot: before.is_none(), ..Update::default() }, Tables::default());
         let before = before.unwrap_or(&empty);
         update.add("services", (&before.desired.services, &now.desired.services), |_, _| true);
         update.add("endpointslices", (&before.slices, &now.slices), |_, _| true);

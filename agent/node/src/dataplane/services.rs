@@ -35,7 +35,7 @@ impl Services {
         publish_table(&table, &served.ingress);
         let proxy =
             skiff_ingress::Server::start_on(sockets.clone(), ports, ClientLimits::default(), relays, table.subscribe());
-        let mut checks = HealthCheckServers::new(sockets.clone());
+        let mut checks = HealthCheckServers::new(sockets.clone(), config.health_port, served.is_node_eligible());
         checks.update(&served.health);
         let (proxy, checks, listening, dns) =
             (Arc::new(proxy), Some(checks), ListenerStatus::default(), Err(String::new()));
@@ -51,6 +51,13 @@ impl Services {
         publish_table(&self.table, &self.served.ingress);
         if let Some(checks) = &mut self.checks {
             checks.update(&self.served.health);
+            checks.node.send_modify(|node| node.is_eligible = self.served.is_node_eligible());
+        }
+    }
+
+    pub fn set_rules_failing(&self, seconds: u32) {
+        if let Some(checks) = &self.checks {
+            checks.node.send_modify(|node| node.rules_failing_seconds = seconds);
         }
     }
 

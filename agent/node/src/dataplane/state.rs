@@ -2,7 +2,7 @@
 //! without I/O.
 
 use super::protocol::Update;
-use super::{health, ingress};
+use super::{health, ingress, node_health};
 use crate::tables::Tables;
 use skiff_daemon::supervise;
 use skiff_dns::Zone;
@@ -45,6 +45,14 @@ impl DataPlaneState {
         let _ = supervise::catch_panic("ingresses", &self.here.node, || {
             ingress::update_table(&mut self.ingress, &before, &self.tables, &services, &self.here.node);
         });
+    }
+
+    /// Whether load balancers should send traffic to this node.
+    pub fn is_node_eligible(&self) -> bool {
+        self.tables
+            .nodes
+            .get(&(String::new(), self.here.node.clone()))
+            .is_some_and(|node| node_health::is_eligible(node))
     }
 
     fn update_service(&mut self, key: &Key) {

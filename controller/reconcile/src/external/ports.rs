@@ -14,11 +14,12 @@ use std::sync::Arc;
 
 /// System ports that no load balancer or Gateway gets. A tenant on one of them could cut off nodes or receive their
 /// credentials.
-const RESERVED: [(&str, i32, &str); 8] = [
+const RESERVED: [(&str, i32, &str); 9] = [
     ("TCP", 22, "SSH on the nodes"),
     ("TCP", 2380, "the servers' store"),
     ("TCP", 6445, "image layer sharing between nodes"),
     ("TCP", 10250, "the kubelet API"),
+    ("TCP", 10256, "health checks of the nodes"),
     ("UDP", 4, "node-to-node probes"),
     ("UDP", 4789, "the pod network"),
     ("UDP", 8472, "pod networks"),
