@@ -55,10 +55,10 @@ impl std::str::FromStr for Upstream {
 
     fn from_str(text: &str) -> Result<Upstream, InvalidUpstream> {
         let (domain, address) = text.split_once('=').unwrap_or((".", text));
-        let address = address.parse().or(address.parse().map(|ip| SocketAddr::new(ip, 53))).ok();
+        let address = upstream::parse_address(address);
         let found = fqdn(domain).zip(address).map(|(domain, address)| Upstream { domain, address });
         Ok(found.ok_or_else(|| {
-            format!("invalid resolver {text:?}: use 192.0.2.1, 192.0.2.1:5353 or corp.example=192.0.2.1")
+            format!("invalid resolver {text:?}: use 192.0.2.1, 192.0.2.1:5353, fe80::1%eth0 or corp.example=192.0.2.1")
         })?)
     }
 }

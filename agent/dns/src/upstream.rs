@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType};
@@ -20,7 +20,7 @@ const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)
 
 /// The resolvers of this machine, except `own` (the cluster DNS address). Empty when there are none.
 pub fn host_upstreams(own: Option<IpAddr>) -> Vec<SocketAddr> {
-    let read = |path| nameservers(&fs::read_to_string(path).unwrap_or_default(), own);
+    let read = |path| nameservers(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()), own);
     choose(read("/etc/resolv.conf"), || read(RESOLVED_CONF))
 }
 
@@ -39,15 +39,29 @@ fn choose(configured: Vec<SocketAddr>, behind_stub: impl FnOnce() -> Vec<SocketA
 fn nameservers(text: &str, own: Option<IpAddr>) -> Vec<SocketAddr> {
     let mut found = Vec::new();
     for line in text.lines() {
-        let mut words = line.split_ascii_whitespace();
+        let mut words = line.split(['#', ';']).next().unwrap_or_default().split_ascii_whitespace();
         let (Some("nameserver"), Some(address)) = (words.next(), words.next()) else { continue };
-        let Ok(ip) = address.parse::<IpAddr>() else { continue };
-        let usable = !ip.is_unspecified() && Some(ip) != own;
-        if usable && !found.contains(&SocketAddr::new(ip, DNS_PORT)) {
-            found.push(SocketAddr::new(ip, DNS_PORT));
+        let Some(address) = parse_address(address) else { continue };
+        if !address.ip().is_unspecified() && Some(address.ip()) != own && !found.contains(&address) {
+            found.push(address);
         }
     }
     found
+}
+
+/// Parses `ADDRESS[:PORT]`. An IPv6 address may have a zone, the name or index of an interface (RFC 4007, section 11).
+pub(crate) fn parse_address(text: &str) -> Option<SocketAddr> {
+    if let Ok(address) = text.parse().or(text.parse().map(|ip| SocketAddr::new(ip, DNS_PORT))) {
+        return Some(address);
+    }
+
+    let (host, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once("]:")) {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (text, DNS_PORT),
+    };
+    let (ip, zone) = host.split_once('%')?;
+    let index = nix::net::if_::if_nametoindex(zone).ok().or(zone.parse().ok())?;
+    Some(SocketAddrV6::new(ip.parse().ok()?, port, 0, index).into())
 }
 
 /// Queries one upstream, retrying over TCP if the response is truncated.
@@ -122,6 +136,9 @@ mod tests {
             &["192.0.2.1:53", "[2001:db8::1]:53"],
         );
         check("nameserver 10.43.0.10\nnameserver ::1\nnameserver nonsense\nnameserver", "", &["[::1]:53"]);
+        check("nameserver fe80::1%lo\nnameserver fe80::1%7", "", &["[fe80::1%1]:53", "[fe80::1%7]:53"]);
+        check("nameserver fe80::1%missing\nnameserver 192.0.2.1;first", "", &["192.0.2.1:53"]);
+        check("nameserver [fe80::1%lo]:5353", "", &["[fe80::1%1]:5353"]);
         check("", "", &[]);
     }
 }

@@ -87,6 +87,8 @@ pub fn hosts(pod: &Pod, hostname: &str, domain: &str, pod_ips: &[String], host_f
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResolvConf {
     pub nameservers: Vec<String>,
+    /// Servers such as `fe80::1%eth0`, which only pods on the host's network can reach.
+    pub link_local_servers: Vec<String>,
     pub searches: Vec<String>,
     /// `ndots:5` and the like.
     pub options: Vec<String>,
@@ -97,25 +99,41 @@ impl ResolvConf {
     pub fn parse(text: &str) -> ResolvConf {
         let mut resolver = ResolvConf::default();
         for line in text.lines() {
-            let mut fields = line.split_whitespace();
+            let mut fields = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match fields.next() {
-                Some("nameserver") => {
-                    let usable = |word: &&str| word.parse::<IpAddr>().is_ok_and(|ip| !ip.is_loopback());
-                    resolver.nameservers.extend(fields.next().filter(usable).map(str::to_owned));
+                Some("nameserver") => resolver.add_server(fields.next().unwrap_or_default()),
+                Some("search") => {
+                    let domains = fields.map(|domain| domain.trim_end_matches('.').to_owned());
+                    resolver.searches = domains.filter(|domain| !domain.is_empty()).collect();
                 }
-                Some("search") => resolver.searches = fields.filter(|word| *word != ".").map(str::to_owned).collect(),
-                Some("options") => resolver.options = fields.map(str::to_owned).collect(),
+                Some("options") => fields.for_each(|option| resolver.set_option(option.to_owned())),
                 _ => {}
             }
         }
         resolver
     }
 
+    fn add_server(&mut self, server: &str) {
+        match server.split('%').next().unwrap_or_default().parse() {
+            Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() => self.link_local_servers.push(server.to_owned()),
+            Ok(ip) if !ip.is_loopback() && !ip.is_unspecified() => self.nameservers.push(ip.to_string()),
+            _ => {}
+        }
+    }
+
+    /// Adds `NAME` or `NAME:VALUE`, in place of an earlier option of that name.
+    fn set_option(&mut self, option: String) {
+        self.options.retain(|earlier| earlier.split(':').next() != option.split(':').next());
+        self.options.push(option);
+    }
+
     /// The node's configuration, from the first file with a server that pods can reach.
     pub fn of_host() -> ResolvConf {
         let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
-        let parsed =
-            files.iter().filter_map(|file| std::fs::read_to_string(file).ok()).map(|text| ResolvConf::parse(&text));
+        let parsed = files
+            .iter()
+            .filter_map(|file| std::fs::read(file).ok())
+            .map(|text| ResolvConf::parse(&String::from_utf8_lossy(&text)));
         let mut last = ResolvConf::default();
         for resolver in parsed {
             if !resolver.nameservers.is_empty() {
@@ -169,9 +187,12 @@ pub fn resolver(
             nameservers: cluster_dns.to_vec(),
             searches: own.into_iter().chain(host.searches.iter().cloned()).collect(),
             options: vec!["ndots:5".into()],
+            ..ResolvConf::default()
         }
     } else if policy == "None" {
         ResolvConf::default()
+    } else if spec.host_network == Some(true) && !host.link_local_servers.is_empty() {
+        ResolvConf { nameservers: [&host.nameservers[..], &host.link_local_servers].concat(), ..host.clone() }
     } else if host.nameservers.is_empty() {
         // The host has only loopback resolvers, to which cluster DNS forwards.
         ResolvConf { nameservers: cluster_dns.to_vec(), ..host.clone() }
@@ -183,9 +204,7 @@ pub fn resolver(
         resolver.searches.extend(config.searches.iter().flatten().cloned());
         for option in config.options.iter().flatten() {
             let Some(name) = option.name.as_ref().filter(|name| *name != SERVER_SEARCH) else { continue };
-            let same = |have: &String| have == name || have.starts_with(&format!("{name}:"));
-            resolver.options.retain(|have| !same(have));
-            resolver.options.push(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
+            resolver.set_option(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
         }
     }
     if resolver.nameservers.is_empty() && policy != "None" {
@@ -289,5 +308,15 @@ mod tests {
             "node",
             "5.5.5.5\ta\tb",
         );
+    }
+
+    #[test]
+    fn only_a_pod_on_the_hosts_network_gets_a_link_local_resolver() {
+        let host = "nameserver fe80::1%eth0\nsearch lan. # home\noptions ndots:1 edns0\noptions ndots:2";
+        for (host_network, server) in [(Some(true), "fe80::1%eth0"), (None, "10.43.0.10")] {
+            let spec = PodSpec { dns_policy: Some("Default".into()), host_network, ..PodSpec::default() };
+            let text = resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &ResolvConf::parse(host)).text();
+            assert_eq!(text, format!("nameserver {server}\nsearch lan\noptions edns0 ndots:2\n"));
+        }
     }
 }

@@ -163,6 +163,7 @@ fn resolver(args: &RunArgs) -> String {
         nameservers: args.dns.iter().map(ToString::to_string).collect(),
         searches: args.dns_search.iter().filter(|domain| *domain != ".").cloned().collect(),
         options: args.dns_option.clone(),
+        ..ResolvConf::default()
     };
     own.text() + &host.split_inclusive('\n').filter(|line| !is_replaced(line)).collect::<String>()
 }
