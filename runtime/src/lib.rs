@@ -22,16 +22,19 @@
 
 pub mod cgroup;
 mod client;
+mod copy_tree;
 pub mod data_format;
 pub mod durable;
 mod error;
 mod helper;
+mod hooks;
 pub mod image;
 mod implicit_dirs;
 mod overlay;
 pub mod owned;
 pub mod private;
 mod profile;
+mod signal;
 pub mod spec;
 mod sys;
 pub mod sysctl;
@@ -44,9 +47,10 @@ pub use error::{Error, Result};
 pub use helper::maybe_run_helper;
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 pub use profile::{InvalidProfile, SeccompProfile};
+pub use signal::signal_number;
 pub use spec::{
-    ContainerSpec, ContainerState, DetailedStats, Device, ExecSpec, LeaseState, LogSpec, Mount, Phase, PodSpec,
-    PodState, Resources, Rlimit, Security, Stats, Tmpfs,
+    ContainerSpec, ContainerState, DetailedStats, Device, ExecSpec, Hook, HookStage, LeaseState, LogSpec, Mount, Phase,
+    PodSpec, PodState, Resources, Rlimit, Security, Stats, Tmpfs,
 };
 pub use sys::{EntryKind, boot_id, boottime_ms, clean, create_in_root, fd_path, open_in_root};
 pub use trash::Trash;

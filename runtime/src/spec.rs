@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::profile::SeccompProfile;
 
+/// The `PATH` of a program whose environment sets none.
+pub(crate) const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// A sandbox: the namespaces and the helper process that containers of one pod share.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -92,6 +95,10 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     /// Host devices that the container may open, in addition to the default ones.
     pub devices: Vec<Device>,
+    /// Programs to run during the container's lifecycle. Most run as the host's root, so never take them from a tenant.
+    pub hooks: Vec<Hook>,
+    /// Leaves the image's `VOLUME` paths in the writable layer, for a caller that hands it to the next container.
+    pub volumes_in_layer: bool,
     /// CPU, memory and process limits.
     pub resources: Resources,
     /// User, groups and privileges.
@@ -180,6 +187,38 @@ pub struct Device {
     pub read: bool,
     /// Allow writing.
     pub write: bool,
+}
+
+/// When and where a [`Hook`] runs, in the order of a container's lifecycle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum HookStage {
+    /// The deprecated form of `CreateRuntime`.
+    Prestart,
+    /// On the host, once the container's mounts exist.
+    CreateRuntime,
+    /// A program of the host in the container's namespaces, before the root changes.
+    CreateContainer,
+    /// A program of the container, with the container's privileges.
+    StartContainer,
+    /// On the host, once the container's program runs.
+    Poststart,
+    /// On the host, when the container is removed.
+    Poststop,
+}
+
+/// A hook of the OCI runtime specification.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Hook {
+    pub stage: HookStage,
+    /// The program's absolute path.
+    pub path: PathBuf,
+    /// All arguments, starting with the program's name.
+    pub args: Vec<String>,
+    /// `NAME=VALUE` each.
+    pub env: Vec<String>,
+    /// Two minutes if unset.
+    pub timeout_seconds: Option<u32>,
 }
 
 /// Limits; 0 means none.

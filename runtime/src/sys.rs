@@ -4,7 +4,9 @@ use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Component, Path, PathBuf};
+use std::process::ExitStatus;
 
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
@@ -26,6 +28,14 @@ pub fn clone(flags: libc::c_int) -> io::Result<libc::pid_t> {
     // is single-threaded, so no lock is held by a thread that is missing in the child.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags as libc::c_ulong, 0usize, 0usize, 0usize, 0usize) };
     check(pid).map(|pid| pid as libc::pid_t)
+}
+
+/// Reaps one exited child, if there is any. nix's `waitpid` loses a child that a real-time signal has killed.
+pub fn reap_child() -> Option<(libc::pid_t, ExitStatus)> {
+    let mut status = 0;
+    // SAFETY: the status outlives the call.
+    let pid = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) };
+    (pid > 0).then(|| (pid, ExitStatus::from_raw(status)))
 }
 
 /// Milliseconds since the Unix epoch.

@@ -18,6 +18,12 @@ pub const FRAME_BYTES_MAX: usize = 16 << 20;
 /// Name of the socket in a pod's directory.
 pub const SOCKET: &str = "s";
 
+/// In a container's directory: its root, in its own mount namespace. The overlay hides only its work directory, and
+/// needs no other mount point.
+pub const ROOT_DIR: &str = "work";
+/// In a container's directory: the content of the image's `VOLUME` paths.
+pub const IMAGE_VOLUMES_DIR: &str = "image-volumes";
+
 /// A request to a helper.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -66,7 +72,7 @@ pub struct StartRequest {
     pub dir: String,
     /// cgroup directories, already created and with limits set.
     pub cgroup: crate::cgroup::Cgroup,
-    /// The image's `VOLUME` paths, which stay writable in a read-only root.
+    /// The image's `VOLUME` paths. Helpers up to 0.3.0 leave them in the writable layer.
     #[serde(default)]
     pub image_volumes: Vec<String>,
 }
@@ -76,8 +82,16 @@ pub struct StartRequest {
 pub enum Reply {
     Done,
     Failed(String),
-    Started { pid: i32 },
-    Exited { code: i32 },
+    /// A container with hooks is mounted, and waits on the passed socket for the result of those on the host, as JSON.
+    Mounted {
+        pid: i32,
+    },
+    Started {
+        pid: i32,
+    },
+    Exited {
+        code: i32,
+    },
     State(PodState),
 }
 

@@ -362,9 +362,9 @@ class Bench:
         self.machines[name] = kind(self, name, 11 + len(self.machines))
         return self.machines[name].boot()
 
-    def image(self):
-        """The path of an archive of IMAGE, which holds busybox alone."""
-        path = self.dir / "busybox.tar"
+    def image(self, name=IMAGE, **settings):
+        """The path of an archive of an image that holds busybox alone. `settings` go into its configuration."""
+        path = self.dir / f"{name.split(':')[0]}.tar"
         if not path.exists():
             layer = io.BytesIO()
             with tarfile.open(fileobj=layer, mode="w") as tar:
@@ -373,7 +373,7 @@ class Bench:
                 _add(tar, "bin/busybox", Path(BUSYBOX).read_bytes(), mode=0o755)
                 for applet in set(run(BUSYBOX, "--list").stdout.split()) - {"busybox"}:
                     _add(tar, f"bin/{applet}", type=tarfile.SYMTYPE, linkname="busybox")
-            write_image(path, IMAGE, layer.getvalue())
+            write_image(path, name, layer.getvalue(), **settings)
         return path
 
     def close(self):

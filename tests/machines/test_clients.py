@@ -193,6 +193,12 @@ def test_a_new_volume_is_filled_from_the_image_once(docker):
     assert docker("skiff run --rm -v /data x stat -c %u /data /data/link") == "999\n999\n"
 
 
+def test_an_images_volume_outlives_a_restart(docker):
+    docker("skiff build -t with-volume -", input="FROM x\nVOLUME /data\n")
+    script = "echo run >>/data/runs; [ $(wc -l </data/runs) = 2 ] && cat /data/link/seed"
+    assert docker(f"skiff run --restart on-failure:1 with-volume sh -c '{script}'") == "seed\n"
+
+
 def test_run_flags_reach_the_container(docker):
     flags = "-h h --init --add-host db:192.0.2.1 --dns 192.0.2.2 --shm-size 1m --tmpfs /t:size=2m --ulimit nofile=99"
     script = "hostname; [ $$ != 1 ]; grep db /etc/hosts; grep nameserver /etc/resolv.conf; ulimit -n; stat -fc %b /dev/shm /t"

@@ -79,6 +79,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("proto/api/src/admission/review.rs", &["patch"]),
     ("proto/api/src/custom/conversion.rs", &["result.status", "result.message"]),
     ("tests/bench/src/api/webhook.rs", &["request.uid"]),
+    // A container's OCI state, and kube-proxy's health response.
+    ("runtime/src/hooks.rs", &["pid"]),
+    ("agent/node/src/dataplane/node_health.rs", &["nodeEligible"]),
     // CNI plugin input and output.
     ("agent/network/src/cni/", &[]),
     // Traefik's Middleware.

@@ -1,13 +1,15 @@
 //! Container Device Interface (CDI 1.0): resolves a device name `VENDOR/CLASS=NAME` to container edits.
 //!
 //! Spec files are read at container start, because drivers write them just before. A device that needs unsupported
-//! edits is rejected rather than partly applied.
+//! edits is rejected rather than partly applied. Hooks run as root, so they are accepted only from files that no other
+//! user can have written.
 
 use crate::error::DeviceError;
 use crate::pb::Allocation;
 use serde::Deserialize;
 use skiff_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -22,9 +24,30 @@ pub struct Edits {
     pub device_nodes: Vec<DeviceNode>,
     pub mounts: Vec<Mount>,
     pub additional_gids: Vec<u32>,
-    /// `hooks`, `intelRdt`, `netDevices`, and fields from later versions.
+    #[serde(deserialize_with = "nullable")]
+    pub hooks: Vec<Hook>,
+    /// `intelRdt`, `netDevices`, and fields from later versions.
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
+}
+
+/// A program to run during the container's lifecycle, with the fields of an OCI hook.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Hook {
+    /// The stage, such as `createContainer`.
+    pub hook_name: String,
+    pub path: PathBuf,
+    #[serde(deserialize_with = "nullable")]
+    pub args: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
+    pub env: Vec<String>,
+    /// In seconds.
+    pub timeout: Option<u32>,
+}
+
+fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<Vec<T>, D::Error> {
+    Ok(Option::deserialize(input)?.unwrap_or_default())
 }
 
 /// A host device file, with its host owner and mode.
@@ -57,6 +80,9 @@ struct Spec {
     devices: Vec<Device>,
     /// Applied to every container that uses any of the spec's devices.
     container_edits: Edits,
+    /// The file or its directory, if a user other than root can change it.
+    #[serde(skip)]
+    unprotected: Option<PathBuf>,
 }
 
 #[derive(Default, Deserialize)]
@@ -96,13 +122,24 @@ fn read(file: &Path) -> Result<Spec, String> {
     if !file.metadata().is_ok_and(|found| found.is_file() && found.len() <= FILE_BYTES_MAX) {
         return Err(format!("not a regular file of at most {FILE_BYTES_MAX} bytes"));
     }
-    let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
-    skiff_json::from_str(&text).or_else(|_| serde_yaml::from_str(&text)).map_err(|error| error.to_string())
+
+    let opened = File::open(file).map_err(|error| error.to_string())?;
+    let text = std::io::read_to_string(&opened).map_err(|error| error.to_string())?;
+    let spec: Spec =
+        skiff_json::from_str(&text).or_else(|_| serde_yaml::from_str(&text)).map_err(|error| error.to_string())?;
+
+    let dir = file.parent().unwrap_or(file);
+    let is_protected = |metadata: &Metadata| metadata.uid() == 0 && metadata.mode() & 0o022 == 0;
+    let unprotected = [(file, opened.metadata()), (dir, dir.metadata())]
+        .into_iter()
+        .find(|(_, metadata)| !metadata.as_ref().is_ok_and(is_protected));
+    Ok(Spec { unprotected: unprotected.map(|(path, _)| path.to_owned()), ..spec })
 }
 
 fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, String> {
     let (mut all, mut used) = (Vec::new(), BTreeSet::new());
-    for name in names {
+    let mut seen = BTreeSet::new();
+    for name in names.iter().filter(|name| seen.insert(*name)) {
         let (kind, own) = name.split_once('=').unwrap_or((name, ""));
         let of_kind = specs.iter().enumerate().filter(|(_, (_, spec))| spec.kind == kind);
         let mut found: Vec<_> = of_kind
@@ -118,13 +155,37 @@ fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, Strin
         {
             if let Some(what) = edits.unsupported() {
                 return Err(format!(
-                    "CDI device {name} needs {what}, which this node does not support; only env, deviceNodes, bind mounts and additionalGids are supported"
+                    "CDI device {name} needs {what}, which this node does not support; only env, deviceNodes, bind mounts, hooks and additionalGids are supported"
                 ));
+            }
+            for hook in &edits.hooks {
+                hook.check(&specs[at].1).map_err(|reason| format!("CDI device {name} has a hook, but {reason}"))?;
             }
             all.push(edits.clone());
         }
     }
     Ok(all)
+}
+
+impl Hook {
+    fn check(&self, spec: &Spec) -> Result<(), String> {
+        if let Some(path) = spec.unprotected.as_deref().map(Path::display) {
+            return Err(format!(
+                "users other than root can change {path}; review it, then run `chown root {path} && chmod go-w {path}`"
+            ));
+        }
+
+        let problem = if !self.path.is_absolute() {
+            "its path is not absolute"
+        } else if self.timeout == Some(0) {
+            "its timeout is 0"
+        } else if self.env.iter().any(|entry| entry.find('=').is_none_or(|at| at == 0)) {
+            "an entry of its env is not NAME=VALUE"
+        } else {
+            return Ok(());
+        };
+        Err(format!("{problem}; correct the CDI file"))
+    }
 }
 
 impl DeviceNode {
@@ -177,19 +238,42 @@ mod tests {
             (1, "{kind: x/g, devices: [{name: '2', containerEdits: {env: [newer]}}]}"),
             (0, "{kind: x/g, containerEdits: {env: [all], hooks: []}, devices: [{name: '0', containerEdits: {env: [zero]}}, {name: '1'}, {name: '2'}, {name: '3'}]}"),
             (0, "{kind: x/g, devices: [{name: '3'}, {name: t, containerEdits: {mounts: [{type: tmpfs}]}}]}"),
-            (0, "{kind: x/h, containerEdits: {hooks: [{path: /bin/true}]}, devices: [{name: '0'}]}"),
+            (0, "{kind: x/h, containerEdits: {hooks: [{path: bin/true}]}, devices: [{name: '0'}]}"),
         ].map(|(rank, text)| (rank, serde_yaml::from_str::<Spec>(text).unwrap()));
         for (names, expect) in [
-            ("x/g=0 x/g=1", r#"["all", "zero"]"#),
+            ("x/g=0 x/g=1 x/g=0", r#"["all", "zero"]"#),
             ("x/g=2", r#"["newer"]"#),
             ("x/g=3", "in two files"),
             ("x/g=t", "type tmpfs"),
-            ("x/h=0", "needs hooks"),
+            ("x/h=0", "not absolute"),
             ("x/g", "unresolvable"),
         ] {
             let got = choose(&specs, &names.split(' ').map(String::from).collect::<Vec<_>>());
             let got = format!("{:?}", got.map(|all| all.into_iter().flat_map(|one| one.env).collect::<Vec<_>>()));
             assert!(got.contains(expect), "{names}: {got}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn hooks_need_a_file_that_only_root_can_change() {
+        use std::os::unix::fs::{PermissionsExt, chown};
+
+        let temp = skiff_test_support::temp_dir("cdi");
+        let dirs = [temp.path().to_owned()];
+        let file = temp.path().join("gpu.yaml");
+        let spec = "{kind: x/g, devices: [{name: plain}, {name: hook, containerEdits: {hooks: [{path: /bin/true}]}}]}";
+        std::fs::write(&file, spec).unwrap();
+
+        for (owner, file_mode, dir_mode, is_accepted) in
+            [(0, 0o644, 0o755, true), (7, 0o644, 0o755, false), (0, 0o664, 0o755, false), (0, 0o644, 0o757, false)]
+        {
+            chown(&file, Some(owner), None).unwrap();
+            std::fs::set_permissions(&file, PermissionsExt::from_mode(file_mode)).unwrap();
+            std::fs::set_permissions(temp.path(), PermissionsExt::from_mode(dir_mode)).unwrap();
+
+            assert_eq!(resolve(&dirs, &["x/g=hook".into()]).is_ok(), is_accepted, "{owner} {file_mode:o} {dir_mode:o}");
+            assert!(resolve(&dirs, &["x/g=plain".into()]).is_ok());
         }
     }
 }

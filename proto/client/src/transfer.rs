@@ -101,7 +101,11 @@ pub async fn fetch_unpacked(
     });
     let mut named =
         receive(store, channel.clone(), documents, None, |store, archive| store.import_blobs(archive)).await?;
-    let (manifest, names) = named.pop().context("the server sent no image")?;
+    let (manifest, mut names) = named.pop().context("the server sent no image")?;
+    for name in names.iter_mut().filter(|name| name.digest.is_none()) {
+        name.digest = Digest::parse(&record.index).ok();
+    }
+
     let missing = store.fetch_from_peers(&manifest, meter).await?;
     if !missing.is_empty() {
         let rest = request(record, architecture, |blob| missing.iter().any(|layer| layer.blob == *blob));

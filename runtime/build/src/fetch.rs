@@ -47,7 +47,9 @@ pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<Str
     let path = into.join(&name);
     // Another provider may be installed already; any will do.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build();
+    let builder = || reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
+    // The default fails on a machine without CA certificates, which plain HTTP does not need.
+    let client = builder().build().or_else(|_| builder().tls_certs_only([]).build());
     let response = client
         .map_err(|error| fail(error_chain(&error)))?
         .get(parsed)

@@ -12,6 +12,7 @@ mod layout;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -83,7 +84,8 @@ impl Cgroup {
     pub fn enable_controllers(&self) -> Result<()> {
         for (_, dir) in self.dirs.iter().filter(|_| self.unified) {
             let have = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
-            let wanted = V2_CONTROLLERS.iter().chain(&["hugetlb", "io"]);
+            // Skiff sets no cpuset, but container runtimes inside pods require the controller.
+            let wanted = V2_CONTROLLERS.iter().chain(&["cpuset", "hugetlb", "io"]);
             for controller in wanted.filter(|name| have.split_whitespace().any(|have| have == **name)) {
                 write(&dir.join("cgroup.subtree_control"), &format!("+{controller}"))?;
             }
@@ -131,8 +133,6 @@ impl Cgroup {
             if wanted.memory_bytes > 0 && controller.is_empty() {
                 set("memory.max", wanted.memory_bytes.to_string())?;
                 write_if_present(&dir.join("memory.swap.max"), "0")?;
-                // An OOM kill takes down the entire container, because a partial one is useless.
-                let _ = set("memory.oom.group", "1".into());
             }
             if wanted.memory_bytes > 0 && controller == "memory" {
                 limit_memory_v1(dir, Some(wanted.memory_bytes))?;
@@ -155,6 +155,12 @@ impl Cgroup {
             }
         }
         Ok(())
+    }
+
+    /// On v2, sets whether an OOM kill takes all processes. As with the kubelet, that unit is a container, never a pod.
+    pub(crate) fn set_oom_group(&self, is_group: bool) -> Result<()> {
+        let Some(dir) = self.find("") else { return Ok(()) };
+        write_if_present(&dir.join("memory.oom.group"), if is_group { "1" } else { "0" })
     }
 
     /// Replaces the CPU and memory limits, removing those that are now unset.
@@ -190,10 +196,24 @@ impl Cgroup {
         self.dirs.iter().try_for_each(|(_, dir)| write(&dir.join(file), "0"))
     }
 
-    /// PIDs directly in this cgroup, in the caller's PID namespace (others show as 0 and are omitted).
+    /// Like [`Cgroup::enter`], for a container that may have nested cgroups. On v2 a cgroup with controllers for its
+    /// children accepts no process, so the caller then joins the process `member`, if that is below this cgroup.
+    pub(crate) fn enter_beside(&self, member: i32) -> Result<()> {
+        let Err(error) = self.enter() else { return Ok(()) };
+
+        let membership = fs::read_to_string(format!("/proc/{member}/cgroup")).unwrap_or_default();
+        match self.find("").and_then(|dir| nested_path(dir, &membership)) {
+            Some(below) => self.child(below).enter(),
+            None => Err(error),
+        }
+    }
+
+    /// PIDs in this cgroup and below it, in the caller's PID namespace (others show as 0 and are omitted).
     pub fn pids(&self) -> Vec<i32> {
-        let mut lists = self.dirs.iter().filter_map(|(_, dir)| fs::read_to_string(dir.join("cgroup.procs")).ok());
-        let text = lists.next().unwrap_or_default();
+        let Some((_, top)) = self.dirs.iter().find(|(_, dir)| dir.exists()) else { return Vec::new() };
+
+        let lists = subtree(top).into_iter().filter_map(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
+        let text: String = lists.collect();
         text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
     }
 
@@ -203,17 +223,17 @@ impl Cgroup {
         if self.unified && self.dirs.iter().all(|(_, dir)| write(&dir.join("cgroup.kill"), "1").is_ok()) {
             return;
         }
-        let freezer =
-            self.dirs.iter().find(|(controller, _)| controller == "freezer").map(|(_, dir)| dir.join("freezer.state"));
-        if let Some(file) = &freezer {
-            let _ = write(file, "FROZEN");
+        let freezer = self.find("freezer").filter(|_| !self.unified);
+        if let Some(dir) = freezer {
+            let _ = write(&dir.join("freezer.state"), "FROZEN");
         }
         for pid in self.pids() {
             // SAFETY: kill takes no pointers. The numbers come from the group, which only holds our processes.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
-        if let Some(file) = &freezer {
-            let _ = write(file, "THAWED");
+        // The container may have frozen a nested cgroup, whose processes would never exit.
+        for dir in freezer.into_iter().flat_map(|dir| subtree(dir)) {
+            let _ = write(&dir.join("freezer.state"), "THAWED");
         }
     }
 
@@ -387,6 +407,30 @@ impl Cgroup {
     }
 }
 
+/// A cgroup's directory and all directories below it.
+fn subtree(top: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut pending = vec![top.to_owned()];
+    while let Some(dir) = pending.pop() {
+        // A directory without subdirectories has two links, which saves listing it.
+        if dir.metadata().is_ok_and(|metadata| metadata.nlink() != 2) {
+            let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+            let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            pending.extend(children.map(|entry| entry.path()));
+        }
+        found.push(dir);
+    }
+    found
+}
+
+/// The path of a process's v2 cgroup below that of its container, given its `/proc/PID/cgroup`. That file and the mount
+/// may have different roots, so the names of the pod and the container locate it.
+fn nested_path<'a>(container: &Path, membership: &'a str) -> Option<&'a str> {
+    let names = format!("/{}/{}/", container.parent()?.file_name()?.display(), container.file_name()?.display());
+    let path = membership.lines().find_map(|line| line.strip_prefix("0::"))?;
+    Some(path.split_once(&names)?.1)
+}
+
 /// Limits memory and swap together, so that swap adds nothing to the limit. `None` lifts it.
 fn limit_memory_v1(dir: &Path, bytes: Option<u64>) -> Result<()> {
     let value = bytes.map_or_else(|| "-1".to_owned(), |bytes| bytes.to_string());
@@ -475,11 +519,23 @@ mod tests {
         };
         check("", 20_000, 4096, &[("cpu.weight", "39"), ("cpu.max", "20000 100000"), ("memory.max", "4096")]);
         check("", 0, 0, &[("cpu.weight", "39"), ("cpu.max", "max 100000"), ("memory.max", "max")]);
-        check("", 0, 4096, &[("memory.swap.max", "0")]);
+        check("", 0, 4096, &[("memory.swap.max", "0"), ("memory.oom.group", "")]);
         check("", 0, 0, &[("memory.swap.max", "max")]);
         check("cpu", 20_000, 4096, &[("cpu.shares", "1024"), ("cpu.cfs_quota_us", "20000")]);
         check("cpu", 0, 0, &[("cpu.cfs_quota_us", "-1")]);
         check("memory", 0, 4096, &[("memory.limit_in_bytes", "4096"), ("memory.memsw.limit_in_bytes", "4096")]);
         check("memory", 0, 0, &[("memory.limit_in_bytes", "-1"), ("memory.memsw.limit_in_bytes", "-1")]);
+    }
+
+    #[test]
+    fn a_nested_cgroup_is_below_its_container() {
+        for (membership, expect) in [
+            ("0::/skiff/pod-a/c-0/init.scope\n", Some("init.scope")),
+            ("1:name=systemd:/\n0::/../pod-a/c-0/a/b\n", Some("a/b")),
+            ("0::/skiff/pod-a/c-0\n", None),
+            ("0::/skiff/pod-b/c-0/init\n", None),
+        ] {
+            assert_eq!(nested_path(Path::new("/cg/skiff/pod-a/c-0"), membership), expect, "{membership}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Runtime client used by the agent: handles for the runtime, its pods and their I/O streams.
 
 mod connection;
+mod host_hooks;
 mod launcher;
 mod limiter;
 mod pod;

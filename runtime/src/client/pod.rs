@@ -10,16 +10,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 use super::connection::Connection;
+use super::host_hooks;
 use super::launcher::HelperProcess;
 use super::shared::{Inner, SPEC_FILE, kill_pod};
 use super::streams::{self, AttachSession, ExecIo, ExecSession};
 use crate::cgroup::Cgroup;
 use crate::error::{Context, Error, Result, check_name, on};
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
+use crate::hooks::Hooks;
 use crate::image::Pin;
 use crate::private;
-use crate::spec::{ContainerSpec, ContainerState, DetailedStats, ExecSpec, Phase, PodSpec, PodState, Resources, Stats};
-use crate::wire::{Reply, Request, StartRequest};
+use crate::spec::{
+    ContainerSpec, ContainerState, DetailedStats, ExecSpec, HookStage, Phase, PodSpec, PodState, Resources, Stats,
+};
+use crate::wire::{IMAGE_VOLUMES_DIR, Reply, Request, StartRequest};
 
 /// A pod on this host. Cheap to clone; dropping it leaves the pod running.
 #[derive(Clone)]
@@ -44,6 +48,10 @@ impl Shared {
         // The lock is held meanwhile, so that a second caller waits too.
         let mut child = self.child.lock().unwrap_or_else(PoisonError::into_inner);
         child.take().into_iter().for_each(HelperProcess::wait);
+    }
+
+    fn container_dir(&self, id: &str) -> PathBuf {
+        self.dir.join("containers").join(id)
     }
 
     fn discard(&self, dir: &Path) -> Result<()> {
@@ -142,7 +150,7 @@ impl Pod {
     }
 
     fn container_dir(&self, id: &str) -> PathBuf {
-        self.shared.dir.join("containers").join(id)
+        self.shared.container_dir(id)
     }
 
     fn container_cgroup(&self, id: &str) -> Cgroup {
@@ -176,12 +184,35 @@ impl Pod {
             let reason = "this pod was created by an earlier version without AppArmor and device support; delete and recreate it";
             return Err(Error::Helper(reason.into()));
         }
+        if !spec.hooks.is_empty() && !self.shared.config.knows_hooks {
+            let reason = "this pod was created by an earlier version without CDI hook support; delete and recreate it";
+            return Err(Error::Helper(reason.into()));
+        }
+
         let _ = self.watch().wait_for(|state| !state.is_frozen() || state.gone).await;
         let request = self.prepare(spec)?;
         let id = request.spec.id.clone();
-        let _permit = self.shared.runtime.limiter.acquire().await;
+        let has_hooks = !request.spec.hooks.is_empty();
+        let hooks = Arc::new(Hooks::new(&self.spec().id, &request.spec, Path::new(&request.dir)));
+
+        let permit = self.shared.runtime.limiter.acquire().await;
         let mut connection = self.send_request(&Request::Start(Box::new(request)), output).await?;
-        let pid = match connection.reply().await? {
+        let mut reply = connection.reply().await?;
+        drop(permit);
+
+        if let Reply::Mounted { pid } = reply.0 {
+            let socket = reply.1.pop().ok_or_else(|| Error::Helper("the helper sent no socket for hooks".into()))?;
+            let hooks = hooks.clone();
+            blocking(move || host_hooks::after_mounts(&hooks, pid, socket).context(|| "resume the container".into()))
+                .await?;
+            let resumed = connection.reply().await;
+            if resumed.is_err() {
+                // Only an exited container can be removed, which runs its last hooks.
+                self.wait_exit(&id).await?;
+            }
+            reply = resumed?;
+        }
+        let pid = match reply {
             (Reply::Started { pid }, _) => pid,
             (other, _) => {
                 return Err(Error::Helper(format!("unexpected reply from the helper to a start request: {other:?}")));
@@ -191,6 +222,13 @@ impl Pod {
         let known =
             |state: &PodState| state.gone || state.containers.iter().any(|c| c.id == id && c.phase != Phase::Starting);
         let _ = self.watch().wait_for(known).await;
+
+        let poststart = move || hooks.run(HookStage::Poststart, Some(pid)).map_err(Error::Helper);
+        if has_hooks && let Err(error) = blocking(poststart).await {
+            self.container_cgroup(&id).kill();
+            self.wait_exit(&id).await?;
+            return Err(error);
+        }
         Ok(pid)
     }
 
@@ -203,7 +241,7 @@ impl Pod {
         if layers.is_empty() {
             pins.push(images.pin(&spec.image)?);
             layers = pins[0].layers();
-            if spec.security.read_only_root {
+            if spec.security.read_only_root || !spec.volumes_in_layer {
                 image_volumes = pins[0].volumes()?;
             }
         }
@@ -220,9 +258,14 @@ impl Pod {
         let stored = ContainerSpec { env, ..spec.clone() };
         let text = serde_json::to_vec(&stored).map_err(io::Error::from).context(on("write", &file))?;
         private::write(&file, &text).context(on("write", &file))?;
+        if !spec.hooks.is_empty() {
+            host_hooks::write_bundle(self.spec(), &spec, &dir)?;
+        }
+
         let cgroup = self.container_cgroup(&spec.id);
         cgroup.create()?;
         cgroup.limit(&spec.resources)?;
+        cgroup.set_oom_group(true)?;
         self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).insert(spec.id.clone(), pins);
         Ok(StartRequest {
             spec,
@@ -238,6 +281,11 @@ impl Pod {
     /// has exited; deleted by [`Pod::remove_container`].
     pub fn upper_dir(&self, id: &str) -> PathBuf {
         self.container_dir(id).join("upper")
+    }
+
+    /// The directory with the content of the `VOLUME` paths of a container's image. It is deleted with the container.
+    pub fn image_volumes_dir(&self, id: &str) -> PathBuf {
+        self.container_dir(id).join(IMAGE_VOLUMES_DIR)
     }
 
     /// Runs a program in a container, with an input stream if `stdin` is set. Dropping the session kills it.
@@ -338,6 +386,7 @@ impl Pod {
         let (shared, cgroup, dir) = (self.shared.clone(), self.container_cgroup(id), self.container_dir(id));
         blocking(move || {
             cgroup.destroy()?;
+            host_hooks::after_removal(&shared.config.spec, &dir)?;
             shared.discard(&dir)
         })
         .await
@@ -416,6 +465,9 @@ impl Pod {
             containers.keys().try_for_each(|id| shared.config.cgroup.child(id).destroy())?;
             shared.config.cgroup.destroy()?;
             shared.reap();
+            for id in containers.keys() {
+                host_hooks::after_removal(&shared.config.spec, &shared.container_dir(id))?;
+            }
             shared.discard(&shared.dir)
         })
         .await

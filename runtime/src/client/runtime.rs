@@ -144,6 +144,7 @@ impl Runtime {
             helper_cgroup: self.helper_cgroup(),
             knows_profiles: true,
             knows_apparmor: true,
+            knows_hooks: true,
         };
         let created = self.launch(&dir, &config);
         if created.is_err() {
@@ -196,6 +197,10 @@ impl Runtime {
         let alive = crate::wire::connect(&dir).is_ok();
         // Ends a pause. Fencing freezes the containers' own cgroups, which this leaves alone.
         let _ = config.cgroup.freeze(false);
+        // Releases up to 0.3.0 set it on the pod.
+        if let Err(error) = config.cgroup.set_oom_group(false) {
+            tracing::warn!(pod = %config.spec.name, "an OOM kill may stop all of the pod's containers: {error}");
+        }
         if !alive {
             kill_pod(&dir, &config);
         }

@@ -10,7 +10,6 @@ use std::path::Path;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, recvmsg, socketpair};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
 use crate::sys;
 
@@ -37,6 +36,8 @@ pub fn fork_into(pid_namespace: Option<i32>, flags: libc::c_int) -> io::Result<l
 pub struct Packet {
     /// A terminal's master.
     pub fd: Option<OwnedFd>,
+    /// The socket on which the child waits for the host's hooks.
+    pub hook_socket: Option<OwnedFd>,
     /// The reason the program failed to start.
     pub error: Option<String>,
 }
@@ -60,6 +61,7 @@ impl Packet {
                 self.fd = fds.first().map(|fd| unsafe { OwnedFd::from_raw_fd(*fd) });
             }
         }
+        self.hook_socket = self.fd.take_if(|_| bytes[0] == b'H');
         if count > 0 && bytes[0] == b'E' {
             self.error = Some(String::from_utf8_lossy(&bytes[1..count]).into_owned());
         }
@@ -88,7 +90,7 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
         children.add(Signal::SIGCHLD);
         loop {
             let _ = children.wait();
-            while matches!(waitpid(None, Some(WaitPidFlag::WNOHANG)), Ok(status) if status != WaitStatus::StillAlive) {}
+            while sys::reap_child().is_some() {}
         }
     }
     drop(theirs);

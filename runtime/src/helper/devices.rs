@@ -14,10 +14,19 @@ use crate::cgroup::Cgroup;
 use crate::spec::Device;
 use crate::sys;
 
-/// Major and minor numbers of null, zero, full, random, urandom, tty, ptmx, and all pseudo-terminals, which can only be
-/// opened through their devpts.
-const DEFAULT_DEVICES: [(i32, Option<i32>); 8] =
-    [(1, Some(3)), (1, Some(5)), (1, Some(7)), (1, Some(8)), (1, Some(9)), (5, Some(0)), (5, Some(2)), (136, None)];
+/// Major and minor numbers of null, zero, full, random, urandom, tty, ptmx, net/tun, and all pseudo-terminals, which
+/// can only be opened through their devpts. Creating an interface with tun needs `CAP_NET_ADMIN`.
+const DEFAULT_DEVICES: [(i32, Option<i32>); 9] = [
+    (1, Some(3)),
+    (1, Some(5)),
+    (1, Some(7)),
+    (1, Some(8)),
+    (1, Some(9)),
+    (5, Some(0)),
+    (5, Some(2)),
+    (10, Some(200)),
+    (136, None),
+];
 
 /// An allowed device and its access modes.
 struct Rule {

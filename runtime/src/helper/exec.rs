@@ -48,7 +48,7 @@ impl Exec {
             let enter = |()| users.map_or(Ok(()), |users| init::enter_users(users, &request.spec.security, &stdio));
             let error = match init::join(request, container.state.pid).and_then(enter) {
                 Ok(()) => {
-                    let Err(error) = init::become_program(&request.spec, &program, &pod.hostname, stdio, &theirs);
+                    let Err(error) = init::become_program(&request.spec, &program, &pod.hostname, None, stdio, &theirs);
                     error
                 }
                 Err(error) => error,

@@ -11,8 +11,8 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
-/// Directories of `/dev` on which the container mounts separate file systems.
-const OWN: [&str; 3] = ["pts", "shm", "mqueue"];
+/// Entries of `/dev` of which a container has its own.
+const OWN: [&str; 4] = ["console", "pts", "shm", "mqueue"];
 
 /// Recreates the device nodes, symbolic links and directories of `host` in `container`. Names that exist there are
 /// skipped.

@@ -1,15 +1,17 @@
 //! Container process setup between `clone` and `exec`.
 //!
 //! It runs in the helper's single-threaded child and reports to the parent over a packet socket: `T` with a terminal's
-//! master, or `E` with an error. The socket closes on exec. The order matters: cgroups before the root changes, mounts
-//! before privileges are dropped, the seccomp filter before the user changes (unless no_new_privs lets it come last),
-//! and the parent death signal afterwards, since a user change clears it. A custom seccomp profile is installed right
-//! before `exec`, because it was written for the program and need not allow any of this setup.
+//! master, `H` with a socket for the result of the host's hooks, or `E` with an error. The socket closes on exec.
+//!
+//! The order matters: cgroups before the root changes, mounts before privileges are dropped, the seccomp filter before
+//! the user changes (unless no_new_privs lets it come last), and the parent death signal afterwards, since a user
+//! change clears it. A custom seccomp profile is installed right before `exec`, because it was written for the program
+//! and need not allow any of this setup.
 
 use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
@@ -21,8 +23,9 @@ use super::identity;
 use super::sandbox::Sandbox;
 use super::user_namespace::{self, UserNamespace};
 use super::{devices, mounts, seccomp};
+use crate::hooks::Hooks;
 use crate::profile::SeccompProfile;
-use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security, merge_env};
+use crate::spec::{ContainerSpec, DEFAULT_PATH, ExecSpec, HookStage, PodSpec, Rlimit, Security, merge_env};
 use crate::sys;
 use crate::wire::{self, StartRequest};
 
@@ -50,15 +53,18 @@ pub fn container(
         && devices::confine(&request.cgroup, &spec.devices).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("create a cgroup namespace: {error}"))?;
-    // Lowering it below the host's value needs a capability that a nested host may lack. Failure only affects the OOM
-    // kill order.
-    let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
-    spec.rlimits.iter().try_for_each(set_rlimit)?;
+    set_process_limits(spec)?;
+
+    let root = mounts::mount_root(outer, pod, pod_dir, sandbox, filtered && sandbox.users.is_none())?;
+    let hooks = (!spec.hooks.is_empty()).then(|| Hooks::new(&pod.id, spec, Path::new(&request.dir)));
+    if let Some(hooks) = &hooks {
+        wait_for_host_hooks(channel).map_err(|error| format!("wait for the hooks on the host: {error}"))??;
+        hooks.run(HookStage::CreateContainer, Some(std::process::id() as i32))?;
+    }
+    // Not earlier, because the profile would confine the host's hook programs too.
     apparmor(&spec.security)?;
-    // The filter does not apply to processes that enter through `/proc`, so without CAP_MKNOD the image's device files
-    // stay `nodev`.
-    let makes_devices = identity::capabilities(&spec.security)?.contains(&caps::Capability::CAP_MKNOD);
-    mounts::enter_root(outer, pod, pod_dir, sandbox, filtered && makes_devices && sandbox.users.is_none())?;
+    root.enter(spec.security.read_only_root)?;
+
     if let Some(users) = &sandbox.users {
         enter_users(users, &spec.security, &stdio)?;
         // Creates a copy owned by the pod's user namespace: it may add mounts, and the kernel locks the existing ones
@@ -66,7 +72,28 @@ pub fn container(
         unshare(CloneFlags::CLONE_NEWNS).map_err(|error| format!("lock the mounts: {error}"))?;
     }
     let joined = ExecSpec { args: spec.args.clone(), cwd: spec.cwd.clone(), tty: spec.tty, ..ExecSpec::default() };
-    become_program(spec, &joined, &pod.hostname, stdio, channel)
+    become_program(spec, &joined, &pod.hostname, hooks, stdio, channel)
+}
+
+/// Sets the OOM score and the resource limits, which would otherwise be the helper's.
+fn set_process_limits(spec: &ContainerSpec) -> Result<(), String> {
+    // Lowering it below the host's value needs a capability that a nested host may lack. Failure only affects the OOM
+    // kill order.
+    let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
+    spec.rlimits.iter().try_for_each(set_rlimit)
+}
+
+/// Has the runtime's owner run its hooks, and returns their result.
+fn wait_for_host_hooks(channel: &OwnedFd) -> io::Result<Result<(), String>> {
+    let (ours, theirs) = super::channel::channel()?;
+    wire::send(channel.as_raw_fd(), b"H", &[theirs.as_raw_fd()])?;
+    drop(theirs);
+
+    let mut packet = vec![0; 32 << 10];
+    match fs::File::from(ours).read(&mut packet)? {
+        0 => Err(io::Error::other("the start was interrupted")),
+        length => Ok(serde_json::from_slice(&packet[..length])?),
+    }
 }
 
 /// Adjusts the request for a container in a user namespace. It is privileged only within the pod, so it gets no access
@@ -106,6 +133,7 @@ pub fn become_program(
     spec: &ContainerSpec,
     program: &ExecSpec,
     hostname: &str,
+    hooks: Option<Hooks>,
     stdio: Stdio,
     channel: &OwnedFd,
 ) -> Result<Infallible, String> {
@@ -121,6 +149,11 @@ pub fn become_program(
         }
         None => terminal(&user, program.window, channel)?,
     }
+    let is_first_process = program.container.is_empty();
+    if program.tty && is_first_process {
+        mount_console(spec).map_err(|error| format!("mount the terminal on /dev/console: {error}"))?;
+    }
+
     let cwd = if program.cwd.is_empty() { "/" } else { program.cwd.as_str() };
     enter_working_dir(cwd).map_err(|error| format!("change to the working directory {cwd}: {error}"))?;
     let env = environment(spec, program, &user, hostname);
@@ -128,8 +161,14 @@ pub fn become_program(
     let profile = drop_privileges(security, &user)?;
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|error| format!("set the death signal: {error}"))?;
     // Close-on-exec is too late: the program or its interpreter could be named as /proc/self/fd/N.
-    // SAFETY: only `execve` or `fail` follows, and they use nothing but the channel.
+    // SAFETY: only hooks, `execve` or `fail` follow, and they use no older descriptor than the channel.
     unsafe { sys::close_all_but(3, channel.as_raw_fd()) }.map_err(|error| format!("close descriptors: {error}"))?;
+
+    if let Some(hooks) = hooks {
+        // These programs come from the image, and a user change has reset the flag.
+        nix::sys::prctl::set_dumpable(false).map_err(|error| format!("hide the process from its hooks: {error}"))?;
+        hooks.confined(&env, profile).run(HookStage::StartContainer, Some(std::process::id() as i32))?;
+    }
     execute(&program.args, &env, profile)
 }
 
@@ -172,8 +211,7 @@ fn environment(
     user: &identity::User,
     hostname: &str,
 ) -> Vec<(String, String)> {
-    let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    let mut defaults = vec![("PATH", path), ("HOME", user.home.as_str())];
+    let mut defaults = vec![("PATH", DEFAULT_PATH), ("HOME", user.home.as_str())];
     if !hostname.is_empty() {
         defaults.push(("HOSTNAME", hostname));
     }
@@ -247,6 +285,18 @@ fn terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd
         .map_err(|error| format!("send the terminal to the helper: {error}"))
 }
 
+/// Binds the terminal on stdin to `/dev/console`, where init systems write (OCI runtime specification, "Default
+/// Devices"), unless a volume provides that path.
+fn mount_console(spec: &ContainerSpec) -> io::Result<()> {
+    let path = Path::new("dev/console");
+    if spec.mounts.iter().any(|mount| path.starts_with(sys::clean(Path::new(&mount.target)))) {
+        return Ok(());
+    }
+
+    let target = sys::create_in_root(fs::File::open("/")?.as_raw_fd(), path, sys::EntryKind::File)?;
+    sys::attach_tree(&sys::clone_mount(&libc::STDIN_FILENO)?, &target)
+}
+
 /// Sets the AppArmor profile that applies from `exec` on. Must run while `/proc` is still the host's, because a
 /// container may replace it.
 fn apparmor(security: &Security) -> Result<(), String> {
@@ -271,11 +321,13 @@ fn set_rlimit(limit: &Rlimit) -> Result<(), String> {
     setrlimit(resource, limit.soft, limit.hard).map_err(|error| format!("set the limit {}: {error}", limit.name))
 }
 
-/// The helper blocks and ignores signals that a program expects to find at their defaults.
+/// The helper blocks and ignores signals that a program expects at their defaults, as may the shell that started Skiff.
 fn restore_signals() -> Result<(), String> {
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
-    // SAFETY: the default action runs no handler code.
-    unsafe { sigaction(Signal::SIGPIPE, &default) }.map_err(|error| format!("restore signals: {error}"))?;
+    for signal in Signal::iterator().filter(|signal| !matches!(signal, Signal::SIGKILL | Signal::SIGSTOP)) {
+        // SAFETY: the default action runs no handler code.
+        unsafe { sigaction(signal, &default) }.map_err(|error| format!("restore signals: {error}"))?;
+    }
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
         .map_err(|error| format!("restore signals: {error}"))
 }
@@ -334,7 +386,8 @@ pub fn join(request: &StartRequest, container_pid: i32) -> Result<(), String> {
     };
     apparmor(&request.spec.security)?;
     let (mnt, cgroup) = (open("mnt")?, open("cgroup")?);
-    request.cgroup.enter().map_err(|error| error.to_string())?;
+    request.cgroup.enter_beside(container_pid).map_err(|error| error.to_string())?;
+    set_process_limits(&request.spec)?;
     for (name, namespace) in [("cgroup", &cgroup), ("mnt", &mnt)] {
         nix::sched::setns(namespace.as_fd(), CloneFlags::empty())
             .map_err(|error| format!("enter its {name} namespace: {error}"))?;

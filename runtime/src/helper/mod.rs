@@ -109,6 +109,7 @@ fn prepare(Spawned { dir, is_in_cgroup, network }: Spawned) -> Result<server::Se
     if !is_in_cgroup {
         config.helper_cgroup.enter()?;
     }
+    create_session_keyring().context(|| "create the pod's session keyring".into())?;
     set_open_files_limit().context(|| "set the limit of open files".into())?;
 
     let host_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the host's mount namespace".into())?.into();
@@ -142,6 +143,21 @@ fn set_open_files_limit() -> nix::Result<()> {
         let (_, hard) = getrlimit(RLIMIT_NOFILE)?;
         setrlimit(RLIMIT_NOFILE, hard, hard)
     })
+}
+
+/// Leaves the agent's session keyring, through which all pods would share their keys (session-keyring(7)).
+fn create_session_keyring() -> io::Result<()> {
+    // SAFETY: a null name requests an anonymous keyring.
+    let joined = unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, std::ptr::null::<u8>()) };
+    match sys::check(joined) {
+        // A nested host may deny keyrings, or have a small quota.
+        Err(error)
+            if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM | libc::EACCES | libc::EDQUOT)) =>
+        {
+            Ok(())
+        }
+        joined => joined.map(drop),
+    }
 }
 
 fn create_user_namespace(spec: &PodSpec, ranges: &Path) -> Result<user_namespace::UserNamespace> {

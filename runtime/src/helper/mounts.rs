@@ -15,15 +15,16 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
 
-use super::base_layer;
 use super::record::{SHM_DIR, state_dir};
 use super::sandbox::Sandbox;
 use super::user_namespace::{UserNamespace, as_root_of};
+use super::{base_layer, identity};
 use crate::cgroup::Cgroup;
+use crate::copy_tree::{self, SpecialFiles};
 use crate::overlay::{Overlay, create_upper_dirs};
 use crate::spec::{Mount, PodSpec};
 use crate::sys::{self, EntryKind};
-use crate::wire::StartRequest;
+use crate::wire::{IMAGE_VOLUMES_DIR, ROOT_DIR, StartRequest};
 
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 const LINKS: [(&str, &str); 5] = [
@@ -50,16 +51,16 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// Mounts everything and pivots into the new root. The caller must be alone in a new mount namespace.
+/// Mounts everything below a new root. The caller must be alone in a new mount namespace.
 ///
 /// `filtered`: a device filter restricts it to the default devices.
-pub fn enter_root(
+pub fn mount_root(
     request: &StartRequest,
     pod: &PodSpec,
     pod_dir: &Path,
     sandbox: &Sandbox,
     filtered: bool,
-) -> Result<(), String> {
+) -> Result<Root, String> {
     // As peers of the helper's mounts, these would propagate the unmount of the old root to the pod's mounts.
     for dir in &pod.shared {
         open(dir)
@@ -67,10 +68,12 @@ pub fn enter_root(
             .map_err(|error| format!("detach {}: {error}", dir.display()))?;
     }
     let security = &request.spec.security;
-    let nodev = if filtered || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
+    // The filter does not apply to processes that enter through `/proc`, so without CAP_MKNOD the image's device files
+    // stay `nodev`.
+    let makes_devices = identity::capabilities(security)?.contains(&caps::Capability::CAP_MKNOD);
+    let nodev = if (filtered && makes_devices) || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
     let dir = Path::new(&request.dir);
-    // The overlay hides only its own work directory, and needs no other mount point.
-    let root_path = dir.join("work");
+    let root_path = dir.join(ROOT_DIR);
     let users = sandbox.users.as_ref();
     if let Some(users) = users {
         idmap_layers(request, users).map_err(|error| format!("mount the image: {error}"))?;
@@ -81,10 +84,11 @@ pub fn enter_root(
     overlay(request, base.flatten(), &root_path, nodev)?;
     let root = Root::open(&root_path)?;
     root.check_kernel_mount_points()?;
-    as_root_of(users, || request.image_volumes.iter().try_for_each(|path| root.keep_writable(path)))?;
+    as_root_of(users, || mount_image_volumes(&root, request, nodev))?;
     as_root_of(users, || mount_kernel_filesystems(&root, request, pod, pod_dir, nodev, users))?;
     // A privileged container already has all of the host's devices in `/dev`.
-    let has_it = |target: &str| security.privileged && target.starts_with("/dev/");
+    let has_it =
+        |target: &str| security.privileged && target.starts_with("/dev/") && matches!(root.find(target), Ok(Some(_)));
     for device in request.spec.devices.iter().filter(|device| !has_it(&device.target)) {
         as_root_of(users, || root.bind(&device.source, &device.target, EntryKind::File, 0))?;
     }
@@ -94,17 +98,28 @@ pub fn enter_root(
     }
     for (number, volume) in request.spec.mounts.iter().enumerate() {
         let peers = if pod.shared.contains(&volume.source) { &sandbox.pod_mounts } else { &sandbox.host_mounts };
-        let devices = volume.devices || (volume.default_devices && nodev.is_empty());
+        let is_host_dev = filtered && volume.source.starts_with("/dev");
+        let devices = volume.devices || (volume.default_devices && (nodev.is_empty() || is_host_dev));
         root.volume(&Mount { devices, ..mount_volume_layers(request, number, volume)? }, peers, users)?;
     }
-    nix::unistd::fchdir(&root.fd).map_err(|error| format!("enter the root file system: {error}"))?;
-    nix::unistd::pivot_root(".", ".").map_err(|error| format!("pivot into the root file system: {error}"))?;
-    umount2(".", MntFlags::MNT_DETACH).map_err(|error| format!("unmount the host's file systems: {error}"))?;
-    std::env::set_current_dir("/").map_err(|error| format!("change to /: {error}"))?;
-    if security.read_only_root {
-        let here = fs::File::open("/").map_err(|error| format!("open /: {error}"))?;
-        sys::mount_setattr(&here, libc::MOUNT_ATTR_RDONLY, 0, false)
-            .map_err(|error| format!("make the root file system read-only: {error}"))?;
+    Ok(root)
+}
+
+/// Moves each `VOLUME` of the image to a directory of the host, which can hold another overlay and stays writable in a
+/// read-only root. The caller's volumes are mounted later, so they are never hidden.
+fn mount_image_volumes(root: &Root, request: &StartRequest, nodev: MsFlags) -> Result<(), String> {
+    let attributes = if nodev.is_empty() { 0 } else { libc::MOUNT_ATTR_NODEV };
+    let clean = |path: &str| sys::clean(Path::new(path));
+
+    for (number, path) in request.image_volumes.iter().enumerate() {
+        if request.spec.mounts.iter().any(|mount| clean(path).starts_with(clean(&mount.target))) {
+            continue;
+        }
+
+        let target = root.target(path, EntryKind::Dir)?;
+        let dir = Path::new(&request.dir).join(IMAGE_VOLUMES_DIR).join(number.to_string());
+        root.image_volume(&target, (!request.spec.volumes_in_layer).then_some(&dir), attributes)
+            .map_err(|error| format!("mount the image's volume {path}: {error}"))?;
     }
     Ok(())
 }
@@ -253,7 +268,7 @@ fn mask(target: &OwnedFd, null: &Path) -> io::Result<()> {
 }
 
 /// The new root, before `pivot_root`.
-struct Root {
+pub struct Root {
     fd: OwnedFd,
 }
 
@@ -262,6 +277,21 @@ impl Root {
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let fd = nix::fcntl::open(path, flags, nix::sys::stat::Mode::empty());
         fd.map(|fd| Root { fd }).map_err(|error| format!("open {}: {error}", path.display()))
+    }
+
+    /// Pivots into the root, and drops the host's mounts.
+    pub fn enter(self, read_only: bool) -> Result<(), String> {
+        nix::unistd::fchdir(&self.fd).map_err(|error| format!("enter the root file system: {error}"))?;
+        nix::unistd::pivot_root(".", ".").map_err(|error| format!("pivot into the root file system: {error}"))?;
+        umount2(".", MntFlags::MNT_DETACH).map_err(|error| format!("unmount the host's file systems: {error}"))?;
+        std::env::set_current_dir("/").map_err(|error| format!("change to /: {error}"))?;
+
+        if read_only {
+            let here = fs::File::open("/").map_err(|error| format!("open /: {error}"))?;
+            sys::mount_setattr(&here, libc::MOUNT_ATTR_RDONLY, 0, false)
+                .map_err(|error| format!("make the root file system read-only: {error}"))?;
+        }
+        Ok(())
     }
 
     fn target(&self, path: &str, make: EntryKind) -> Result<OwnedFd, String> {
@@ -324,14 +354,27 @@ impl Root {
         Ok(())
     }
 
-    /// Binds a `VOLUME` of the image onto itself, so that it stays writable when the root becomes read-only.
-    fn keep_writable(&self, path: &str) -> Result<(), String> {
-        let target = self.target(path, EntryKind::Dir)?;
-        let bind = || match self.is_root(&target)? {
-            true => Ok(()),
-            false => sys::attach_tree(&sys::clone_mount(&target)?, &target),
+    /// Covers `target` with a copy of it in `dir`. Without `dir`, for a file, and within another volume, it is bound
+    /// onto itself.
+    fn image_volume(&self, target: &OwnedFd, dir: Option<&Path>, attributes: u64) -> io::Result<()> {
+        if self.is_root(target)? {
+            return Ok(());
+        }
+
+        let is_overlay_dir = is_dir(target) == Some(true) && fstat(target)?.st_dev == fstat(&self.fd)?.st_dev;
+        let Some(dir) = dir.filter(|_| is_overlay_dir) else {
+            return sys::attach_tree(&sys::clone_mount(target)?, target);
         };
-        bind().map_err(|error| format!("mount the image's volume {path}: {error}"))
+
+        // The caller may have put the previous container's there.
+        if !dir.exists() {
+            fs::create_dir_all(dir)?;
+            copy_tree::copy(Path::new(&sys::fd_path(target)), &fs::File::open(dir)?, SpecialFiles::Copy)?;
+        }
+
+        let tree = sys::clone_mount(&open(dir)?)?;
+        sys::mount_setattr(&tree, attributes, libc::MS_PRIVATE, false)?;
+        sys::attach_tree(&tree, target)
     }
 
     fn link(&self, target: &str, path: &str) -> Result<(), String> {

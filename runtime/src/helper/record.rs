@@ -32,6 +32,9 @@ pub struct HelperConfig {
     /// False for an older helper, which would ignore a container's AppArmor profile and devices.
     #[serde(default)]
     pub knows_apparmor: bool,
+    /// False for an older helper, which would ignore a container's hooks.
+    #[serde(default)]
+    pub knows_hooks: bool,
 }
 
 /// Identifies a helper process independently of its socket.

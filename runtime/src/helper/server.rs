@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
 use super::channel::{Packet, pause};
 use super::container::Container;
@@ -423,6 +423,14 @@ impl Server {
         if !packet.read(channel) {
             return;
         }
+        if let Some(socket) = packet.hook_socket {
+            // If the client is gone, the socket closes and the start fails.
+            let pid = container.state.pid;
+            if let Some(waiter) = container.waiter {
+                self.reply(waiter, Reply::Mounted { pid }, vec![socket]);
+            }
+            return;
+        }
         if let Some(master) = packet.fd {
             if let Err(error) = container.set_master(master) {
                 eprintln!("terminal of {}: {error}", container.state.id);
@@ -474,17 +482,10 @@ impl Server {
     /// Reaps all exited children. The exit of a container's main process terminates that container.
     fn reap(&mut self) {
         let mut changed = false;
-        loop {
-            let (pid, code, signal) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid.as_raw(), code, 0),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid.as_raw(), 128 + signal as i32, signal as i32),
-                Ok(WaitStatus::StillAlive) | Err(nix::Error::ECHILD) => break,
-                Ok(_) | Err(nix::Error::EINTR) => continue,
-                Err(error) => {
-                    eprintln!("wait for children: {error}");
-                    break;
-                }
-            };
+        while let Some((pid, status)) = sys::reap_child() {
+            let signal = status.signal().unwrap_or(0);
+            let code = status.code().unwrap_or(128 + signal);
+
             if self.pause == Some(pid) {
                 self.pause = None;
             }

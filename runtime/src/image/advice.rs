@@ -71,7 +71,10 @@ fn advice_for_connection(registry: &str, cause: &str) -> Option<String> {
     } else if has(&["certificate expired", "not valid yet"]) {
         "renew its certificate, or set this machine's clock".into()
     } else if has(&["invalid peer certificate"]) {
-        format!("its certificate is not signed by a trusted CA: {}", trust_advice(registry))
+        format!(
+            "its certificate is not signed by a trusted CA: {}; for a public CA, install ca-certificates",
+            trust_advice(registry)
+        )
     } else if has(&["dns error"]) {
         "check the registry's name, and this machine's name servers".into()
     } else if has(&["tcp connect error", "timed out"]) {

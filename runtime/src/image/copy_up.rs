@@ -1,19 +1,17 @@
 //! Fills an empty volume from an image, as Docker does.
-//!
-//! A running container may have the volume mounted and replace any entry with a link. So entries are only ever created
-//! exclusively below an open directory, and changed through their descriptors.
 
-use std::fs::{self, File, FileTimes, Metadata};
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown, lchown, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 use nix::fcntl::OFlag;
 
 use super::ImageStore;
+use crate::copy_tree::{self, SpecialFiles, copy_metadata, inside};
 use crate::error::{Context, Error, Result};
-use crate::sys::{fd_path, open_in_root};
+use crate::sys::open_in_root;
 
 /// Holds the copy until it is complete, so that an interrupted one is not mistaken for data.
 const STAGING: &str = ".skiff-copy-up";
@@ -47,49 +45,15 @@ impl ImageStore {
     }
 }
 
-fn inside(dir: &File) -> PathBuf {
-    fd_path(dir).into()
-}
-
 fn fill(source: &File, target: &File) -> io::Result<()> {
     let path = inside(target).join(STAGING);
     let _ = fs::remove_dir_all(&path);
     fs::create_dir(&path)?;
     let staging = File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(&path)?;
-    copy_entries(&inside(source), &staging)?;
+    copy_tree::copy(&inside(source), &staging, SpecialFiles::Skip)?;
     for entry in fs::read_dir(inside(&staging))?.collect::<io::Result<Vec<_>>>()? {
         fs::rename(entry.path(), inside(target).join(entry.file_name()))?;
     }
     fs::remove_dir(&path)?;
-    set_metadata(target, &source.metadata()?)
-}
-
-fn copy_entries(source: &Path, target: &File) -> io::Result<()> {
-    let mut open = vec![(source.to_owned(), PathBuf::new())];
-    while let Some((from, below)) = open.pop() {
-        let dir = File::from(open_in_root(target.as_raw_fd(), &below, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?);
-        for entry in fs::read_dir(&from)? {
-            let entry = entry?;
-            let (metadata, to) = (entry.metadata()?, inside(&dir).join(entry.file_name()));
-            if metadata.is_dir() {
-                fs::create_dir(to)?;
-                open.push((entry.path(), below.join(entry.file_name())));
-            } else if metadata.is_symlink() {
-                symlink(fs::read_link(entry.path())?, &to)?;
-                lchown(&to, Some(metadata.uid()), Some(metadata.gid()))?;
-            } else if metadata.is_file() {
-                let mut file = File::options().write(true).create_new(true).mode(0o600).open(to)?;
-                io::copy(&mut File::open(entry.path())?, &mut file)?;
-                set_metadata(&file, &metadata)?;
-            }
-        }
-        set_metadata(&dir, &fs::metadata(&from)?)?;
-    }
-    Ok(())
-}
-
-fn set_metadata(file: &File, from: &Metadata) -> io::Result<()> {
-    fchown(file, Some(from.uid()), Some(from.gid()))?;
-    file.set_permissions(from.permissions())?;
-    file.set_times(FileTimes::new().set_modified(from.modified()?))
+    copy_metadata(source, target)
 }

@@ -1,11 +1,12 @@
 //! Registry credentials, and their lookup in Docker configuration files.
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde::Deserialize;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use serde_json::Value;
 
 use super::digest::Digest;
 use super::name::ImageName;
+use super::pattern;
 
 /// Credentials for a registry.
 #[derive(Clone, PartialEq, Eq)]
@@ -22,14 +23,8 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-#[derive(Deserialize, Default)]
-#[serde(default)]
-struct Entry {
-    auth: String,
-    username: String,
-    password: String,
-    identitytoken: String,
-}
+/// Each match in a Docker configuration may cost a pull attempt.
+const MATCHES_MAX: usize = 16;
 
 /// Docker's user name for a password that is an OAuth refresh token.
 pub(super) const IDENTITY_TOKEN: &str = "<token>";
@@ -44,25 +39,22 @@ impl Credentials {
     /// The best match for an image in a Docker configuration: the content of a `kubernetes.io/dockerconfigjson` secret
     /// (`{"auths": {...}}`) or of the older `dockercfg` form (the inner object alone).
     pub fn from_docker_config(text: &[u8], image: &ImageName) -> Option<Credentials> {
-        let value: serde_json::Value = serde_json::from_slice(text).ok()?;
-        let auths = value.get("auths").unwrap_or(&value).as_object()?;
-        let full = image.family();
-        let mut best: Option<(usize, Credentials)> = None;
-        for (key, entry) in auths {
-            let Some(length) = match_length(key, &image.registry, &full) else { continue };
-            let Some(credentials) = serde_json::from_value::<Entry>(entry.clone()).ok().and_then(Entry::credentials)
-            else {
-                continue;
-            };
-            if best.as_ref().is_none_or(|(have, _)| length > *have) {
-                best = Some((length, credentials));
-            }
-        }
-        best.map(|(_, credentials)| credentials)
+        Credentials::all_from_docker_config(text, image).into_iter().next()
     }
-}
 
-impl Credentials {
+    /// Every match, best first. Keys match as in the kubelet, which tries them all.
+    pub fn all_from_docker_config(text: &[u8], image: &ImageName) -> Vec<Credentials> {
+        let config: Value = serde_json::from_slice(text).unwrap_or_default();
+        let entries = field(&config, "auths").unwrap_or(&config).as_object().into_iter().flatten();
+        let repository = format!("{}/", image.family());
+
+        let mut matches: Vec<_> =
+            entries.filter_map(|(key, entry)| Some((rank(key, &repository)?, decode(entry)?))).collect();
+        matches.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
+        matches.dedup_by(|(_, later), (_, earlier)| later == earlier);
+        matches.into_iter().take(MATCHES_MAX).map(|(_, credentials)| credentials).collect()
+    }
+
     /// A hash that identifies the credentials without storing them.
     pub(super) fn digest(&self) -> String {
         let parts = [self.username.as_bytes(), &[0], self.password.as_bytes()];
@@ -70,34 +62,33 @@ impl Credentials {
     }
 }
 
-impl Entry {
-    fn credentials(self) -> Option<Credentials> {
-        if !self.identitytoken.is_empty() {
-            return Some(Credentials { username: IDENTITY_TOKEN.into(), password: self.identitytoken });
-        }
-        if !self.username.is_empty() {
-            return Some(Credentials { username: self.username, password: self.password });
-        }
-        let text = String::from_utf8(STANDARD.decode(self.auth.trim()).ok()?).ok()?;
-        let (username, password) = text.split_once(':')?;
-        Some(Credentials { username: username.into(), password: password.into() })
+/// Go's JSON decoder ignores the case of keys, and some tools write `Username`.
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+fn decode(entry: &Value) -> Option<Credentials> {
+    let text = |name| field(entry, name)?.as_str().filter(|text| !text.is_empty());
+    let pair = |username: &str, password: &str| Credentials { username: username.into(), password: password.into() };
+    if let Some(token) = text("identitytoken") {
+        return Some(pair(IDENTITY_TOKEN, token));
+    }
+
+    // base64(1) wraps its lines, and some tools omit the padding.
+    let encoded = text("auth").unwrap_or_default().replace(['\r', '\n', ' ', '='], "");
+    let decoded = STANDARD_NO_PAD.decode(encoded).unwrap_or_default();
+    match str::from_utf8(&decoded).ok().and_then(|both| both.split_once(':')) {
+        Some((username, password)) => Some(pair(username, password)),
+        None => Some(pair(text("username")?, text("password").unwrap_or_default())),
     }
 }
 
-/// The length of the match between a Docker configuration key and an image name, if they match.
-fn match_length(key: &str, registry: &str, full: &str) -> Option<usize> {
-    let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
-    let key = key.trim_end_matches("/v1").trim_end_matches("/v2");
-    let key = match key.strip_prefix("index.docker.io") {
-        Some(rest) => format!("docker.io{rest}"),
-        None => key.to_owned(),
-    };
-    if let Some(domain) = key.strip_prefix("*.") {
-        let (_, rest) = registry.split_once('.')?;
-        return (rest == domain).then_some(domain.len());
-    }
-    let covers = full.strip_prefix(key.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    covers.then_some(key.len())
+/// How well a key matches a repository that ends with a slash; greater is better. A key that ends within a path
+/// component matches too, but last.
+fn rank(key: &str, repository: &str) -> Option<(bool, (usize, usize))> {
+    let whole = format!("{}/", key.trim_end_matches('/'));
+    let is_whole = pattern::covers(&whole, repository);
+    (is_whole || pattern::covers(key, repository)).then(|| (is_whole, pattern::specificity(&whole)))
 }
 
 #[cfg(test)]
@@ -123,5 +114,21 @@ mod tests {
         check("registry.example.com/x", Some("e:3"));
         check("azure.example/x", Some("<token>:r"));
         check("ghcr.io/x/y", None);
+    }
+
+    #[test]
+    fn every_matching_entry_is_returned() {
+        let config = br#"{"auths":{"*.r.*.example":{"auth":"YTp\nwdw"},"eu-*.r.a.example/team":{"Username":"b","auth":null},
+            "https://eu-1.r.a.example/v2/team/web":{"username":"stale","auth":"Yzpwdw=="},"*.example:5000":{"username":"d"}}}"#;
+        for (image, expect) in [
+            ("eu-1.r.a.example/team/web", "cba"),
+            ("eu-2.r.a.example/teams", "ab"),
+            ("eu-1.r.a.example:5000/team/web", ""),
+            ("x.r.a.b.example/web", ""),
+            ("x.example:5000/web", "d"),
+        ] {
+            let found = Credentials::all_from_docker_config(config, &ImageName::parse(image).unwrap());
+            assert_eq!(found.into_iter().map(|found| found.username).collect::<String>(), expect, "{image}");
+        }
     }
 }

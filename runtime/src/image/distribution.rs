@@ -114,22 +114,26 @@ impl Repository {
         let base = Url::parse(&format!("{}://{host}/v2", if at.plain { "http" } else { "https" }));
         let base = base.map_err(|error| RegistryError::Malformed("name", error.to_string()))?;
         let reach = AddressPolicy::of(&base);
-        let mut client = reqwest::Client::builder()
-            .redirect(reqwest::redirect::Policy::none())
-            .dns_resolver(reach.clone())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")));
-        if !at.ca_certs.is_empty() {
-            client = client.tls_backend_preconfigured(client_config(&at.ca_certs)?);
-        }
-        let (client, repository, authorization) = (client.build()?, at.repository.clone(), Mutex::default());
+        let builder = || {
+            reqwest::Client::builder()
+                .redirect(reqwest::redirect::Policy::none())
+                .dns_resolver(reach.clone())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")))
+        };
+        let client = match at.ca_certs.is_empty() {
+            // The default fails on a machine without CA certificates, which a registry without TLS does not need.
+            true => builder().build().or_else(|_| builder().tls_certs_only([]).build())?,
+            false => builder().tls_backend_preconfigured(client_config(&at.ca_certs)?).build()?,
+        };
+
         Ok(Repository {
             client,
             reach,
             base,
-            repository,
+            repository: at.repository.clone(),
             credentials,
-            authorization,
+            authorization: Mutex::default(),
             actions: "pull",
             progress: Arc::default(),
         })

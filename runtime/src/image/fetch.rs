@@ -48,10 +48,10 @@ pub struct Fetch<'a> {
 type Layers = BTreeMap<Digest, (u64, Option<LayerRecord>)>;
 
 impl Fetch<'_> {
-    /// Downloads what is missing and returns the manifest's digest.
+    /// Downloads what is missing and returns the manifest's digest, or for an unpacked image that of the name's index.
     pub async fn from(&self, repository: &Repository) -> Result<Digest, RegistryError> {
         repository.authenticate().await?;
-        let (text, manifest) = self.chosen(repository).await?;
+        let (root, text, manifest) = self.chosen(repository).await?;
         let config = configuration(&manifest).map_err(RegistryError::UnsupportedManifest)?;
         let id = Digest::parse(&config.digest)?;
         let mut private = self.store.private_content(&self.name.family(), repository.credentials());
@@ -71,7 +71,7 @@ impl Fetch<'_> {
             }
         }
         self.layers(repository, layers).await?;
-        Ok(digest)
+        Ok(if self.unpacked { root } else { digest })
     }
 
     /// Downloads and checks a layer that is already here, to prove that the repository has it.
@@ -84,15 +84,17 @@ impl Fetch<'_> {
         .await?)
     }
 
-    /// Resolves the name to a manifest, choosing this machine's platform from an index.
-    async fn chosen(&self, repository: &Repository) -> Result<(Vec<u8>, Manifest), RegistryError> {
+    /// Resolves the name to a manifest, choosing this machine's platform from an index. The digest is the name's own.
+    async fn chosen(&self, repository: &Repository) -> Result<(Digest, Vec<u8>, Manifest), RegistryError> {
         let architecture = self.store.architecture();
         let mut digest = self.name.digest.clone();
         let is_cached = self.store.resolve(&self.name.to_string()).is_some();
+        let mut root = None;
         for _ in 0..=NESTING_MAX {
             let (text, manifest) = self.manifest(repository, digest.as_ref(), is_cached).await?;
+            let root = root.get_or_insert_with(|| Digest::of(&text));
             if manifest.manifests.is_empty() {
-                return Ok((text, manifest));
+                return Ok((root.clone(), text, manifest));
             }
             let chosen = choose_for(&manifest.manifests, architecture).ok_or(RegistryError::NoVariant(architecture))?;
             digest = Some(Digest::parse(&chosen.digest)?);

@@ -8,6 +8,8 @@
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use super::pax::PaxFields;
+
 /// Size limit of one extended record, which holds names and all extended attributes (file systems allow 64 KiB of
 /// those).
 pub const RECORD_BYTES_MAX: u64 = 1 << 20;
@@ -15,7 +17,7 @@ pub const RECORD_BYTES_MAX: u64 = 1 << 20;
 pub const ENTRIES_MAX: u64 = 4_000_000;
 /// Maximum length of a path or link (Linux PATH_MAX).
 pub const PATH_BYTES_MAX: usize = 4096;
-/// Maximum total file size per archive, including holes.
+/// Maximum total file size per archive, including holes that are written as zeros.
 pub const CONTENT_BYTES_MAX: u64 = 128 << 30;
 
 const BLOCK: usize = 512;
@@ -46,29 +48,14 @@ pub struct TarGuard<R> {
     pax: PaxRecord,
 }
 
-/// The PAX record that was read last. The tar library splits records at line feeds, which binary attribute values may
-/// contain.
+/// The PAX record that was read last.
 #[derive(Clone, Default)]
 pub struct PaxRecord(Arc<Mutex<Vec<u8>>>);
 
 impl PaxRecord {
-    /// Takes the extended attributes of the entry that the archive has just returned.
-    pub fn take_attributes(&self) -> Vec<(String, Vec<u8>)> {
-        let record = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut rest = &record[..];
-        // Each field is `LENGTH KEY=VALUE\n`, and its length counts all of that.
-        let fields = std::iter::from_fn(|| {
-            let space = rest.iter().position(|byte| *byte == b' ')?;
-            let (field, after) = rest.split_at_checked(str::from_utf8(&rest[..space]).ok()?.parse().ok()?)?;
-            rest = after;
-            field.get(space + 1..)?.strip_suffix(b"\n")
-        });
-        let attribute = |field: &[u8]| {
-            let field = field.strip_prefix(b"SCHILY.xattr.")?;
-            let equals = field.iter().position(|byte| *byte == b'=')?;
-            Some((str::from_utf8(&field[..equals]).ok()?.to_owned(), field[equals + 1..].to_vec()))
-        };
-        fields.filter_map(attribute).collect()
+    /// Takes the record of the entry that the archive has just returned.
+    pub fn take(&self) -> PaxFields {
+        PaxFields(std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 }
 

@@ -46,6 +46,9 @@ pub struct ImageRecord {
     /// Its architecture, where that is not this machine's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign: Option<String>,
+    /// The digest that each name had at its source: that of the index, for an image of several platforms.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tag_digests: BTreeMap<String, Digest>,
 }
 
 /// The credentials with which an image was pulled from a repository.
@@ -58,6 +61,18 @@ pub struct PullAccess {
 }
 
 impl ImageRecord {
+    /// `repository@digest` for the image under this name, as in a container's `imageID`; the ID if it has no name.
+    pub fn reference_for(&self, name: &ImageName) -> String {
+        let prefix = format!("{}@", name.family());
+        if let Some(digest) = name.digest.as_ref().or(self.tag_digests.get(&name.to_string())) {
+            return format!("{prefix}{digest}");
+        }
+
+        let is_of_tag = |full: &str| self.tag_digests.values().any(|digest| full.ends_with(digest.as_str()));
+        let closest = self.repo_digests.iter().min_by_key(|full| (!full.starts_with(&prefix), !is_of_tag(full)));
+        closest.cloned().unwrap_or_else(|| self.id.to_string())
+    }
+
     /// Whether these credentials may use the local image under this name without contacting the registry. Images that
     /// were not pulled (imported or preloaded) are unrestricted, as with Kubernetes' `NeverVerifyPreloadedImages`.
     pub fn is_accessible_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
@@ -109,17 +124,22 @@ pub struct Index {
 }
 
 impl Index {
-    /// Adds an image, or adds names to an existing one.
-    pub fn insert(&mut self, record: ImageRecord, names: &[ImageName]) -> ImageRecord {
+    /// Adds an image, or adds names to an existing one. `root` is the manifest or index that the names refer to.
+    pub fn insert(&mut self, record: ImageRecord, root: &Digest, names: &[ImageName]) -> ImageRecord {
         let images = &mut self.images;
-        let full: BTreeSet<String> = names
+        let full: BTreeMap<String, Digest> = names
             .iter()
             .filter(|name| name.tag.is_some())
-            .map(|name| ImageName { digest: None, ..(*name).clone() }.to_string())
+            .map(|name| {
+                (
+                    ImageName { digest: None, ..(*name).clone() }.to_string(),
+                    name.digest.as_ref().unwrap_or(root).clone(),
+                )
+            })
             .collect();
         for image in images.iter_mut().filter(|image| image.id != record.id && image.foreign == record.foreign) {
             // A name points to one image of an architecture: the newest.
-            image.names.retain(|name| !full.contains(name));
+            image.names.retain(|name| !full.contains_key(name));
         }
         let index = match images.iter().position(|image| image.id == record.id) {
             Some(index) => index,
@@ -140,10 +160,12 @@ impl Index {
             }
         }
         let mut all: BTreeSet<String> = image.names.iter().cloned().collect();
-        all.extend(full);
+        all.extend(full.keys().cloned());
+        image.tag_digests.extend(full);
         image.names = all.into_iter().collect();
         let mut digests: BTreeSet<String> = image.repo_digests.iter().cloned().collect();
         digests.extend(names.iter().map(|name| format!("{}@{}", name.family(), record.manifest)));
+        digests.extend(names.iter().map(|name| format!("{}@{root}", name.family())));
         digests.extend(
             names.iter().filter_map(|name| name.digest.as_ref().map(|digest| format!("{}@{digest}", name.family()))),
         );

@@ -69,6 +69,8 @@ impl ImageStore {
             // This task continues even if the caller is cancelled.
             let _writing = writing;
             let pulled = [(name.family(), access)].into();
+            // The registry has not confirmed a tag beside a digest, so other pods must not get this image for it.
+            let name = if name.digest.is_some() { ImageName { tag: None, ..name } } else { name };
             store.add_pulled(&digest, &[name], pulled)
         })
         .await

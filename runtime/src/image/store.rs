@@ -30,7 +30,7 @@ use crate::private;
 /// Size limit for manifests and configurations, which are read into memory.
 pub(super) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 
-/// Maximum number of `VOLUME` paths of an image that runs with a read-only root.
+/// Maximum number of `VOLUME` paths of an image.
 const VOLUMES_MAX: usize = 256;
 
 /// The result of a garbage collection.
@@ -386,7 +386,7 @@ impl ImageStore {
         let record = ImageRecord { pulled, ..self.read_image(manifest)? };
         let layers = record.layers.clone();
         self.unpack_layers(&layers)?;
-        self.enter(record, names).inspect(|_| self.remove_layer_blobs(&layers))
+        self.enter(record, manifest, names).inspect(|_| self.remove_layer_blobs(&layers))
     }
 
     /// Builds an image record from a manifest and its configuration. Fails if this machine cannot run it.
@@ -430,6 +430,7 @@ impl ImageStore {
             config: blob.config,
             pulled: BTreeMap::new(),
             foreign: self.foreign().map(str::to_owned),
+            tag_digests: BTreeMap::new(),
         })
     }
 
@@ -445,14 +446,15 @@ impl ImageStore {
         self.image_manifest(&Digest::parse(&chosen.digest)?, depth + 1)
     }
 
-    fn enter(&self, record: ImageRecord, names: &[ImageName]) -> Result<ImageRecord> {
-        self.change(|state| Ok(state.file.index.insert(record, names)))
+    fn enter(&self, record: ImageRecord, root: &Digest, names: &[ImageName]) -> Result<ImageRecord> {
+        self.change(|state| Ok(state.file.index.insert(record, root, names)))
     }
 
     /// Adds a name to an image.
     pub fn tag(&self, image: &str, name: &str) -> Result<ImageRecord> {
         let record = self.resolve(image).ok_or_else(|| Error::NotFound { kind: "image", name: image.into() })?;
-        self.enter(record, &[ImageName::parse(name)?])
+        let manifest = record.manifest.clone();
+        self.enter(record, &manifest, &[ImageName::parse(name)?])
     }
 
     /// Removes a name (or, by id, all names). The next garbage collection deletes the content if no container uses it.

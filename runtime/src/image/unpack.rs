@@ -6,7 +6,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,14 @@ use std::rc::Rc;
 
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mkdirat, mknodat};
+use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
 use tar::{Archive, Entry, EntryType};
 
 use super::guard::{CONTENT_BYTES_MAX, PATH_BYTES_MAX, TarGuard, limit_exceeded};
 use super::outline::Outline;
+use super::pax::PaxFields;
+use super::sparse::{self, SparseMap};
 use super::zstd::MultiFrameDecoder;
 use crate::implicit_dirs;
 use crate::sys::{self, EntryKind};
@@ -46,7 +49,8 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + '
     if head[..2] == [0x1f, 0x8b] {
         return Ok(Box::new(flate2::read::MultiGzDecoder::new(stream)));
     }
-    if head == [0x28, 0xb5, 0x2f, 0xfd] {
+    // A Zstandard stream may start with a skippable frame, as those of pzstd do.
+    if matches!(head, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18]) {
         return Ok(Box::new(MultiFrameDecoder::new(stream)));
     }
     Ok(Box::new(stream))
@@ -76,29 +80,30 @@ fn unpack_as(
     has_space: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     let root: OwnedFd = fs::File::open(target)?.into();
-    let mut tree = Tree { root, layer, parent: None, remaining_bytes: CONTENT_BYTES_MAX, has_space };
+    let mut tree =
+        Tree { root, layer, parent: None, whiteouts: Vec::new(), remaining_bytes: CONTENT_BYTES_MAX, has_space };
     // Directory times are set last, because adding a file changes them.
-    let mut directories: Vec<(PathBuf, i64)> = Vec::new();
+    let mut directories: Vec<(PathBuf, TimeSpec)> = Vec::new();
     let guard = TarGuard::new(source);
     let pax = guard.pax();
     let mut archive = Archive::new(guard);
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let path = sys::clean(&entry.path()?);
-        if entry.path_bytes().len() > PATH_BYTES_MAX
-            || entry.link_name_bytes().is_some_and(|name| name.len() > PATH_BYTES_MAX)
-        {
-            return Err(limit_exceeded(&format!("a name of more than {PATH_BYTES_MAX} bytes")));
+        if entry.header().entry_type().is_pax_global_extensions() {
+            continue;
         }
-        let mtime = entry.header().mtime().unwrap_or(0) as i64;
-        let kind = entry.header().entry_type();
-        tree.put(&mut entry, &path, pax.take_attributes())
-            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
-        if kind == EntryType::Directory {
-            directories.push((path, mtime));
+
+        let fields = pax.take();
+        let metadata = Metadata::read(&entry, &fields)?;
+        tree.put(&mut entry, &metadata, &fields)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", metadata.path.display())))?;
+        if metadata.kind == EntryType::Directory {
+            directories.push((metadata.path, metadata.mtime));
         }
     }
-    for (path, mtime) in directories.iter().rev() {
+
+    tree.whiteouts.iter().try_for_each(|path| create_whiteout(&tree.root, path))?;
+    for (path, mtime) in &directories {
         if let Ok(fd) =
             sys::open_in_root(tree.root.as_raw_fd(), path, OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW)
         {
@@ -114,6 +119,8 @@ struct Tree<'a> {
     layer: Option<&'a Outline>,
     /// Caches the last opened directory, since archives are ordered by directory.
     parent: Option<(PathBuf, Rc<OwnedFd>)>,
+    /// Paths to hide. They are applied last, because a whiteout affects only lower layers, wherever its entry is.
+    whiteouts: Vec<PathBuf>,
     /// Remaining content size limit.
     remaining_bytes: u64,
     has_space: &'a dyn Fn() -> bool,
@@ -134,9 +141,9 @@ impl Tree<'_> {
         Ok(fd)
     }
 
-    fn put(&mut self, entry: &mut Entry<impl Read>, path: &Path, attributes: Vec<(String, Vec<u8>)>) -> io::Result<()> {
+    fn put(&mut self, entry: &mut Entry<impl Read>, metadata: &Metadata, pax: &PaxFields) -> io::Result<()> {
         self.count(ENTRY_BYTES)?;
-        let metadata = Metadata::read(entry, attributes)?;
+        let path = &metadata.path;
         let Some(at) = path.file_name() else {
             // The root itself.
             return Ok(fchmodat(&self.root, ".", metadata.mode, FchmodatFlags::FollowSymlink)?);
@@ -146,7 +153,12 @@ impl Tree<'_> {
             return set_attribute(parent, OsStr::new("."), "trusted.overlay.opaque", b"y");
         }
         if let Some(hidden) = at.as_bytes().strip_prefix(WHITEOUT).filter(|_| self.layer.is_some()) {
-            return create_whiteout(parent, OsStr::from_bytes(hidden));
+            // `.` and `..` are outside the scope of this entry.
+            if matches!(hidden, b"" | b"." | b"..") {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid whiteout name"));
+            }
+            self.whiteouts.push(path.with_file_name(OsStr::from_bytes(hidden)));
+            return Ok(());
         }
         match metadata.kind {
             EntryType::Directory => {
@@ -158,16 +170,17 @@ impl Tree<'_> {
                 symlinkat(metadata.target()?, parent, at)?;
             }
             // A hard link shares the owner, permissions and times of its target.
-            EntryType::Link => return self.link(parent, at, &metadata),
+            EntryType::Link => return self.link(parent, at, metadata),
             EntryType::Char => metadata.make_node(parent, at, SFlag::S_IFCHR)?,
             EntryType::Block => metadata.make_node(parent, at, SFlag::S_IFBLK)?,
             EntryType::Fifo => metadata.make_node(parent, at, SFlag::S_IFIFO)?,
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+                let map = SparseMap::read(pax, entry)?;
                 // A sparse file's content differs from its bytes in the tar.
-                if let Some(outline) = self.layer.filter(|_| metadata.kind != EntryType::GNUSparse) {
+                if let Some(outline) = self.layer.filter(|_| map.is_none() && metadata.kind != EntryType::GNUSparse) {
                     outline.file(path, entry.size());
                 }
-                self.write(parent, at, entry)?;
+                self.write(parent, at, entry, map)?;
             }
             // Extended headers were read with their entries; anything newer has no meaning for a file system.
             _ => return Ok(()),
@@ -189,13 +202,36 @@ impl Tree<'_> {
         Ok(linkat(&dir, file, parent, at, LinkatFlags::empty())?)
     }
 
-    fn write(&mut self, parent: &OwnedFd, at: &OsStr, content: &mut Entry<impl Read>) -> io::Result<()> {
+    fn write(
+        &mut self,
+        parent: &OwnedFd,
+        at: &OsStr,
+        content: &mut Entry<impl Read>,
+        map: Option<SparseMap>,
+    ) -> io::Result<()> {
         remove(parent, at)?;
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let file = fs::File::from(openat(parent, at, flags, Mode::from_bits_truncate(0o600))?);
         let mut file = io::BufWriter::with_capacity(content.size().min(WRITE_BYTES) as usize, file);
+        let Some(map) = map else { return self.copy(content, &mut file) };
+
+        // Holes take no space, so they are not counted.
+        file.get_ref().set_len(map.bytes)?;
+        for (offset, length) in map.regions {
+            let mut region = content.by_ref().take(length);
+            file.seek(SeekFrom::Start(offset))?;
+            self.count(ENTRY_BYTES)?;
+            self.copy(&mut region, &mut file)?;
+            if region.limit() > 0 {
+                return Err(sparse::invalid());
+            }
+        }
+        Ok(())
+    }
+
+    fn copy(&mut self, content: &mut impl Read, file: &mut io::BufWriter<fs::File>) -> io::Result<()> {
         loop {
-            let written = io::copy(&mut content.by_ref().take(SPACE_CHECK_BYTES), &mut file)?;
+            let written = io::copy(&mut content.by_ref().take(SPACE_CHECK_BYTES), file)?;
             self.count(written)?;
             if written < SPACE_CHECK_BYTES {
                 return file.flush();
@@ -218,28 +254,42 @@ impl Tree<'_> {
 
 /// An entry's file metadata.
 struct Metadata {
+    path: PathBuf,
     kind: EntryType,
     mode: Mode,
     owner: (Uid, Gid),
-    mtime: i64,
+    mtime: TimeSpec,
     device: libc::dev_t,
     link: Option<PathBuf>,
     attributes: Vec<(String, Vec<u8>)>,
 }
 
 impl Metadata {
-    fn read(entry: &Entry<impl Read>, mut attributes: Vec<(String, Vec<u8>)>) -> io::Result<Self> {
-        attributes.retain(|(name, _)| !name.starts_with("trusted.overlay."));
+    fn read(entry: &Entry<impl Read>, pax: &PaxFields) -> io::Result<Self> {
         let header = entry.header();
+        let name = pax.path("GNU.sparse.name").or(pax.path("path")).unwrap_or(entry.path()?.into_owned());
+        let link = pax.path("linkpath").or(entry.link_name()?.map(|name| name.into_owned()));
+        if link.iter().chain([&name]).any(|path| path.as_os_str().len() > PATH_BYTES_MAX) {
+            return Err(limit_exceeded(&format!("a name of more than {PATH_BYTES_MAX} bytes")));
+        }
+
+        // Archives from before POSIX mark a directory only by its name.
+        let is_old_directory = header.as_old().linkflag == [0] && name.as_os_str().as_bytes().ends_with(b"/");
         let number = |field: io::Result<Option<u32>>| field.ok().flatten().unwrap_or(0);
+        let id = |key: &str, field: io::Result<u64>| {
+            let id = pax.number(key)?.or(field.ok()).unwrap_or(0);
+            u32::try_from(id).map_err(|_| limit_exceeded(&format!("the {key} {id} for {}", name.display())))
+        };
+
         Ok(Metadata {
-            kind: header.entry_type(),
+            path: sys::clean(&name),
+            kind: if is_old_directory { EntryType::Directory } else { header.entry_type() },
             mode: Mode::from_bits_truncate(header.mode().unwrap_or(0o644) & 0o7777),
-            owner: (Uid::from_raw(header.uid().unwrap_or(0) as u32), Gid::from_raw(header.gid().unwrap_or(0) as u32)),
-            mtime: header.mtime().unwrap_or(0) as i64,
+            owner: (Uid::from_raw(id("uid", header.uid())?), Gid::from_raw(id("gid", header.gid())?)),
+            mtime: pax.mtime().unwrap_or(TimeSpec::new(header.mtime().unwrap_or(0) as i64, 0)),
             device: libc::makedev(number(header.device_major()), number(header.device_minor())),
-            link: entry.link_name()?.map(|name| name.into_owned()),
-            attributes,
+            link,
+            attributes: pax.attributes().filter(|(name, _)| !name.starts_with("trusted.overlay.")).collect(),
         })
     }
 
@@ -282,14 +332,22 @@ fn make_directory(parent: &OwnedFd, at: &OsStr) -> io::Result<()> {
     }
 }
 
-/// Creates an overlayfs whiteout for a name in lower layers.
-fn create_whiteout(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    // `.` and `..` are outside the scope of this entry.
-    if matches!(name.as_bytes(), b"" | b"." | b"..") {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid whiteout name"));
+/// Hides a path of the lower layers. An entry of this layer with that path stays.
+fn create_whiteout(root: &OwnedFd, path: &Path) -> io::Result<()> {
+    let Some((dir, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
+    let parent = match sys::open_in_root(root.as_raw_fd(), dir, OFlag::O_PATH | OFlag::O_DIRECTORY) {
+        // A later entry has replaced the directory.
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(()),
+        parent => parent?,
+    };
+
+    match mknodat(&parent, name, SFlag::S_IFCHR, Mode::empty(), 0) {
+        Err(nix::Error::EEXIST) if is_directory(&parent, name) => {
+            set_attribute(&parent, name, "trusted.overlay.opaque", b"y")
+        }
+        Ok(()) | Err(nix::Error::EEXIST) => Ok(()),
+        Err(error) => Err(error.into()),
     }
-    remove(parent, name)?;
-    Ok(mknodat(parent, name, SFlag::S_IFCHR, Mode::empty(), 0)?)
 }
 
 /// Sets an extended attribute on a directory entry without following symlinks.
@@ -303,9 +361,8 @@ fn set_attribute(dir: &OwnedFd, name: &OsStr, attribute: &str, value: &[u8]) -> 
     sys::check(result as libc::c_long).map(drop)
 }
 
-fn set_time(dir: &OwnedFd, name: &OsStr, seconds: i64) {
+fn set_time(dir: &OwnedFd, name: &OsStr, time: TimeSpec) {
     use nix::sys::stat::{UtimensatFlags, utimensat};
-    let time = nix::sys::time::TimeSpec::new(seconds, 0);
     let name = if name.is_empty() { OsStr::new(".") } else { name };
     let _ = utimensat(dir, name, &time, &time, UtimensatFlags::NoFollowSymlink);
 }
@@ -427,6 +484,7 @@ mod tests {
         };
         check(b"hello", Some(b"hello"));
         check(b"", Some(b""));
+        check(&[0x50, 0x2a, 0x4d, 0x18, 1, 0, 0, 0, 7], Some(b""));
         check(&gzip.finish().unwrap(), Some(b"hello"));
         let mut out = Vec::new();
         if decompress(&zstd[..]).and_then(|mut reader| reader.read_to_end(&mut out)).is_ok() {
@@ -447,5 +505,45 @@ mod tests {
         unpack(&[&builder.get_ref()[..], &files[..]].concat()[..], &dir).unwrap();
         let stored = ["with", "without"].map(|name| sys::attribute(&dir.join(name), c"security.capability"));
         assert_eq!(stored, [Some(value), None]);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_whiteout_spares_its_own_layer_in_any_order() {
+        let mut entries = [".wh.file", "file", ".wh.dir", "dir/new"].map(|name| (name, EntryType::Regular, "x"));
+        for _ in 0..2 {
+            let temp = skiff_test_support::temp_dir("whiteout");
+            unpack(&tar_of(&entries)[..], temp.path()).unwrap();
+
+            assert!(temp.path().join("file").is_file() && temp.path().join("dir/new").is_file());
+            assert_eq!(sys::attribute(&temp.path().join("dir"), c"trusted.overlay.opaque").unwrap(), b"y");
+            entries.reverse();
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root and GNU tar"]
+    fn unpacks_every_sparse_format_of_gnu_tar() {
+        use std::os::unix::fs::FileExt;
+
+        let source = skiff_test_support::temp_dir("sparse");
+        let name = "long\n".repeat(30);
+        let file = fs::File::create(source.path().join(&name)).unwrap();
+        (1..60).for_each(|region| file.write_all_at(b"data", region << 16).unwrap());
+        file.set_len(4 << 20).unwrap();
+
+        for format in ["--sparse-version=0.0", "--sparse-version=0.1", "--sparse-version=1.0"] {
+            let flags = ["-cS", "--format=pax", format, "--owner=:3000000", "--mtime=@5.25", "--pax-option=comment=x"];
+            let tar = std::process::Command::new("tar").current_dir(source.path()).args(flags).arg(&name).output();
+            let target = skiff_test_support::temp_dir("sparse");
+            unpack(&tar.unwrap().stdout[..], target.path()).unwrap();
+
+            let path = target.path().join(&name);
+            let metadata = path.metadata().unwrap();
+            assert!(fs::read(path).unwrap() == fs::read(source.path().join(&name)).unwrap(), "{format}");
+            assert!(metadata.blocks() * 512 < metadata.len(), "{format}");
+            assert_eq!((metadata.uid(), metadata.mtime(), metadata.mtime_nsec()), (3_000_000, 5, 250_000_000));
+            assert_eq!(fs::read_dir(target.path()).unwrap().count(), 1, "{format}");
+        }
     }
 }

@@ -3,10 +3,13 @@
 
 mod confinement;
 mod fixture;
+mod hooks;
+mod image_volumes;
 mod images;
 mod isolation;
 mod lifecycle;
 mod privileges;
+mod processes;
 mod pulls;
 mod speed;
 mod user_namespaces;
@@ -22,11 +25,14 @@ fn main() {
     let mut trials = Vec::new();
     let tables: [&[Test]; _] = [
         confinement::TESTS,
+        hooks::TESTS,
+        image_volumes::TESTS,
         isolation::TESTS,
         images::TESTS,
         lifecycle::TESTS,
         pulls::TESTS,
         privileges::TESTS,
+        processes::TESTS,
         speed::TESTS,
         user_namespaces::TESTS,
     ];

@@ -45,6 +45,12 @@ fn users_capabilities_and_syscalls() -> Result<(), Failed> {
         let read_only = Security { read_only_root: true, ..plain() };
         check(read_only, "touch /x 2>/dev/null || echo refused; touch /dev/shm/x && echo shm", "refused\nshm").await?;
         check(plain(), "for n in /n /dev/n; do mknod $n c 1 3 && echo x > $n && echo null; done", "null\nnull").await?;
+        check(
+            plain(),
+            "mknod /dev/tun c 10 200; case $(dd if=/dev/tun count=0 2>&1) in *permitted) echo denied;; esac",
+            "",
+        )
+        .await?;
         let others =
             "mknod /c c 1 11; mknod /b b 7 0; for n in /c /b; do e=$(dd if=$n count=0 2>&1); echo ${e##*:}; done";
         check(plain(), others, "Operation not permitted\nOperation not permitted").await?;

@@ -20,6 +20,9 @@ use tonic::{Request, Response, Status};
 
 const API: &str = "/apis/resource.k8s.io/v1";
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+/// A CDI hook that finds the container's root and adds a link, as `nvidia-cdi-hook create-symlinks` does.
+const LINK_LIBRARY: &str = r#"field() { sed "s/.*\"$1\":\"\([^\"]*\).*/\1/"; }
+    root=$(field path <"$(field bundle)/config.json"); ln -s library "${root:?}/library.1""#;
 const DRIVER: &str = "gpu.test";
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -66,6 +69,7 @@ impl DraPlugin for Driver {
             "deviceNodes": [{"path": "/dev/given", "hostPath": "/dev/loop-control", "permissions": "r"}],
             "mounts": [{"hostPath": self.dir.join("library"), "containerPath": "/library", "options": ["ro", "rbind"]}],
             "additionalGids": [77],
+            "hooks": [{"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-ec", LINK_LIBRARY], "timeout": 60}],
         });
         let spec = json!({"cdiVersion": "0.7.0", "kind": "gpu.test/claim", "devices": [{"name": claim.uid, "containerEdits": edits}]});
         fs::write(self.dir.join("fresh"), spec.to_string())?;
@@ -134,7 +138,7 @@ fn objects(node: &Node) -> anyhow::Result<()> {
 /// Its init container references no claim and must get no device.
 fn user(node: &Node, name: &str, claim: &str) -> anyhow::Result<()> {
     let script = format!(
-        "echo $GOT $(true >/library; cat /library) $(true </dev/given && echo r) $(true >/dev/given && echo w) $(id -G | grep -o 77) >/out/{name}; sleep 9999"
+        "echo $GOT $(true >/library; cat /library.1) $(true </dev/given && echo r) $(true >/dev/given && echo w) $(id -G | grep -o 77) >/out/{name}; sleep 9999"
     );
     let (mut pod, source) =
         (node.pod(name, &script), if claim == "big" { "resourceClaimTemplateName" } else { "resourceClaimName" });

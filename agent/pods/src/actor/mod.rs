@@ -601,7 +601,10 @@ impl PodActor {
             self.ctx.report_event(self.pod(), Some(name), false, "Killing", message).await;
         }
 
-        let image = self.ctx.deps.runtime.images().resolve(container.image.as_deref().unwrap_or_default());
+        // The spec or the tag may name another image by now.
+        let running = self.seen(name).image_ref.clone();
+        let images = self.ctx.deps.runtime.images();
+        let image = images.resolve(&running).or_else(|| images.resolve(container.image.as_deref()?));
         let signal = stop_signal(&container, &image.map(|image| image.config).unwrap_or_default());
         let attempt = self.seen(name).attempt;
         if let Stage::Running { killing, .. } = &mut self.seen(name).stage {

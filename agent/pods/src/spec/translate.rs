@@ -160,6 +160,8 @@ impl ContainerInputs<'_> {
                 .unwrap_or_else(|| image.working_dir.clone()),
             mounts: self.mounts(&own, &budget)?,
             devices: self.volume_devices()?,
+            hooks: Vec::new(),
+            volumes_in_layer: docker::keeps_files(self.pod),
             resources: container_resources(container),
             security: security(self.pod, container, image, self.seccomp_default)?,
             tty: container.tty.unwrap_or(false),
@@ -233,7 +235,10 @@ impl ContainerInputs<'_> {
                 host_to_container: wanted.mount_propagation.as_deref() == Some("HostToContainer"),
                 bidirectional,
                 devices: privileged && matches!(place.content, VolumeContent::Host(_) | VolumeContent::Local(_)),
-                default_devices: matches!(place.content, VolumeContent::Empty | VolumeContent::Persistent),
+                default_devices: matches!(
+                    place.content,
+                    VolumeContent::Empty | VolumeContent::Persistent | VolumeContent::Host(_)
+                ),
                 ..Mount::default()
             };
             mount_options::apply(&place.options, &mut mount);
@@ -324,14 +329,9 @@ pub fn stop_signal(container: &Container, image: &ImageConfig) -> i32 {
     signal_number(own.unwrap_or(&image.stop_signal))
 }
 
-/// `SIGQUIT`, `QUIT` or `3`; anything else is SIGTERM.
+/// `SIGQUIT`, `QUIT`, `SIGRTMIN+3` or `3`; anything else is SIGTERM.
 fn signal_number(text: &str) -> i32 {
-    if let Ok(number) = text.parse::<i32>() {
-        return if (1..=64).contains(&number) { number } else { libc::SIGTERM };
-    }
-    let name = text.to_ascii_uppercase();
-    let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
-    name.parse::<nix::sys::signal::Signal>().map_or(libc::SIGTERM, |signal| signal as i32)
+    skiff_runtime::signal_number(text).unwrap_or(libc::SIGTERM)
 }
 
 #[cfg(test)]
@@ -435,7 +435,9 @@ mod tests {
 
     #[test]
     fn signals() {
-        for (text, expect) in [("", 15), ("SIGUSR1", 10), ("usr1", 10), ("9", 9), ("0", 15), ("junk", 15)] {
+        for (text, expect) in
+            [("", 15), ("SIGUSR1", 10), ("usr1", 10), ("9", 9), ("SIGRTMIN+3", 37), ("0", 15), ("junk", 15)]
+        {
             assert_eq!(signal_number(text), expect, "{text}");
         }
     }

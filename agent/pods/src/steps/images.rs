@@ -49,7 +49,7 @@ impl RegistryImages {
         let name = ImageName::parse(&image)
             .map_err(|error| ImageError::InvalidName { image: image.clone(), why: error.to_string() })?;
         let known: Vec<Credentials> =
-            pull_configs.iter().filter_map(|config| Credentials::from_docker_config(config, &name)).collect();
+            pull_configs.iter().flat_map(|config| Credentials::all_from_docker_config(config, &name)).collect();
         let present = self.store.resolve(&image);
         match (policy, present) {
             (PullPolicy::Never, None) => return Err(ImageError::NeverPull { image }),
@@ -82,11 +82,8 @@ impl RegistryImages {
 }
 
 fn ensured(record: ImageRecord, name: &ImageName, present: bool) -> EnsuredImage {
-    let family = format!("{}@", name.family());
-    let image_ref =
-        record.repo_digests.iter().find(|digest| digest.starts_with(&family)).or(record.repo_digests.first());
     EnsuredImage {
-        image_ref: image_ref.cloned().unwrap_or_else(|| record.id.to_string()),
+        image_ref: record.reference_for(name),
         id: record.id.to_string(),
         config: record.config,
         present,

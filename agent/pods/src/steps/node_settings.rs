@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_devices::DeviceOwner;
 use skiff_devices::cdi::{self, Edits};
-use skiff_runtime::{ContainerSpec, Device, Mount, Pod as RuntimePod};
+use skiff_runtime::{ContainerSpec, Device, Hook, Mount, Pod as RuntimePod};
 
 use crate::context::Context;
 use crate::life::restart::is_sidecar;
@@ -88,6 +88,11 @@ fn edit(container: &Container, edits: Edits, spec: &mut ContainerSpec) -> Result
         let [read, write] = ['r', 'w'].map(|letter| node.permissions.is_empty() || node.permissions.contains(letter));
         spec.devices.retain(|other| other.target != node.path);
         spec.devices.push(Device { source: node.source()?, target: node.path, read, write });
+    }
+    for cdi::Hook { hook_name, path, args, env, timeout } in edits.hooks {
+        let stage = skiff_json::from_value(hook_name.into())
+            .map_err(|error| format!("the CDI hook {} has an invalid hookName: {error}", path.display()))?;
+        spec.hooks.push(Hook { stage, path, args, env, timeout_seconds: timeout });
     }
     // The CDI specification excludes GID 0.
     spec.security.groups.extend(edits.additional_gids.into_iter().filter(|gid| *gid != 0));

@@ -59,7 +59,9 @@ impl StorageUsage {
         }
         for container in sandbox.state().containers.iter().filter(|container| container.phase != Phase::Exited) {
             let name = container.id.rsplit_once('-').map_or("", |(name, _)| name);
-            *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&sandbox.upper_dir(&container.id));
+            for dir in [sandbox.upper_dir(&container.id), sandbox.image_volumes_dir(&container.id)] {
+                *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&dir);
+            }
         }
         let size =
             |path: PathBuf| DiskUsage { bytes: path.metadata().map_or(0, |file| file.blocks() * 512), inodes: 1 };

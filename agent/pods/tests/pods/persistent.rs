@@ -58,7 +58,7 @@ fn data_persists_until_volume_is_deleted() -> Result<(), Failed> {
 
 fn mount_options() -> Result<(), Failed> {
     with(async |node| {
-        let spec = json!({"hostPath": {"path": node.dir.join("host")}, "mountOptions": ["ro,noexec", "nosuid", "noatime", "nodiratime", "discard"]});
+        let spec = json!({"hostPath": {"path": node.dir.join("host")}, "mountOptions": ["ro,noexec", "nosuid,nodev", "noatime", "nodiratime", "discard"]});
         let volume = Arc::new(skiff_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec}))?);
         node.change(|desired| desired.volumes.insert(("default".into(), "c".into()), volume));
         node.apply(

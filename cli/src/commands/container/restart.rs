@@ -102,12 +102,20 @@ pub async fn supervise(host: &ContainerHost, one: LocalContainer, policy: Policy
 
 /// Removes the exited container, but keeps the files that it wrote for its successor.
 async fn reset(pod: &Pod) -> anyhow::Result<()> {
-    let (upper, kept) = (pod.upper_dir(CONTAINER), pod.dir().join("own-upper"));
-    std::fs::rename(&upper, &kept)?;
+    let dirs = [(pod.upper_dir(CONTAINER), "own-upper"), (pod.image_volumes_dir(CONTAINER), "own-image-volumes")];
+    let dirs: Vec<_> = dirs.into_iter().filter(|(dir, _)| dir.exists()).collect();
+    for (dir, kept) in &dirs {
+        std::fs::rename(dir, pod.dir().join(kept))?;
+    }
+
     pod.remove_container(CONTAINER).await?;
     pod.watch().wait_for(|state| state.gone || state.containers.is_empty()).await?;
-    upper.parent().map(std::fs::create_dir_all).transpose()?;
-    Ok(std::fs::rename(&kept, &upper)?)
+
+    for (dir, kept) in &dirs {
+        dir.parent().map(std::fs::create_dir_all).transpose()?;
+        std::fs::rename(pod.dir().join(kept), dir)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ impl Volume {
     fn new(kind: &str, source: &str, target: &str) -> anyhow::Result<Volume> {
         let clean = skiff_runtime::clean(Path::new(target));
         ensure!(target.starts_with('/') && clean != Path::new(""), "the target must be an absolute path below /");
-        let mut mount = Mount { target: format!("/{}", clean.display()), ..Mount::default() };
+        let mut mount = Mount { target: format!("/{}", clean.display()), default_devices: true, ..Mount::default() };
         let kind = match (kind, source) {
             ("volume", "") => Kind::Anonymous,
             ("volume", name) if !name.contains('/') && !name.starts_with('.') => Kind::Named(name.to_owned()),
@@ -99,8 +99,9 @@ impl Volume {
                 ("volume-subpath", Kind::Named(_)) => self.mount.sub_path = value.to_owned(),
                 ("size" | "tmpfs-size", Kind::Tmpfs { size_bytes, .. }) => *size_bytes = bytes(value)?,
                 ("mode" | "tmpfs-mode", Kind::Tmpfs { mode, .. }) => *mode = u32::from_str_radix(value, 8)?,
+                ("nodev", _) => self.mount.default_devices = false,
                 // Defaults, SELinux labels, which containers do not have, and hints for macOS.
-                ("" | "rw" | "nodev" | "private" | "rprivate" | "z" | "Z", _) => {}
+                ("" | "rw" | "private" | "rprivate" | "z" | "Z", _) => {}
                 ("cached" | "delegated" | "consistent" | "consistency", _) => {}
                 ("volume-driver", _) if value == "local" => {}
                 _ => bail!("the option {key:?} is not supported for this mount"),

@@ -159,6 +159,7 @@ pub async fn list(shared: &Arc<ServerState>, request: pb::ImageRequest) -> Resul
             size: summary.size_bytes,
             created: summary.created,
             manifest: sent.to_string(),
+            index: if sent == root { String::new() } else { root.to_string() },
             blobs: store.closure(&sent)?.iter().map(Digest::to_string).collect(),
         }])
     })

@@ -198,6 +198,7 @@ pub(super) async fn record(
     let (store, root) = (shared.images.store.clone(), manifest.clone());
     let summary = blocking(move || store.summary(&root, None)).await?;
     Ok(pb::ImageRecord {
+        index: String::new(),
         reference: name.to_string(),
         digest: summary.id.to_string(),
         size: summary.size_bytes,

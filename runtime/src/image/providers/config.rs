@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::pattern;
 use crate::image::duration;
+use crate::image::pattern;
 
 const VERSION: &str = "kubelet.config.k8s.io/v1";
 /// Supported plugin API versions, which are equivalent.

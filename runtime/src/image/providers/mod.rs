@@ -4,7 +4,6 @@
 //! Source: Kubernetes, "Kubelet CredentialProvider (v1)" and "Kubelet Configuration (v1)".
 
 mod config;
-mod pattern;
 mod plugin;
 mod response;
 
@@ -15,6 +14,7 @@ use std::sync::Arc;
 
 use super::credentials::Credentials;
 use super::name::ImageName;
+use super::pattern;
 use crate::error::{Context, Error, Result, on};
 use plugin::Plugin;
 

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use super::pattern;
 use crate::image::credentials::Credentials;
 use crate::image::duration;
 use crate::image::name::ImageName;
+use crate::image::pattern;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]

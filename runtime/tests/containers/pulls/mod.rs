@@ -28,6 +28,7 @@ pub const TESTS: &[Test] = &[
     ("pulls::a_cached_image_needs_only_head_requests", requests::a_cached_image_needs_only_head_requests),
     ("pulls::a_rate_limited_request_is_retried", requests::a_rate_limited_request_is_retried),
     ("pulls::a_digest_gives_no_access_to_a_private_image", requests::a_digest_gives_no_access_to_a_private_image),
+    ("pulls::a_reference_has_the_digest_of_its_tag", requests::a_reference_has_the_digest_of_its_tag),
     ("pulls::an_identity_token_is_exchanged", requests::an_identity_token_is_exchanged),
     ("pulls::peers_come_first", peers::peers_come_first),
     ("pulls::verifies_layers_from_peers", peers::verifies_layers_from_peers),

@@ -77,3 +77,21 @@ pub fn an_identity_token_is_exchanged() -> Result<(), Failed> {
     let credentials = Credentials::from_docker_config(config.as_bytes(), &ImageName::parse(&server.name())?);
     equal(block_on(TestStore::new()?.store.pull(&server.name(), credentials.as_ref()))?.layers.len(), 1)
 }
+
+pub fn a_reference_has_the_digest_of_its_tag() -> Result<(), Failed> {
+    for mut image in [Image::small(), Image::small().nested(), Image::small().nested().nested()] {
+        let machine = TestStore::new()?;
+        let digest = image.publish_digest();
+        let server = image.serve();
+        let expect = format!("{}/web@{digest}", server.host);
+        let other_tag = format!("{}/web:2", server.host);
+
+        for name in [server.name(), format!("{other_tag}@{digest}")] {
+            let record = machine.pull(&name, None)?;
+            equal(&record.reference_for(&ImageName::parse(&name)?), &expect)?;
+            equal(machine.store.resolve(&expect), Some(record))?;
+        }
+        equal(machine.store.resolve(&other_tag), None)?;
+    }
+    Ok(())
+}

@@ -162,6 +162,13 @@ impl Image {
         Image(parts)
     }
 
+    /// The digest of the tag, under which the image is served from now on too.
+    pub fn publish_digest(&mut self) -> Digest {
+        let digest = Digest::of(&self.0["1"]);
+        self.0.insert(digest.to_string(), self.0["1"].clone());
+        digest
+    }
+
     /// The same image inside another index.
     pub fn nested(mut self) -> Image {
         let (inner, digest) = (self.0["1"].clone(), Digest::of(&self.0["1"]));

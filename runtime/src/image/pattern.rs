@@ -1,13 +1,11 @@
-//! Image match patterns of credential providers and their credentials: `*.registry.example:5000/team`.
+//! Image match patterns of pull secrets and credential providers: `*.registry.example:5000/team`.
 //!
 //! Source: Kubernetes, "Configure a kubelet image credential provider", image matching.
 
 /// Whether a pattern matches a repository (`host[:port]/path`): hosts match label by label, ports are equal, and the
 /// pattern's path is a prefix.
 pub fn covers(pattern: &str, repository: &str) -> bool {
-    let ((hosts, port, prefix), (host, own_port, path)) = (parts(pattern), parts(repository));
-    // Docker's configurations name the API, not a repository.
-    let prefix = prefix.strip_prefix("v1/").or(prefix.strip_prefix("v2/")).unwrap_or(prefix);
+    let ((hosts, port, prefix), (host, own_port, path)) = (pattern_parts(pattern), parts(repository));
     let (globs, labels) = (hosts.split('.'), host.split('.'));
     port == own_port
         && path.starts_with(prefix)
@@ -23,8 +21,14 @@ pub fn is_valid(pattern: &str) -> bool {
 
 /// Sort key: more specific patterns are greater.
 pub fn specificity(pattern: &str) -> (usize, usize) {
-    let (host, _, path) = parts(pattern);
+    let (host, _, path) = pattern_parts(pattern);
     (host.bytes().filter(|byte| *byte != b'*').count(), path.len())
+}
+
+/// [`parts`] without the API version, which Docker's configurations have in the path.
+fn pattern_parts(pattern: &str) -> (&str, &str, &str) {
+    let (host, port, path) = parts(pattern);
+    (host, port, path.strip_prefix("v1/").or(path.strip_prefix("v2/")).unwrap_or(path))
 }
 
 /// Host, port and path.

@@ -7,7 +7,14 @@ const RTMAX: i32 = 64;
 /// Parses `SIGQUIT`, `quit`, `SIGRTMIN+3` or `3`.
 pub fn signal_number(text: &str) -> Option<i32> {
     let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let name = match upper.strip_prefix("SIG").unwrap_or(&upper) {
+        // Synonyms from signal(7).
+        "CLD" => "CHLD",
+        "IOT" => "ABRT",
+        "POLL" => "IO",
+        name => name,
+    };
+
     let real_time = |base: i32, offset: &str| {
         let offset = if offset.is_empty() { 0 } else { offset.parse::<i8>().ok()? };
         Some(base + i32::from(offset)).filter(|number| *number >= RTMIN)
@@ -28,6 +35,7 @@ mod tests {
     fn names_and_numbers() {
         let names = ["SIGQUIT", "quit", "3", "SIGRTMIN+3", "RTMAX-1"];
         assert_eq!(names.map(signal_number), [3, 3, 3, 37, 63].map(Some));
+        assert_eq!(["SIGCLD", "SIGIOT", "SIGPOLL", "RTMIN"].map(signal_number), [17, 6, 29, 34].map(Some));
         assert_eq!(["", "0", "65", "SIGFOO", "RTMAX+1", "RTMIN-1"].map(signal_number), [None; 6]);
     }
 }
