@@ -12,6 +12,8 @@ from bench import ROOT
 PACKAGES = (
     "linux-image-cloud-amd64,systemd-sysv,udev,dbus,kmod,iproute2,nftables,procps,python3,docker.io,ufw,firewalld"
 )
+# Debian 13 has Docker's client in a package of its own.
+SUITE_OPTIONS = {"trixie": ["--include=docker-cli"]}
 # Tests start these themselves; the timers would only take CPU time from an emulated machine.
 DISABLED = "docker.service docker.socket containerd.service firewalld.service apt-daily.timer apt-daily-upgrade.timer"
 OPTIONS = [
@@ -32,20 +34,21 @@ OPTIONS = [
 def image(suite: str) -> Path:
     """Returns a directory with `root.ext4`, `vmlinuz` and `initrd.img` of a Debian release, building it if needed."""
     tools = Path(os.environ.get("SKIFF_TOOLS", ROOT / "target/tools")).resolve()
-    recipe = hashlib.sha256("\n".join(OPTIONS).encode()).hexdigest()[:12]
+    options = OPTIONS + SUITE_OPTIONS.get(suite, [])
+    recipe = hashlib.sha256("\n".join(options).encode()).hexdigest()[:12]
     cached = tools / "vm" / f"{suite}-{recipe}"
     if not cached.exists():
         cached.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=cached.parent) as work:
-            build(suite, Path(work)).rename(cached)
+            build(suite, options, Path(work)).rename(cached)
     return cached
 
 
-def build(suite: str, work: Path) -> Path:
+def build(suite: str, options: list[str], work: Path) -> Path:
     root, result = work / "root", work / "result"
     result.mkdir()
     work.chmod(0o755)  # apt downloads as the user _apt.
-    subprocess.run(["nice", "mmdebstrap", *OPTIONS, suite, root], check=True)
+    subprocess.run(["nice", "mmdebstrap", *options, suite, root], check=True)
     for name in ("vmlinuz", "initrd.img"):
         shutil.copy(next((root / "boot").glob(f"{name}-*")), result / name)
     subprocess.run(["mkfs.ext4", "-q", "-d", root, result / "root.ext4", "6G"], check=True)
