@@ -195,8 +195,9 @@ def test_a_new_volume_is_filled_from_the_image_once(docker):
 
 def test_an_images_volume_outlives_a_restart(docker):
     docker("skiff build -t with-volume -", input="FROM x\nVOLUME /data\n")
-    script = "echo run >>/data/runs; [ $(wc -l </data/runs) = 2 ] && cat /data/link/seed"
-    assert docker(f"skiff run --restart on-failure:1 with-volume sh -c '{script}'") == "seed\n"
+    script = "echo run >>/data/runs; [ $(wc -l </data/runs) = 2 ] && cp /data/link/seed /out"
+    docker(f"mkdir out; skiff run -d --restart on-failure:1 -v $PWD/out:/out with-volume sh -c '{script}'")
+    assert wait_until("the second run sees the first", lambda: docker("cat out/seed")) == "seed\n"
 
 
 def test_run_flags_reach_the_container(docker):
