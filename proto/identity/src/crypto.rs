@@ -7,13 +7,15 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::sync::Arc;
 
-/// Installs ring as the process's crypto provider. Call it first in main. Further calls do nothing.
+/// Makes [`provider`] the process's default. Call it first in main. Further calls do nothing.
 pub fn install_crypto() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+/// Ring, with more algorithms for verifying a peer's signatures.
+pub fn provider() -> Arc<CryptoProvider> {
+    let ring = rustls::crypto::ring::default_provider();
+    Arc::new(CryptoProvider { signature_verification_algorithms: *crate::ecdsa::ALGORITHMS, ..ring })
 }
 
 pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {

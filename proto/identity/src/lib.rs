@@ -6,6 +6,7 @@
 mod ca;
 mod crypto;
 mod csr;
+mod ecdsa;
 pub mod encryption;
 pub mod handover;
 mod insecure;
@@ -22,7 +23,7 @@ pub use ca::{
     Ca, CertPair, LEAF_LIFE, SERVER_NAME, Subject, certificate_key_hash, common_name, hash, issuer_hash, organization,
     request, request_key_hash, seconds_left, split_certificates, trust_fingerprint, user_and_groups,
 };
-pub use crypto::install_crypto;
+pub use crypto::{install_crypto, provider};
 pub use csr::CsrSubject;
 pub use redacted::Redacted;
 pub use reloadable::ReloadableCert;

@@ -6,10 +6,10 @@
 
 use crate::crypto::provider;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error};
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
-use x509_parser::prelude::{ASN1Time, ParsedExtension, X509Certificate, X509Version};
+use x509_parser::prelude::{ASN1Time, ParsedExtension, SubjectPublicKeyInfo, X509Certificate, X509Version};
 
 /// The side of a TLS connection that presents the certificate.
 #[derive(Clone, Copy, Debug)]
@@ -43,13 +43,37 @@ pub fn is_trusted(leaf: &CertificateDer<'_>, side: Side, cas: &[CertificateDer<'
         ca.subject().as_raw() == leaf.issuer().as_raw()
             && ca.is_ca()
             && matches!(ca.name_constraints(), Ok(None))
-            && leaf.verify_signature(Some(ca.public_key())).is_ok()
+            && is_signed_by(&leaf, ca.public_key())
     };
     (leaf.version() == X509Version::V1 || leaf.is_ca())
         && allows_use
         && leaf.validity().is_valid_at(now)
         && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm)
         && cas.iter().filter_map(parse).any(has_signed)
+}
+
+fn is_signed_by(leaf: &X509Certificate<'_>, key: &SubjectPublicKeyInfo<'_>) -> bool {
+    if leaf.verify_signature(Some(key)).is_ok() {
+        return true;
+    }
+
+    // x509-parser has only ring's algorithms. An identifier without parameters is a tag, a length and the OID.
+    let oid = leaf.signature_algorithm.algorithm.as_bytes();
+    provider().signature_verification_algorithms.all.iter().any(|algorithm| {
+        algorithm.signature_alg_id().get(2..) == Some(oid)
+            && verifies(*algorithm, key, leaf.tbs_certificate.as_ref(), &leaf.signature_value.data)
+    })
+}
+
+fn verifies(
+    algorithm: &dyn SignatureVerificationAlgorithm,
+    key: &SubjectPublicKeyInfo<'_>,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let id = algorithm.public_key_alg_id();
+    let is_for_key = key.raw.windows(id.len()).take(8).any(|window| window == &*id);
+    is_for_key && algorithm.verify_signature(&key.subject_public_key.data, message, signature).is_ok()
 }
 
 /// Verifies a handshake signature by the key of a certificate of any X.509 version.
@@ -66,10 +90,8 @@ pub(crate) fn verify_handshake(
         return rustls::crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms);
     }
     let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
-    let is_valid = of_scheme.flat_map(|(_, all)| all.iter()).any(|algorithm| {
-        let id = algorithm.public_key_alg_id();
-        let is_for_key = key.raw.windows(id.len()).take(8).any(|window| window == &*id);
-        is_for_key && algorithm.verify_signature(&key.subject_public_key.data, message, signature.signature()).is_ok()
-    });
+    let is_valid = of_scheme
+        .flat_map(|(_, all)| all.iter())
+        .any(|algorithm| verifies(*algorithm, key, message, signature.signature()));
     if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
 }

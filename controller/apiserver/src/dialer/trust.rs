@@ -5,7 +5,6 @@
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -34,7 +33,7 @@ pub fn own(credentials: &Credentials) -> Result<Option<CertifiedKey>, String> {
     let chain = CertificateDer::pem_slice_iter(&credentials.certificate).filter_map(Result::ok).collect();
     let key = PrivateKeyDer::from_pem_slice(&credentials.key)
         .map_err(|error| format!("reading the client's key: {error}"))?;
-    let pair = CertifiedKey::from_der(chain, key, &default_provider());
+    let pair = CertifiedKey::from_der(chain, key, &skiff_identity::provider());
     pair.map(Some).map_err(|error| format!("the client's certificate: {error}"))
 }
 
@@ -54,7 +53,7 @@ pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, Str
         let whose = if pem.is_empty() { "no system root certificates found" } else { "caBundle holds no certificate" };
         return Err(format!("unable to load root certificates: {whose}"));
     }
-    let provider = Arc::new(default_provider());
+    let provider = skiff_identity::provider();
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let chains = chains.map_err(|error| format!("unable to load root certificates: {error}"))?;
     // System roots are only trusted as CAs, never as leaf certificates.
