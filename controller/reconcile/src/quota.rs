@@ -6,6 +6,7 @@
 use crate::action::{Action, Context, Plan, value};
 use crate::failover::{Policy, policy};
 use crate::{Controller, Reads};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
 use skiff_api::admission::quota::{self, Usage};
@@ -13,7 +14,7 @@ use skiff_api::fencing::Failover;
 use skiff_api::kinds::Kind;
 use skiff_api::quantity::{Format, Quantity};
 use skiff_json::{Value, json};
-use skiff_view::{Change, Identity, Key, Resource, View};
+use skiff_view::{Change, Identity, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -57,7 +58,10 @@ impl Controller for Quota {
         };
         let mut object = value(&**stored_quota);
         let hard = object.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({}));
-        let used = count(c.view, stored_quota, &object);
+        let used = count(c.view, stored_quota, &object, c.now);
+        let pods = c.view.pods.namespace(&key.namespace);
+        plan.again_at = pods.filter_map(|(_, pod)| charged_until(pod)).filter(|at| *at > c.now).min();
+
         let zero = || Quantity::from_units(0, Format::Decimal);
         let names = hard.as_object().into_iter().flatten().map(|(name, _)| name.clone());
         let shown: Usage = names.map(|name| (name.clone(), used.get(&name).cloned().unwrap_or_else(zero))).collect();
@@ -81,6 +85,7 @@ fn kind_of(view: &View, resource: &Resource) -> Option<Arc<Kind>> {
 /// Whether objects of this kind are charged by their requests and not only by count.
 fn has_amounts(kind: &Kind) -> bool {
     kind.group.is_empty() && ["pods", "services", "persistentvolumeclaims"].contains(&&*kind.plural)
+        || kind.is("resource.k8s.io", "ResourceClaim")
 }
 
 /// Whether the quota limits the object count of this kind.
@@ -97,13 +102,21 @@ fn counted(view: &View, identity: &Identity) -> Value {
         }
         ("", "services") => view.services.get(&identity.key).map(|service| value(&**service)),
         ("", "persistentvolumeclaims") => view.persistent_volume_claims.get(&identity.key).map(|claim| value(&**claim)),
+        ("resource.k8s.io", "resourceclaims") => {
+            view.resource_claims.get(&identity.key).map(|claim| claim.json.clone())
+        }
         _ => None,
     };
     known.unwrap_or(Value::Null)
 }
 
+/// A pod that is stuck terminating, as on a lost node, must not block its replacement.
+fn charged_until(pod: &Pod) -> Option<Timestamp> {
+    Some(skiff_api::meta::seconds_after(pod.deleted?, pod.deletion_grace_seconds?))
+}
+
 /// The namespace's usage of the resources that the quota limits. `object` is the quota as JSON.
-fn count(view: &View, stored_quota: &ResourceQuota, object: &Value) -> Usage {
+fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timestamp) -> Usage {
     let hard = stored_quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     let is_limited = |name: &String| hard.is_some_and(|hard| hard.contains_key(name));
     let amounts = |kind: &Kind, counted: &Value| {
@@ -121,6 +134,9 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value) -> Usage {
         let used = match pod {
             // Its spare is charged in its place, so that a full quota does not prevent a failover.
             Some(pod) if pod.is_suspected && policy(view, Failover::Wait, pod) == Policy::Spare => continue,
+            Some(pod) if charged_until(pod).is_some_and(|at| at <= now) => {
+                &amounts(kind, &json!({"spec": &*pod.spec, "status": {"phase": "Failed"}}))
+            }
             // Pods of one template share their spec and usage, and there may be thousands of them.
             Some(pod) => &*templates
                 .entry((Arc::as_ptr(&pod.spec).addr(), &*pod.phase))
@@ -142,7 +158,6 @@ mod tests {
     use super::*;
     use crate::action::{Liveness, Settings};
     use crate::testing::{World, object};
-    use jiff::Timestamp;
 
     #[test]
     fn recounts_only_when_usage_can_change() {
@@ -215,5 +230,20 @@ mod tests {
             "secrets": "1",
         });
         assert_eq!(object["status"]["used"], expect);
+    }
+
+    #[test]
+    fn a_pod_that_is_stuck_terminating_counts_only_as_an_object() {
+        for (grace_seconds, pods) in [(30, "0"), (3000, "1")] {
+            let metadata =
+                json!({"deletionTimestamp": "1970-01-01T00:00:01Z", "deletionGracePeriodSeconds": grace_seconds});
+            let pod = object("v1", "Pod", "p", json!({"metadata": metadata, "spec": {"containers": []}}));
+            let quota = object("v1", "ResourceQuota", "q", json!({"spec": {"hard": {"pods": "3", "count/pods": "3"}}}));
+
+            let plan = World::of([pod, quota]).plan(&Quota, "d/q");
+            let [Action::Update { object, .. }] = plan.actions.as_slice() else { panic!("{plan:?}") };
+            assert_eq!(object["status"]["used"], json!({"pods": pods, "count/pods": "1"}));
+            assert_eq!(plan.again_at.is_some(), pods == "1");
+        }
     }
 }

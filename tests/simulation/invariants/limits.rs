@@ -46,13 +46,17 @@ impl Limits {
 
     /// Checks that a new pod was within quota.
     fn quota(&mut self, view: &View, pod: &Key, now_ms: i64) -> Result<(), Violation> {
-        // A suspected pod leaves its share to its spare.
+        // A suspected pod leaves its share to its spare, and one that is stuck terminating to its replacement.
+        let created = view.pods.get(pod).and_then(|pod| pod.created);
+        let is_overdue = |pod: &Pod| pod.deleted.is_some() && pod.deleted <= created;
         let is_released = |pod: &Pod| {
             pod.is_suspected || self.suspected_ms.get(&pod.identity.uid).is_some_and(|at| !self.is_known(*at, now_ms))
         };
-        let count =
-            view.pods.namespace(&pod.namespace).filter(|(_, pod)| !pod.is_finished() && !is_released(pod)).count()
-                as i64;
+        let count = view
+            .pods
+            .namespace(&pod.namespace)
+            .filter(|(_, pod)| !pod.is_finished() && !is_released(pod) && !is_overdue(pod))
+            .count() as i64;
         for (key, quota) in view.resource_quotas.namespace(&pod.namespace) {
             let hard = quota.status.as_ref().and_then(|s| s.hard.as_ref()?.get("pods")?.0.parse::<i64>().ok());
             let (Some(hard), Some(since)) = (hard, self.quotas_ms.get(key)) else { continue };

@@ -41,6 +41,9 @@ impl Authenticator {
     }
 }
 
+/// How long tokens stay valid after a `deletionTimestamp` (Kubernetes documentation, "Managing Service Accounts").
+const DELETION_LEEWAY_SECONDS: i64 = 60;
+
 /// The subprotocol by which browsers send a token: `base64url.bearer.authorization.k8s.io.TOKEN`.
 const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
 
@@ -115,7 +118,7 @@ pub fn default_audiences(auth: &Authenticator) -> Vec<String> {
     }
 }
 
-/// A service account token is valid while its account and its bound pod or Secret still exist with the same UIDs.
+/// A service account token is valid while its account and its bound object still exist with the same UIDs.
 async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
     let claims = match auth.context.config.tokens.verify(token, auth.context.now().as_second()) {
         Ok(claims) => claims,
@@ -142,14 +145,16 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
     if !exists_with_uid(auth, &account, &uid).await? {
         return Ok(None);
     }
-    for (claim, resource) in [("pod", "pods"), ("secret", "secrets")] {
-        let (bound, bound_uid) = (private(&[claim, "name"]), private(&[claim, "uid"]));
-        if !bound.is_empty()
-            && !exists_with_uid(auth, &keys::object_of("", resource, &namespace, &bound), &bound_uid).await?
-        {
+
+    // Only the first is binding: a pod's token names its node for information.
+    let bindings = [("pod", "pods", &*namespace), ("secret", "secrets", &*namespace), ("node", "nodes", "")];
+    if let Some((claim, resource, scope)) = bindings.iter().find(|(claim, ..)| !private(&[claim, "name"]).is_empty()) {
+        let key = keys::object_of("", resource, scope, &private(&[claim, "name"]));
+        if !exists_with_uid(auth, &key, &private(&[claim, "uid"])).await? {
             return Ok(None);
         }
     }
+
     let mut user = UserInfo::service_account(&namespace, &name, &uid);
     let mut extra = |key: &str, value: String| {
         if !value.is_empty() {
@@ -171,11 +176,19 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
 }
 
 async fn exists_with_uid(auth: &Authenticator, key: &str, uid: &str) -> Result<bool, Status> {
-    let mut found = auth.context.read_key(key, Consistency::Local).await?;
-    if found.is_none() {
-        found = auth.context.read_key(key, Consistency::Linearizable).await?;
+    // The local replica may lack a new object, or still have its predecessor.
+    for consistency in [Consistency::Local, Consistency::Linearizable] {
+        let found = auth.context.read_key(key, consistency).await?.map(|found| found.decode());
+        if let Some(object) = found.filter(|object| meta::uid(object) == uid) {
+            return Ok(!is_past_deletion(&object, auth.context.now()));
+        }
     }
-    Ok(found.is_some_and(|f| meta::uid(&f.decode()) == uid))
+    Ok(false)
+}
+
+/// A finalizer or a lost node can keep a deleted object indefinitely, but not its tokens.
+fn is_past_deletion(object: &Value, now: Timestamp) -> bool {
+    meta::deletion_timestamp(object).is_some_and(|at| meta::seconds_after(at, DELETION_LEEWAY_SECONDS) < now)
 }
 
 /// Bootstrap tokens of the form `abcdef.0123456789abcdef`, stored in `kube-system` Secrets until they expire.
@@ -256,6 +269,16 @@ mod tests {
             (json!(7), true),
         ] {
             assert_eq!(is_expired(&json!({"data": {"expiration": expiration}}), now), expect, "{expiration}");
+        }
+    }
+
+    #[test]
+    fn tokens_expire_a_minute_after_the_deletion_timestamp() {
+        let now: Timestamp = "2026-01-01T00:02:00Z".parse().unwrap();
+        for (deleted, expect) in
+            [(None, false), (Some("2026-01-01T00:01:00Z"), false), (Some("2026-01-01T00:00:59Z"), true)]
+        {
+            assert_eq!(is_past_deletion(&json!({"metadata": {"deletionTimestamp": deleted}}), now), expect);
         }
     }
 }

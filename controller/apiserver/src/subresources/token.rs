@@ -56,7 +56,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         bind(state, &namespace, &name, reference, &mut private).await?;
     }
     let now = state.now();
-    let extended = seconds == POD_SECONDS && bound.is_some() && audiences == default_audiences(&state.authenticator);
+    let is_for_pod = private.get("pod").is_some();
+    let extended = seconds == POD_SECONDS && is_for_pod && audiences == default_audiences(&state.authenticator);
     if extended {
         private["warnafter"] = json!(now.as_second() + seconds);
     }

@@ -1,5 +1,6 @@
 //! The generic verb handlers. Kind-specific behavior is in each kind's rules and subresources.
 
+mod claim_status;
 pub mod commit;
 pub mod create;
 pub mod delete;

@@ -1,5 +1,6 @@
 //! Write validation that needs more than the object: the store, the cluster's configuration or cryptography.
 
+use super::claim_status;
 use crate::call::Call;
 use crate::ip_families;
 use crate::state::State;
@@ -36,6 +37,9 @@ pub async fn finish(
     }
     if kind.group == "resource.k8s.io" {
         errors.extend(admin_access(state, call.namespace(), new, old).await?);
+    }
+    if let Some(old) = old.filter(|_| errors.is_empty() && kind.is("resource.k8s.io", "ResourceClaim")) {
+        errors = claim_status::authorize(state, call, new, old).await?;
     }
     let is_new_request = old.is_none() && kind.is("certificates.k8s.io", "CertificateSigningRequest");
     if is_new_request && errors.iter().all(|error| error.field != "spec.request") {

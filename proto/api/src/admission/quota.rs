@@ -20,6 +20,9 @@ skiff_types::message_error! {
 /// Resources that every container must specify once a quota limits them.
 const COMPUTE: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
+/// The most devices that one allocation can hold, which is what a request for all devices is charged.
+const ALLOCATED_DEVICES_MAX: i64 = 32;
+
 fn one() -> Quantity {
     Quantity::from_units(1, Format::Decimal)
 }
@@ -64,15 +67,30 @@ fn with_effective_resources(pod: &Value) -> Cow<'_, Value> {
     effective
 }
 
+/// A pod's total `requests` or `limits` with the overhead of its RuntimeClass. An absent limit stays absent.
+pub fn total_with_overhead(pod: &Value, key: &str) -> Usage {
+    let mut total = pod_total(pod, key);
+    for (name, overhead) in amounts(pod, &["spec", "overhead"]) {
+        if key == "requests" || total.get(&name).is_some_and(|limit| !limit.is_zero()) {
+            add(&mut total, name, overhead);
+        }
+    }
+    total
+}
+
+fn add(used: &mut Usage, name: String, amount: Quantity) {
+    used.entry(name).and_modify(|sum| *sum = *sum + amount).or_insert(amount);
+}
+
 pub(crate) fn pod_usage(pod: &Value, used: &mut Usage) {
     let pod = &*with_effective_resources(pod);
-    for (name, amount) in pod_total(pod, "requests") {
-        if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") {
+    for (name, amount) in total_with_overhead(pod, "requests") {
+        if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-") {
             used.insert(name.clone(), amount);
         }
         used.insert(format!("requests.{name}"), amount);
     }
-    for (name, amount) in pod_total(pod, "limits") {
+    for (name, amount) in total_with_overhead(pod, "limits") {
         if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") {
             used.insert(format!("limits.{name}"), amount);
         }
@@ -81,9 +99,11 @@ pub(crate) fn pod_usage(pod: &Value, used: &mut Usage) {
 
 pub(crate) fn service_usage(service: &Value, used: &mut Usage) {
     let kind = meta::str_at(service, &["spec", "type"]);
-    let ports = meta::list_at(service, &["spec", "ports"]).len() as i64;
-    let allocated = meta::at(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
-    if kind == "NodePort" || kind == "LoadBalancer" && allocated {
+    let allocates = meta::at(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
+    let has_node_port = |port: &&Value| allocates || port["nodePort"].as_i64().is_some_and(|number| number != 0);
+
+    if matches!(kind, "NodePort" | "LoadBalancer") {
+        let ports = meta::list_at(service, &["spec", "ports"]).iter().filter(has_node_port).count() as i64;
         used.insert("services.nodeports".into(), Quantity::from_units(ports, Format::Decimal));
     }
     if kind == "LoadBalancer" {
@@ -91,12 +111,40 @@ pub(crate) fn service_usage(service: &Value, used: &mut Usage) {
     }
 }
 
+/// The most devices of each class that a ResourceClaim can be allocated.
+pub(crate) fn device_usage(claim: &Value, used: &mut Usage) {
+    for request in meta::list_at(claim, &["spec", "devices", "requests"]) {
+        let mut largest = BTreeMap::<&str, i64>::new();
+        for alternative in meta::list_at(request, &["firstAvailable"]).iter().chain(request.get("exactly")) {
+            let count = match meta::str_at(alternative, &["allocationMode"]) {
+                "All" => ALLOCATED_DEVICES_MAX,
+                _ => meta::i64_at(alternative, &["count"]).unwrap_or(1),
+            };
+            let of_class = largest.entry(meta::str_at(alternative, &["deviceClassName"])).or_default();
+            *of_class = count.max(*of_class);
+        }
+
+        for (class, count) in largest {
+            let count = Quantity::from_units(count, Format::Decimal);
+            add(used, format!("{class}.deviceclass.resource.k8s.io/devices"), count);
+            add(used, format!("requests.deviceclass.resource.kubernetes.io/{class}"), count);
+        }
+    }
+}
+
 pub(crate) fn claim_usage(claim: &Value, used: &mut Usage) {
-    let storage = meta::at(claim, &["spec", "resources", "requests", "storage"]).and_then(Quantity::from_value);
+    let requested = Quantity::from_value(&claim["spec"]["resources"]["requests"]["storage"]);
+    // Lowering the request does not return what an expansion has taken.
+    let allocated = Quantity::from_value(&claim["status"]["allocatedResources"]["storage"]);
+    let storage = if allocated > requested { allocated } else { requested };
+    let storage = storage.map(|bytes| Quantity::from_units(bytes.value(), bytes.format()));
+
     if let Some(storage) = &storage {
         used.insert("requests.storage".into(), *storage);
     }
-    let class = meta::str_at(claim, &["spec", "storageClassName"]);
+
+    let legacy_class = meta::annotation(claim, "volume.beta.kubernetes.io/storage-class");
+    let class = legacy_class.unwrap_or(meta::str_at(claim, &["spec", "storageClassName"]));
     if !class.is_empty() {
         let of_class = |what: &str| format!("{class}.storageclass.storage.k8s.io/{what}");
         used.insert(of_class("persistentvolumeclaims"), one());
@@ -146,7 +194,7 @@ fn is_of_class(classes: &[&str], operator: &str, values: &[Value]) -> bool {
     let mut some = classes.iter().filter(|class| !class.is_empty());
     match operator {
         "In" => some.any(listed),
-        "NotIn" => some.any(|class| !listed(class)),
+        "NotIn" => some.clone().next().is_none() || some.any(|class| !listed(class)),
         "DoesNotExist" => some.next().is_none(),
         _ => some.next().is_some(),
     }
@@ -237,6 +285,11 @@ pub fn as_value(amounts: &Usage) -> Value {
 
 /// Lists the containers that omit a resource that the quota limits: `requests.cpu for: a,b`.
 fn unspecified(hard: &Usage, pod: &Value) -> Vec<String> {
+    let is_set_for_pod = |key| meta::map_at(pod, &["spec", "resources", key]).is_some_and(|all| !all.is_empty());
+    if is_set_for_pod("requests") || is_set_for_pod("limits") {
+        return Vec::new();
+    }
+
     let mut missing: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for list in ["containers", "initContainers"] {
         for container in meta::list_at(pod, &["spec", list]) {
@@ -317,7 +370,7 @@ mod tests {
         }
         check(&claim("silver", ""), "In", &["gold"], false);
         check(&claim("silver", ""), "NotIn", &["gold"], true);
-        check(&claim("", ""), "NotIn", &["gold"], false);
+        check(&claim("", ""), "NotIn", &["gold"], true);
         check(&claim("", ""), "DoesNotExist", &[], true);
         check(&claim("silver", ""), "Exists", &[], true);
         assert!(!claim_in_scope(&claim("gold", ""), "BestEffort", "Exists", &[]));
@@ -357,5 +410,44 @@ mod tests {
         check(&cpu, "pods", pod(json!({"requests": {"cpu": "250m"}})), Ok(Some(json!({"requests.cpu": "250m"}))));
         let uncounted = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "0"}}, "status": {}});
         check(&uncounted, "secrets", json!({}), Ok(None));
+    }
+
+    #[test]
+    fn every_form_of_a_request_is_charged() {
+        let check = |group: &str, resource: &str, object: &Value, name: &str, expect: &str| {
+            let used = usage(&kinds::by_resource(group, "v1", resource).expect(resource), object);
+            assert_eq!(used.get(name).map(Quantity::to_string).unwrap_or_default(), expect, "{name}");
+        };
+
+        let gpus = |count: i64| json!({"deviceClassName": "gpu", "count": count});
+        let all = json!({"deviceClassName": "nic", "allocationMode": "All"});
+        let claim = json!({"spec": {"devices": {"requests": [{"exactly": gpus(2)}, {"firstAvailable": [gpus(4), all, gpus(1)]}]}}});
+        check("resource.k8s.io", "resourceclaims", &claim, "gpu.deviceclass.resource.k8s.io/devices", "6");
+        check("resource.k8s.io", "resourceclaims", &claim, "requests.deviceclass.resource.kubernetes.io/nic", "32");
+
+        let resources = json!({"requests": {"cpu": "1", "hugepages-2Mi": "4Mi"}, "limits": {"cpu": "2"}});
+        let pod =
+            json!({"spec": {"overhead": {"cpu": "1", "memory": "1Mi"}, "containers": [{"resources": resources}]}});
+        for (name, expect) in
+            [("cpu", "2"), ("limits.cpu", "3"), ("memory", "1Mi"), ("limits.memory", ""), ("hugepages-2Mi", "4Mi")]
+        {
+            check("", "pods", &pod, name, expect);
+        }
+
+        let ports = json!([{"port": 1, "nodePort": 30001}, {"port": 2}]);
+        let service = json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports}});
+        check("", "services", &service, "services.nodeports", "1");
+
+        let mut claim = json!({"spec": {"resources": {"requests": {"storage": "1500m"}}}});
+        check("", "persistentvolumeclaims", &claim, "requests.storage", "2");
+        meta::set_annotation(&mut claim, "volume.beta.kubernetes.io/storage-class", "ssd");
+        claim["status"] = json!({"allocatedResources": {"storage": "1Gi"}});
+        check("", "persistentvolumeclaims", &claim, "ssd.storageclass.storage.k8s.io/requests.storage", "1Gi");
+    }
+
+    #[test]
+    fn pod_level_resources_stand_in_for_those_of_containers() {
+        let pod = json!({"spec": {"resources": {"requests": {"cpu": "1"}}, "containers": [{"name": "c"}]}});
+        check(&quota(json!({"cpu": "1"}), json!({"cpu": "0"})), "pods", pod, Ok(Some(json!({"cpu": "1"}))));
     }
 }

@@ -35,6 +35,10 @@ impl Rules for ResourceClaim {
         validate::devices::claim_status(errs, new, old);
     }
 
+    fn usage(&self, object: &Value, used: &mut Usage) {
+        quota::device_usage(object, used);
+    }
+
     fn is_returned_by_deletion(&self) -> bool {
         true
     }
