@@ -11,6 +11,8 @@ use skiff_types::meta;
 use skiff_types::quantity::Quantity;
 
 const FAILED: &str = "NodeResizeError";
+/// The conditions that a finished expansion removes, whichever resizer has set them.
+const RESIZE_CONDITIONS: [&str; 4] = ["Resizing", "ControllerResizeError", RESIZE_PENDING, FAILED];
 
 /// Expands the volume if a resize is pending. Returns true when the PVC has its volume's size.
 pub async fn reconcile(
@@ -26,26 +28,33 @@ pub async fn reconcile(
     if has.is_some_and(|has| has.value() >= size_bytes(volume.spec)) {
         return Ok(true);
     }
-    if !meta::list_at(&claim, &["status", "conditions"]).iter().any(|one| one["type"] == RESIZE_PENDING) {
+    if !waits_for_node(&claim) {
         return Ok(false);
     }
+
     let grown = expand(cluster, registry, record, volume).await;
-    let patch = |claim: &Value| {
-        let mut conditions = meta::list_at(claim, &["status", "conditions"]).to_vec();
-        conditions.retain(|one| one["type"] != FAILED && (grown.is_err() || one["type"] != RESIZE_PENDING));
-        let status = match &grown {
-            Ok(()) => {
-                json!({"conditions": conditions, "capacity": volume.spec.capacity, "allocatedResourceStatuses": null})
-            }
-            Err(why) => {
-                conditions.push(json!({"type": FAILED, "status": "True", "message": why}));
-                json!({"conditions": conditions})
-            }
-        };
-        Some(json!({"status": status}))
-    };
-    cluster.change(&path, "/status", patch).await?;
+    let capacity = json!(volume.spec.capacity);
+    cluster.change(&path, "/status", |claim| Some(json!({"status": status_after(claim, &capacity, &grown)}))).await?;
     grown.map(|()| true)
+}
+
+fn waits_for_node(claim: &Value) -> bool {
+    let stage = meta::str_at(claim, &["status", "allocatedResourceStatuses", "storage"]);
+    matches!(stage, "NodeResizePending" | "NodeResizeInProgress")
+        || meta::list_at(claim, &["status", "conditions"]).iter().any(|condition| condition["type"] == RESIZE_PENDING)
+}
+
+/// The merge patch of a PVC's status after an attempt to expand it to `capacity`.
+fn status_after(claim: &Value, capacity: &Value, grown: &Result<(), String>) -> Value {
+    let mut conditions = meta::list_at(claim, &["status", "conditions"]).to_vec();
+    if let Err(why) = grown {
+        conditions.retain(|condition| condition["type"] != FAILED);
+        conditions.push(json!({"type": FAILED, "status": "True", "message": why}));
+        return json!({"conditions": conditions});
+    }
+
+    conditions.retain(|condition| !RESIZE_CONDITIONS.contains(&meta::str_at(condition, &["type"])));
+    json!({"conditions": conditions, "capacity": capacity, "allocatedResourceStatuses": null})
 }
 
 async fn expand(
@@ -70,4 +79,24 @@ async fn expand(
     };
     call_driver("NodeExpandVolume", driver.client().await?.node_expand_volume(request)).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_success_removes_the_conditions_of_an_external_resizer() {
+        let conditions = ["Resizing", RESIZE_PENDING, "ModifyingVolume"].map(|kind| json!({"type": kind}));
+        let claim = json!({"status": {"conditions": conditions}});
+        let capacity = json!({"storage": "2Gi"});
+
+        let finished = status_after(&claim, &capacity, &Ok(()));
+        assert_eq!(finished["conditions"], json!([{"type": "ModifyingVolume"}]));
+        assert_eq!(finished["capacity"], capacity);
+
+        let failed = status_after(&claim, &capacity, &Err("busy".into()));
+        assert_eq!(failed["conditions"][3]["type"], FAILED);
+        assert!(waits_for_node(&json!({"status": failed})));
+    }
 }

@@ -17,6 +17,7 @@ mod attach;
 mod call;
 mod expand;
 mod job;
+mod node_status;
 mod parameters;
 mod provision;
 mod reclaim;

@@ -4,7 +4,7 @@
 use crate::call::{Dial, call};
 use crate::job::{Call, DriverResponse, Job, Work, Write};
 use crate::world::CsiState;
-use crate::{attach, expand, provision, reclaim, snapshots};
+use crate::{attach, expand, node_status, provision, reclaim, snapshots};
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_csi::calls::DriverError;
@@ -38,7 +38,12 @@ pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
         world.view.persistent_volume_claims.iter().filter_map(|(key, claim)| provision::job(world, key, claim));
     let volumes =
         world.volumes().filter_map(|volume| reclaim::job(world, volume).or_else(|| expand::job(world, volume)));
-    claims.chain(volumes).chain(attach::jobs(world)).chain(snapshots::jobs(world)).collect()
+    claims
+        .chain(volumes)
+        .chain(attach::jobs(world))
+        .chain(snapshots::jobs(world))
+        .chain(node_status::jobs(world))
+        .collect()
 }
 
 /// The last job for an object.

@@ -73,7 +73,8 @@ fn attachment(going: Option<&str>) -> Object {
 
 /// A node that reports the volume as in use.
 fn node(taint: &str) -> Object {
-    let status = json!({"volumesInUse": ["kubernetes.io/csi/d^h"]});
+    let status =
+        json!({"volumesInUse": ["kubernetes.io/csi/d^h"], "volumesAttached": [{"name": "kubernetes.io/csi/d^h"}]});
     (
         "/nodes//a",
         json!({"metadata": {"annotations": {FENCES: "true"}}, "spec": {"taints": [{"key": taint}]}, "status": status}),
@@ -89,7 +90,8 @@ fn detaches_only_when_released_or_fenced() {
         )
     };
     check(&[pod("/pods/n/p", "a"), pod("/pods/n/q", "b")], None, &[r#""nodeName":"a""#, "Multi-Attach"]);
-    check(&[attachment(None), ("/nodes//a", json!({}))], None, &["delete x"]);
+    check(&[attachment(None), ("/nodes//a", json!({}))], None, &["delete x", r#""volumesAttached":[{"name""#]);
+    check(&[node("")], None, &[r#""volumesAttached":[]"#]);
     check(&[attachment(None), node(""), pod("/pods/n/q", "b")], None, &["Multi-Attach"]);
     check(&[attachment(None), node(UNREACHABLE)], Some(false), &[]);
     check(&[attachment(None), node("")], Some(true), &[]);
@@ -140,4 +142,18 @@ fn clone_source_must_be_owned_and_compatible() {
         ("snapshot.storage.k8s.io/volumesnapshotcontents//t", content),
     ];
     check(&stolen, None, &["is missing", "is missing"]);
+}
+
+#[test]
+fn an_expansion_is_recorded_before_the_driver_is_called() {
+    let claim = |allocated: &str| {
+        let spec = json!({"volumeName": "v", "resources": {"requests": {"storage": "5"}}});
+        let status = json!({"phase": "Bound", "capacity": {"storage": "2"}, "allocatedResources": {"storage": allocated},
+            "conditions": [{"type": "Other", "status": "True"}]});
+        ("/persistentvolumeclaims/n/c", json!({"spec": spec, "status": status}))
+    };
+
+    check(&[claim("2")], None, &[r#""allocatedResources":{"storage":"5"}"#]);
+    check(&[claim("2")], None, &[r#""Other"},{"type":"Resizing""#]);
+    check(&[claim("5")], None, &["b Expand"]);
 }

@@ -1,4 +1,4 @@
-//! PVC and PV protection: removes the protection finalizer once the object is no longer in use.
+//! PVC and PV protection: keeps the protection finalizer until the object is deleted and no longer in use.
 //!
 //! Source: Kubernetes documentation, "Persistent Volumes", "Storage Object in Use Protection".
 
@@ -27,7 +27,11 @@ impl Controller for Protection {
         if change.resource.plural != "pods" {
             return vec![change.key.clone()];
         }
-        let claims = view.persistent_volume_claims.namespace(&change.key.namespace).filter(|_| change.gone);
+        if !change.gone && !view.pods.get(&change.key).is_some_and(|pod| has_shut_down(pod)) {
+            return Vec::new();
+        }
+
+        let claims = view.persistent_volume_claims.namespace(&change.key.namespace);
         claims.filter(|(_, claim)| claim.metadata.deletion_timestamp.is_some()).map(|(key, _)| key.clone()).collect()
     }
 
@@ -41,10 +45,18 @@ impl Controller for Protection {
             if key.namespace.is_empty() { ("persistentvolumes", VOLUME) } else { ("persistentvolumeclaims", CLAIM) };
         let mut plan = Plan::default();
         let Some(object) = c.view.identity_at(&Resource::new("", "v1", plural), key) else { return plan };
-        let is_held = object.deleting && object.finalizers.iter().any(|one| one == finalizer);
-        let is_used = if key.namespace.is_empty() { is_bound(c.view, key) } else { has_pod(c.view, key) };
-        if is_held && !is_used {
+        let is_protected = object.finalizers.iter().any(|one| one == finalizer);
+        let is_used = || if key.namespace.is_empty() { is_bound(c.view, key) } else { has_pod(c.view, object) };
+
+        if object.deleting && is_protected && !is_used() {
             plan.push(release(object, finalizer));
+        } else if !object.deleting && !is_protected {
+            // `kubectl replace` drops the finalizer.
+            let finalizers = [&object.finalizers[..], &[finalizer.to_owned()]].concat();
+            plan.push(Action::Change {
+                object: object.clone(),
+                patch: json!({"metadata": {"finalizers": finalizers}}),
+            });
         }
         plan
     }
@@ -56,10 +68,22 @@ fn is_bound(view: &View, volume: &Key) -> bool {
 }
 
 /// Unscheduled pods do not count, because no pod starts with a terminating PVC.
-fn has_pod(view: &View, claim: &Key) -> bool {
+fn has_pod(view: &View, claim: &Identity) -> bool {
     let counts = |pod: &Pod| pod.node.is_some() && !skiff_api::bug!("claims_in_use_go");
-    let mut pods = view.pods.namespace(&claim.namespace).filter(|(_, pod)| counts(pod));
-    pods.any(|(_, pod)| pod.claims.iter().any(|name| **name == *claim.name))
+    view.pods_with_claim(&claim.key).any(|(_, pod)| counts(pod) && holds(pod, claim))
+}
+
+/// A pod holds the PVC of an ephemeral volume only if it owns it, and only until it has shut down: in a foreground
+/// deletion the pod then waits for the PVC.
+fn holds(pod: &Pod, claim: &Identity) -> bool {
+    let is_ephemeral = pod.ephemeral.iter().any(|(name, _)| **name == *claim.key.name);
+    let is_owner = claim.controller().is_some_and(|owner| owner.uid == pod.identity.uid);
+    !is_ephemeral || is_owner && !has_shut_down(pod)
+}
+
+/// Whether its node has finished with the pod, or it was deleted by force.
+fn has_shut_down(pod: &Pod) -> bool {
+    pod.is_deleting() && pod.deletion_grace_seconds == Some(0)
 }
 
 fn release(object: &Arc<Identity>, finalizer: &str) -> Action {
@@ -94,7 +118,11 @@ mod tests {
         claims("unused", vec![claim()], &goes);
         claims("a pod does", vec![claim(), pod("n")], &[]);
         claims("a pod would like to", vec![claim(), pod("")], &goes);
-        claims("it is not deleted", vec![object("v1", "PersistentVolumeClaim", "c", json!({}))], &[]);
+        let live = |finalizers: &[&str]| {
+            vec![object("v1", "PersistentVolumeClaim", "c", json!({"metadata": {"finalizers": finalizers}}))]
+        };
+        claims("it is not deleted", live(&[CLAIM]), &[]);
+        claims("it lost the finalizer", live(&[]), &[&goes[0].replace("\"x", &format!("\"{CLAIM}"))]);
         let volume = |phase: &str| held("PersistentVolume", "v", VOLUME, json!({"status": {"phase": phase}}));
         check("a volume in use", &World::of([volume("Bound")]), &Protection, "v", &[]);
         let goes = ["update persistentvolumes v metadata.finalizers=[\"x\"]"];
@@ -102,5 +130,24 @@ mod tests {
         let mut world = World::of([claim(), pod("n")]);
         let gone = world.remove(&pod("n"));
         assert_eq!(world.affected_keys(&Protection, &gone), "d/c");
+    }
+
+    #[test]
+    fn an_ephemeral_claim_is_held_only_by_its_running_owner() {
+        for (owner, grace_seconds, is_released) in [("p", 30, false), ("p", 0, true), ("other", 30, true)] {
+            let metadata = json!({"uid": "p", "deletionTimestamp": "1970-01-01T00:16:39Z", "deletionGracePeriodSeconds": grace_seconds});
+            let spec = json!({"nodeName": "n", "volumes": [{"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}}]});
+            let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": owner, "uid": owner, "controller": true}]);
+            let mut world = World::of([held(
+                "PersistentVolumeClaim",
+                "p-v",
+                CLAIM,
+                json!({"metadata": {"ownerReferences": owners}}),
+            )]);
+
+            let change = world.put(object("v1", "Pod", "p", json!({"metadata": metadata, "spec": spec})));
+            assert_eq!(world.affected_keys(&Protection, &change) == "d/p-v", grace_seconds == 0);
+            assert_eq!(!world.plan(&Protection, "d/p-v").actions.is_empty(), is_released, "{owner} {grace_seconds}");
+        }
     }
 }

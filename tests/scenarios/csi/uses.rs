@@ -119,7 +119,10 @@ pub fn devices(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     ensure!(site.exec("raw", "echo raw | dd of=/dev/disk conv=fsync; blockdev --getsize64 /dev/disk")? == "8388608");
     site.wait_for_event("mistaken", "has volumeMode Block, but is specified in volumeMounts")?;
     site.k.run(r#"patch pvc raw -p '{"spec":{"resources":{"requests":{"storage":"16Mi"}}}}'"#)?;
-    site.k.wait_for_output("get pvc raw -o jsonpath={.status}", &["16Mi"])?;
+    site.k.wait_for_output("get pvc raw -o jsonpath={.status.capacity}", &["16Mi"])?;
+    let status = site.k.run("get pvc raw -o jsonpath={.status}")?;
+    ensure!(status.contains(r#""allocatedResources":{"storage":"16Mi"}"#) && !status.contains("Resiz"), "{status}");
+    site.k.wait_for_output("get nodes -o jsonpath={..volumesAttached}", &["kubernetes.io/csi/disks.test^"])?;
     ensure!(site.exec("raw", "head -c 4 /dev/disk; blockdev --getsize64 /dev/disk")? == "raw\n16777216");
 
     std::fs::write(site.pool.join("own"), "own\n".repeat(1024))?;
