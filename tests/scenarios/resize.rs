@@ -54,8 +54,10 @@ pub fn in_place(local: &Local) -> anyhow::Result<()> {
     k.wait_for_output("describe pod work", &["fresh resize requires restart", "ResizeCompleted"])?;
 
     // More than the node's capacity, and then more than is currently free.
-    k.run(&resize("calm", r#"{"requests":{"cpu":"900"},"limits":{"cpu":"900"}}"#))?;
-    k.wait_for_output(PENDING, &["Infeasible", "Node didn't have enough capacity: cpu, requested: 900100"])?;
+    k.expect_failure(
+        &resize("calm", r#"{"requests":{"cpu":"900"},"limits":{"cpu":"900"}}"#),
+        &["enough allocatable resources: cpu, requested: 900100"],
+    )?;
     ensure!(k.run(SHOWN)?.contains("calm:0:96Mi:150m"), "{}", k.run(SHOWN)?);
     k.run(&resize("calm", r#"{"requests":{"cpu":"150m"},"limits":{"cpu":"64"}}"#))?;
     k.until(PENDING, |said| said.trim().is_empty())?;

@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::ResourceRequirements as Amounts;
 
 use super::PodActor;
-use crate::life::allocation::Requests;
+use crate::life::allocation::{Rank, Requests};
 use crate::life::fit::Footprint;
 use crate::life::observed::{Resize, Stage, container_id};
 use crate::life::plan::grace_seconds;
@@ -49,10 +49,12 @@ impl PodActor {
     /// Advances a resize toward the pod's spec.
     pub(super) async fn resize(&mut self, now: u64) {
         if self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
+            self.allocation.cancel_change();
             self.observed.resize = Resize::default();
             return;
         }
         if is_allocated(self.pod(), &self.observed.given) {
+            self.allocation.cancel_change();
             self.observed.resize.pending = None;
         } else {
             self.request_allocation().await;
@@ -79,7 +81,7 @@ impl PodActor {
     /// Requests the spec's resources from the node.
     async fn request_allocation(&mut self) {
         let requests = Requests::of(self.pod());
-        let rejection = self.allocation.change(requests, self.ctx.config.capacity).err();
+        let rejection = self.allocation.change(requests, Rank::of(self.pod()), self.ctx.config.capacity).err();
         match &rejection {
             None => {
                 self.observed.given = requested_resources(self.pod());

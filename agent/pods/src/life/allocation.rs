@@ -1,5 +1,6 @@
 //! Per-node ledger of CPU and memory allocations, used to admit pod resizes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -39,9 +40,37 @@ pub struct ResizeRejection {
     pub message: String,
 }
 
-/// Allocations by pod UID.
+/// Of two deferred resizes that fit, the one of higher rank is granted first, and then the older one (Kubernetes
+/// documentation, "Resize CPU and Memory Resources assigned to Containers").
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    priority: i32,
+    is_guaranteed: bool,
+}
+
+impl Rank {
+    pub fn of(pod: &Pod) -> Rank {
+        Rank {
+            priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
+            is_guaranteed: skiff_api::strategy::qos_class(&json!(pod)) == "Guaranteed",
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+struct PendingResize {
+    uid: String,
+    rank: Rank,
+    wanted: Requests,
+}
+
 #[derive(Debug, Clone, Default)]
-pub struct AllocationLedger(BTreeMap<String, Requests>);
+pub struct AllocationLedger {
+    /// By pod UID.
+    allocated: BTreeMap<String, Requests>,
+    /// In the order in which they are granted.
+    pending: Vec<PendingResize>,
+}
 
 type Amount = fn(&Requests) -> i64;
 
@@ -61,9 +90,9 @@ impl AllocationLedger {
                 return reject("Infeasible", detail);
             }
         }
-        let has = self.0.get(uid).copied().unwrap_or_default();
+        let has = self.allocated.get(uid).copied().unwrap_or_default();
         for (name, of) in [CPU, MEMORY] {
-            let others = self.0.iter().filter(|(other, _)| *other != uid);
+            let others = self.allocated.iter().filter(|(other, _)| *other != uid);
             let used = others.map(|(_, requests)| of(requests)).fold(0, i64::saturating_add);
             let (requested, capacity) = (of(wanted), of(&capacity));
             if requested > of(&has) && requested.saturating_add(used) > capacity {
@@ -76,11 +105,40 @@ impl AllocationLedger {
         Ok(())
     }
 
+    /// Like [`AllocationLedger::check`], after the pending resizes ahead of this pod's have taken their share.
+    fn check_in_turn(&self, uid: &str, wanted: &Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
+        self.check(uid, wanted, node)?;
+
+        let mut future = self.clone();
+        for ahead in self.pending.iter().take_while(|resize| resize.uid != uid) {
+            if future.check(&ahead.uid, &ahead.wanted, node).is_ok() {
+                future.record(&ahead.uid, Some(ahead.wanted));
+            }
+        }
+        future.check(uid, wanted, node)
+    }
+
+    /// Adds or updates a pending resize. Returns true if the queue changed.
+    fn enqueue(&mut self, uid: &str, rank: Rank, wanted: Requests) -> bool {
+        if let Some(known) = self.pending.iter_mut().find(|resize| resize.uid == uid) {
+            return std::mem::replace(&mut known.wanted, wanted) != wanted;
+        }
+
+        self.pending.push(PendingResize { uid: uid.to_owned(), rank, wanted });
+        self.pending.sort_by_key(|resize| Reverse(resize.rank));
+        true
+    }
+
+    /// Returns true if the pod had a pending resize.
+    fn dequeue(&mut self, uid: &str) -> bool {
+        self.pending.extract_if(.., |resize| resize.uid == uid).count() > 0
+    }
+
     /// Records a pod's allocation. Returns true if any resource decreased.
     fn record(&mut self, uid: &str, now: Option<Requests>) -> bool {
         let before = match now {
-            Some(now) => self.0.insert(uid.to_owned(), now),
-            None => self.0.remove(uid),
+            Some(now) => self.allocated.insert(uid.to_owned(), now),
+            None => self.allocated.remove(uid),
         };
         let (before, now) = (before.unwrap_or_default(), now.unwrap_or_default());
         before.cpu_millis > now.cpu_millis || before.memory_bytes > now.memory_bytes
@@ -105,24 +163,35 @@ impl PodAllocation {
         self.ledger.send_if_modified(|ledger| ledger.record(&self.uid, Some(has)));
     }
 
-    /// Changes the allocation if the resources are free.
-    pub fn change(&mut self, wanted: Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
+    /// Changes the allocation if the resources are free, and otherwise queues the request.
+    pub fn change(&mut self, wanted: Requests, rank: Rank, node: NodeCapacity) -> Result<(), ResizeRejection> {
         // Only later releases should wake the caller.
         self.freed.mark_unchanged();
         let mut result = Ok(());
         self.ledger.send_if_modified(|ledger| {
-            result = ledger.check(&self.uid, &wanted, node);
-            result.is_ok() && ledger.record(&self.uid, Some(wanted))
+            let is_new = ledger.enqueue(&self.uid, rank, wanted);
+            result = ledger.check_in_turn(&self.uid, &wanted, node);
+            if result.is_ok() {
+                ledger.dequeue(&self.uid);
+                ledger.record(&self.uid, Some(wanted));
+            }
+            is_new || result.is_ok()
         });
         result
     }
 
+    /// Withdraws a pending resize.
+    pub fn cancel_change(&self) {
+        self.ledger.send_if_modified(|ledger| ledger.dequeue(&self.uid));
+    }
+
     /// Releases the allocation.
     pub fn release(&self) {
+        self.cancel_change();
         self.ledger.send_if_modified(|ledger| ledger.record(&self.uid, None));
     }
 
-    /// Waits until any pod has released resources since the last [`PodAllocation::change`].
+    /// Waits until resources were released or the queue has changed since the last [`PodAllocation::change`].
     pub async fn freed(&mut self) {
         // This struct also holds a sender, so the channel never closes.
         let _ = self.freed.changed().await;
@@ -148,8 +217,10 @@ mod tests {
         a.set(of(1000, 500));
         b.set(of(2000, 500));
         let mut check = |cpu: i64, memory: i64, expect: &str| {
-            let said =
-                a.change(of(cpu, memory), node).err().map(|reject| format!("{} {}", reject.reason, reject.message));
+            let said = a
+                .change(of(cpu, memory), Rank::default(), node)
+                .err()
+                .map(|reject| format!("{} {}", reject.reason, reject.message));
             assert_eq!(said.unwrap_or_default(), expect, "{cpu} {memory}");
         };
         check(2000, 500, "");
@@ -166,6 +237,32 @@ mod tests {
         let tight = NodeCapacity { cpu_millis: 3000, ..node };
         let b = PodAllocation::new(&ledger, "b".into());
         b.set(of(2000, 0));
-        assert_eq!(a.change(of(2500, 1000), tight), Ok(()));
+        assert_eq!(a.change(of(2500, 1000), Rank::default(), tight), Ok(()));
+    }
+
+    #[test]
+    fn deferred_resizes_are_granted_by_priority_then_qos_class_then_age() {
+        let node = NodeCapacity { cpu_millis: 3000, memory_bytes: 0, ephemeral_storage_bytes: 0 };
+        let ledger = watch::Sender::new(AllocationLedger::default());
+        let most = Requests { cpu_millis: 2000, memory_bytes: 0 };
+        let pod = |uid: &str, priority, is_guaranteed| {
+            (PodAllocation::new(&ledger, uid.into()), Rank { priority, is_guaranteed })
+        };
+
+        let (mut holder, _) = pod("holder", 0, false);
+        holder.set(most);
+        let (mut oversized, rank) = pod("never fits", 9, true);
+        assert!(oversized.change(Requests { cpu_millis: 9000, ..most }, rank, node).is_err());
+        let mut waiting =
+            vec![pod("old", 0, false), pod("guaranteed", 0, true), pod("high", 1, false), pod("new", 0, false)];
+
+        for expected in ["high", "guaranteed", "old", "new"] {
+            assert!(waiting.iter_mut().all(|(pod, rank)| pod.change(most, *rank, node).is_err()));
+            holder.release();
+
+            let granted = waiting.iter_mut().rposition(|(pod, rank)| pod.change(most, *rank, node).is_ok());
+            holder = waiting.remove(granted.unwrap()).0;
+            assert_eq!(holder.uid, expected);
+        }
     }
 }

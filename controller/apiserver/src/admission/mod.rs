@@ -21,6 +21,7 @@ mod pod_security;
 pub mod policy;
 pub mod quota;
 mod request;
+mod resize;
 mod webhook;
 
 use crate::call::Call;
@@ -133,6 +134,7 @@ impl Admission<'_> {
         classes::one_default_priority(self, object).await?;
         classes::check_expansion(self, object).await?;
         classes::overhead(self, object).await?;
+        resize::check(self, object).await?;
         networking::check(self, object).await?;
         certificates::check(self, object).await?;
         escalation::check_escalation(self, object).await?;
