@@ -51,6 +51,7 @@ mod types;
 pub use config::{Config, Limits, Peer, has_data, lock_out_old_releases};
 pub use error::{Error, MemberCode, UnknownKey, WatchError};
 pub use group::membership::MemberChange;
+pub use group::purge::PurgeError;
 pub use offline::{
     Recovery, Reservation, RestoreOptions, SnapshotStatus, VerifyReport, recover, recover_at, reserve, restore,
     restore_alone, snapshot_range, snapshot_status, verify,

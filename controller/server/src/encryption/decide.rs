@@ -168,7 +168,14 @@ fn lead(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
     if !all(&|held| held.seals_with == Some(plan.key)) {
         return None;
     }
-    (!plan.covers(&records.prefixes(seen.prefixes))).then(|| KeyAction::Rewrite(plan.clone()))
+
+    let prefixes = records.prefixes(seen.prefixes);
+    if !plan.covers(&prefixes) {
+        return Some(KeyAction::Rewrite(plan.clone()));
+    }
+
+    // A resource that is no longer listed is written in plain text, and needs a rewrite if it is listed again.
+    (plan.rewritten.len() > prefixes.len()).then(|| KeyAction::Plan(KeyPlan { rewritten: prefixes, ..plan.clone() }))
 }
 
 #[cfg(test)]

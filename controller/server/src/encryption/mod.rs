@@ -13,6 +13,7 @@
 pub mod admin;
 mod decide;
 mod keyring;
+pub(crate) mod purge;
 mod records;
 mod rewrite;
 
@@ -34,7 +35,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// Runs for the life of the process.
 pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
-    let mut task = KeySyncTask { shared, request: None };
+    let mut task = KeySyncTask { shared, request: None, is_first_plan: false };
     loop {
         let range = KeyRange::prefix(records::PREFIX);
         let mut watcher = task.shared.store.watch(WatchRequest { range, ..Default::default() }).await?;
@@ -65,6 +66,8 @@ struct KeySyncTask {
     shared: Arc<ServerState>,
     /// The private key of this server's pending key request.
     request: Option<KeyRequest>,
+    /// This task wrote the cluster's first plan, and has not re-encrypted anything since.
+    is_first_plan: bool,
 }
 
 impl KeySyncTask {
@@ -142,7 +145,10 @@ impl KeySyncTask {
                 let key = EncryptionKey::generate()?;
                 manager.change(|keys| keys.add(key))?;
             }
-            KeyAction::Plan(plan) => self.write(plan_txn(&plan, records, Some(term))?).await?,
+            KeyAction::Plan(plan) => {
+                self.is_first_plan |= records.plan.is_none();
+                self.write(plan_txn(&plan, records, Some(term))?).await?;
+            }
             KeyAction::Replace(plan) => self.replace(plan, records, term).await?,
             KeyAction::Rewrite(plan) => self.rewrite(plan, records, term).await?,
             KeyAction::Clear(member) => {
@@ -175,10 +181,19 @@ impl KeySyncTask {
         self.write(txn).await
     }
 
-    async fn rewrite(&self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
-        let prefixes = records.prefixes(self.shared.objects.sealing().prefixes());
+    async fn rewrite(&mut self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
+        let own = self.shared.objects.sealing().prefixes();
+        let prefixes = records.prefixes(own);
+        let is_encrypted_from_start = std::mem::take(&mut self.is_first_plan)
+            && prefixes.iter().all(|prefix| own.contains(prefix))
+            && rewrite::count(&self.shared.store, &prefixes).await?.clear == 0;
         rewrite::rewrite(&self.shared, records, &plan, &prefixes, term).await?;
-        self.write(plan_txn(&KeyPlan { rewritten: prefixes, ..plan }, records, Some(term))?).await
+
+        let mut txn = plan_txn(&KeyPlan { rewritten: prefixes, ..plan }, records, Some(term))?;
+        if !is_encrypted_from_start {
+            txn.success.push(purge::request());
+        }
+        self.write(txn).await
     }
 
     /// Commits a transaction and waits until this server has applied it.

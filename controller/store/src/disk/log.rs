@@ -26,7 +26,7 @@ const BUFFER_BYTES: usize = 4 << 20;
 const NEXT_SEGMENT_FILE: &str = "tmp-segment";
 const KIND_ENTRY: u8 = 1;
 const KIND_HARD_STATE: u8 = 2;
-const PREFIX: &str = "log-";
+pub const PREFIX: &str = "log-";
 
 /// An error while reading the log.
 #[derive(Debug, thiserror::Error)]
@@ -263,9 +263,24 @@ impl Log {
         }
     }
 
+    /// Starts a new segment early, so that the current one can be dropped. Does nothing until the next one is
+    /// preallocated, which leaves the reserve of a full disk alone.
+    pub fn close_segment(&mut self) -> io::Result<()> {
+        self.poll_preallocation();
+        if !matches!(self.next_segment, NextSegment::Ready) {
+            return Ok(());
+        }
+
+        match self.begin_segment().and_then(|()| self.append(&[], None)) {
+            Err(error) if is_full(&error) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Removes the segments whose entries are all at or before `index`.
     pub fn drop_until(&mut self, index: u64) -> io::Result<()> {
-        while self.segments.len() > 1
+        // After a crash or on a full disk, a new segment may not have the hard state yet.
+        while self.segments.iter().skip(1).any(|later| later.bytes > 0)
             && self.segments[0].last_index <= index + if bug!("log_dropped_too_far") { 40 } else { 0 }
         {
             self.disk.remove(&self.segments[0].name)?;
@@ -421,5 +436,27 @@ mod tests {
         disk.create_zeroed(&name, 0).unwrap();
         disk.append(&name, &damaged).unwrap();
         assert!(matches!(Log::open(Arc::new(disk)), Err(LogError::Damaged { .. })));
+    }
+
+    #[test]
+    fn a_closed_segment_stays_until_its_entries_and_its_vote_are_elsewhere() {
+        let disk = MemoryDisk::default();
+        let (mut log, _) = Log::open(Arc::new(disk.clone())).unwrap();
+        let hard_state = HardState { term: 3, vote: 1, commit: 2 };
+        log.append(&[entry(1, 1), entry(2, 1)], Some(&hard_state)).unwrap();
+
+        log.begin_segment().unwrap();
+        log.drop_until(2).unwrap();
+        assert_eq!(indexes(&disk).len(), 2, "the new segment is empty");
+
+        while log.segments.len() < 3 {
+            log.close_segment().unwrap();
+        }
+        log.drop_until(1).unwrap();
+        assert_eq!(indexes(&disk).len(), 2, "the snapshot lacks an entry");
+
+        log.drop_until(2).unwrap();
+        assert_eq!(indexes(&disk), []);
+        assert_eq!(Log::inspect(Arc::new(disk)).unwrap().hard_state, hard_state);
     }
 }

@@ -4,4 +4,5 @@ mod abandoned;
 pub mod discovery;
 pub mod maintenance;
 pub mod membership;
+pub mod purge;
 pub mod reconfigure;

@@ -107,6 +107,7 @@ pub fn assemble(shared: Arc<Shared>, replica: Replica, log: Log, outbox: Arc<dyn
         disk_busy: disk.busy(),
         apply_busy,
         installing: Vec::new(),
+        replaces_files: false,
         lease: LeaseRounds::default(),
         high_load: false,
     };
@@ -126,6 +127,8 @@ pub struct RaftThread {
     apply_busy: Arc<AtomicUsize>,
     /// Snapshots from the leader that are being written: (batch, file).
     installing: Vec<(u64, String)>,
+    /// The next snapshot also removes the segments with entries that stay in memory for lagging members.
+    replaces_files: bool,
     lease: LeaseRounds,
     /// The last round had many proposals.
     high_load: bool,
@@ -251,10 +254,17 @@ impl RaftThread {
                 self.apply_later(ApplyTask::Install(file));
             }
         }
-        let taken = matches!(input, Input::SnapshotTaken(_));
+        if matches!(input, Input::ReplaceFiles) {
+            self.replaces_files = true;
+            self.write_later(DiskTask::CloseSegment);
+            self.apply_later(ApplyTask::TakeSnapshot);
+        }
+
+        let taken = if let Input::SnapshotTaken(snapshot) = &input { Some(snapshot.index) } else { None };
         self.replica.take(input);
-        if taken {
-            self.write_later(DiskTask::DropUntil(self.replica.base_index()));
+        if let Some(covered) = taken {
+            let index = if std::mem::take(&mut self.replaces_files) { covered } else { self.replica.base_index() };
+            self.write_later(DiskTask::DropUntil(index));
         }
     }
 

@@ -54,6 +54,8 @@ pub enum Input {
     SnapshotSent(MemberId, bool),
     /// A snapshot of the machine is on disk here.
     SnapshotTaken(SnapshotMetadata),
+    /// For the driver: start a new log segment, take a snapshot, and remove all segments that it covers.
+    ReplaceFiles,
     /// Start an election now.
     Campaign,
     TransferTo(MemberId),
@@ -387,6 +389,7 @@ impl Replica {
                 let keep_from = metadata.index.saturating_sub(self.sizes.catch_up_entries);
                 self.node.mut_store().snapshot_taken(metadata, keep_from);
             }
+            Input::ReplaceFiles => {}
             // A non-voter cannot win, but Raft would treat a new member's empty configuration as a majority.
             Input::Campaign if !self.node.raft.promotable() && !bug!("everybody_stands_for_election") => {}
             Input::Campaign if self.is_election_in_flight() => {}

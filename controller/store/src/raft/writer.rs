@@ -22,6 +22,7 @@ use std::time::Duration;
 pub enum DiskTask {
     Persist(Box<Persist>),
     DropUntil(u64),
+    CloseSegment,
     /// The disk was full: poll until it has space again.
     PollForSpace,
 }
@@ -46,6 +47,7 @@ enum Step {
     RenameSnapshot(u64, u64),
     /// Restarts the log after the snapshot.
     Reset,
+    CloseSegment,
 }
 
 /// Retry interval while the disk is full.
@@ -90,6 +92,7 @@ impl DiskWriter {
             match work {
                 // Runs even on a full disk, since it frees space.
                 DiskTask::DropUntil(index) => log.drop_until(index).map_err(write_failed)?,
+                DiskTask::CloseSegment => self.remaining.push_back(Step::CloseSegment),
                 DiskTask::PollForSpace => {}
                 DiskTask::Persist(persist) => self.plan(*persist),
             }
@@ -147,6 +150,7 @@ impl DiskWriter {
                 Ok(())
             }
             Step::RenameSnapshot(index, term) => incoming::install_received(&*self.shared.disk, *index, *term),
+            Step::CloseSegment => log.close_segment(),
             Step::Reset => log.reset(),
         }
     }

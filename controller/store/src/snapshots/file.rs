@@ -16,7 +16,7 @@ use skiff_proto::store as pb;
 use std::io;
 use std::sync::{Arc, RwLock};
 
-pub(super) const PREFIX: &str = "snap-";
+pub const PREFIX: &str = "snap-";
 const UNFINISHED: &str = "tmp-snap";
 const FLUSH_BYTES: usize = 512 << 10;
 const RECORD_BYTES: usize = 512 << 10;

@@ -31,6 +31,12 @@ impl World {
         let favourite = self.rng.chance(500).then(|| self.rng.pick(&favourites)).flatten();
         let action = favourite.unwrap_or_else(|| self.rng.below(100));
         self.trace(|| format!("nemesis {action} on member {victim}"));
+        // The fault then meets the removal in progress.
+        if let Some(run) = self.nodes[victim].run.as_ref().filter(|_| self.replaces_files) {
+            run.shared.input(Input::ReplaceFiles);
+            self.raft_later(victim);
+        }
+
         match action {
             0..12 => self.crash(victim),
             12..24 => {

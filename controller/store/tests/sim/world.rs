@@ -126,6 +126,8 @@ pub struct World {
     pub changed_at: Option<u64>,
     /// Faults that this seed injects more often, if any, since rare cases often need the same fault twice.
     pub favourites: Vec<u64>,
+    /// Whether members remove their old files early, as they do after a re-encryption.
+    pub replaces_files: bool,
 }
 
 /// Runs one seed and returns its number of events.
@@ -187,6 +189,7 @@ impl World {
             events: 0,
             quiet_until: 0,
             changed_at: None,
+            replaces_files: seed % 10 == 6,
             favourites: if rng.chance(500) { vec![rng.below(100), rng.below(100)] } else { Vec::new() },
             traced: std::env::var_os("SKIFF_SIM_TRACE").is_some(),
             rng,
