@@ -48,6 +48,7 @@ pub mod aggregation;
 pub mod apply;
 pub mod autoscaling;
 mod cel;
+pub mod components;
 pub mod correlator;
 pub mod cron;
 pub mod custom;
@@ -79,6 +80,7 @@ pub mod usage;
 pub mod validate;
 pub mod warnings;
 pub mod webhook;
+pub mod yaml;
 
 pub use kinds::Kind;
 pub use skiff_types::{base64, expand, fencing, local_volumes, meta, quantity, read, replicated, suspicion, taints};

@@ -84,7 +84,7 @@ impl ManifestFile {
 fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     ensure!((text.len() as u64) < BYTES_MAX, "it is too large");
     // The parser's later lines quote the file, which must not leak into events.
-    let written: Value = serde_yaml::from_str(str::from_utf8(text)?)
+    let written: Value = skiff_api::yaml::from_str(str::from_utf8(text)?)
         .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
     ensure!(
         meta::api_version(&written) == "v1" && meta::kind(&written) == "Pod" && written["spec"].is_object(),

@@ -130,7 +130,7 @@ impl PluginConfiguration {
             (Some(config), _) => config,
             (None, Some(path)) => {
                 let path = from.parent().unwrap_or(Path::new(".")).join(path);
-                config_file::load(&path, |text| serde_yaml::from_str(text).map_err(|error| error.to_string()))?
+                config_file::load(&path, |text| skiff_api::yaml::from_str(text).map_err(|error| error.to_string()))?
             }
             (None, None) => NodeSelectors::default(),
         };

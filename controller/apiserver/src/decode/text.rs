@@ -54,7 +54,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
     }
     let text = std::str::from_utf8(bytes).map_err(|e| format!("yaml: the text is not UTF-8: {e}"))?;
     let read = |policy| {
-        let options = serde_yaml::options! { duplicate_keys: policy, legacy_octal_numbers: true, with_snippet: false };
+        let options = skiff_api::yaml::options(policy);
         serde_yaml::with_deserializer_from_str_with_options(text, options, |decoder| {
             Node { at: None, duplicates: &mut Vec::new() }.deserialize(decoder)
         })
@@ -64,7 +64,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
         Err(serde_yaml::Error::DuplicateMappingKey { key, location }) => {
             let value = read(DuplicateKeyPolicy::LastWins).map_err(|e| format!("yaml: {e}"))?;
             let first = set_already(&key.unwrap_or_default(), location.line());
-            let options = serde_yaml::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough, legacy_octal_numbers: true, with_snippet: false };
+            let options = skiff_api::yaml::options(DuplicateKeyPolicy::PassThrough);
             let mut duplicates = Vec::new();
             // If the full scan fails, report only the first duplicate.
             let _ = serde_yaml::with_deserializer_from_str_with_options(text, options, |decoder| {

@@ -28,7 +28,7 @@ pub async fn scheduled_pod(state: &State, call: &Call) -> Result<(Value, String)
 pub fn choose_container(call: &Call, pod: &Value) -> Result<String, Status> {
     let name = meta::name(pod);
     let named = call.query.text("container");
-    let lists = ["containers", "initContainers", "ephemeralContainers"];
+    let lists = ["initContainers", "containers", "ephemeralContainers"];
     let names = |list: &str| -> Vec<String> {
         meta::list_at(pod, &["spec", list]).iter().map(|c| meta::str_at(c, &["name"]).to_string()).collect()
     };
@@ -44,18 +44,12 @@ pub fn choose_container(call: &Call, pod: &Value) -> Result<String, Status> {
     if containers.iter().any(|c| c == default) {
         return Ok(default.to_string());
     }
-    match (containers.as_slice(), names("initContainers").as_slice()) {
-        ([only], []) => Ok(only.clone()),
-        ([], _) => Err(Status::bad_request(format!("a container name must be specified for pod {name}"))),
-        (many, inits) => {
-            let mut text =
-                format!("a container name must be specified for pod {name}, choose one of: [{}]", many.join(" "));
-            if !inits.is_empty() {
-                text.push_str(&format!(" or one of the init containers: [{}]", inits.join(" ")));
-            }
-            Err(Status::bad_request(text))
-        }
+    if let [only] = containers.as_slice() {
+        return Ok(only.clone());
     }
+
+    let all = lists.map(names).concat().join(" ");
+    Err(Status::bad_request(format!("a container name must be specified for pod {name}, choose one of: [{all}]")))
 }
 
 pub fn target(pod: &Value, container: &str) -> Target {

@@ -138,6 +138,10 @@ async fn log(state: &State, call: &Call) -> Result<Response, Status> {
     let request = NodeRequest::Logs { target: target(&pod, &container), options: options.clone() };
     let stream = state.dialer.nodes.open(node, request).await?;
     let frames = futures_util::stream::unfold((stream, options.limit_bytes), |(mut stream, mut left)| async move {
+        if left == Some(0) {
+            return None;
+        }
+
         loop {
             let frame = stream.receive.recv().await?;
             match frame.channel {
@@ -147,9 +151,6 @@ async fn log(state: &State, call: &Call) -> Result<Response, Status> {
                         let take = (*left).min(data.len() as u64);
                         data.truncate(take as usize);
                         *left -= take;
-                        if take == 0 {
-                            return None;
-                        }
                     }
                     return Some((Ok::<_, std::io::Error>(data), (stream, left)));
                 }

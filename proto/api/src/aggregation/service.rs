@@ -54,7 +54,7 @@ impl ApiService {
             ca: String::from_utf8(ca).unwrap_or_default(),
             skips_tls_verify: meta::bool_at(object, &["spec", "insecureSkipTLSVerify"]),
             is_available: conditions.iter().any(|c| c["type"] == "Available" && c["status"] == "True"),
-            is_crd_managed: meta::label(object, super::MANAGED) == Some("true"),
+            is_crd_managed: service.is_none() && meta::label(object, super::MANAGED) == Some("true"),
         }
     }
 

@@ -70,6 +70,10 @@ fn add_standard_fields(def: &mut TypeDef) {
 }
 
 fn fill_object(def: &TypeDef, map: &mut Map, added: &mut Size) {
+    if def.open {
+        map.iter_mut().filter(|(name, _)| def.field(name).is_none()).for_each(|(_, value)| make_integers(value));
+    }
+
     for field in &def.fields {
         let Absent::Preserved { default, nullable } = &field.absent else { continue };
         let name = field.name.as_ref();
@@ -101,11 +105,20 @@ fn fill_value(shape: &Shape, value: &mut Value, added: &mut Size) {
             members.retain(|_, member| !(map.drops_null && member.is_null()));
             members.values_mut().for_each(|v| fill_value(&map.value, v, added));
         }
-        // Integral floats become integers: 2.0 becomes 2.
-        (Shape::Int32 | Shape::Int64 | Shape::Number, number @ Value::Number(_)) => {
-            #[expect(clippy::cast_possible_truncation, reason = "the value is a small integer")]
-            if let Some(integer) = number.as_f64().filter(|n| number.is_f64() && n.fract() == 0.0 && n.abs() < 1e15) {
-                *number = (integer as i64).into();
+        (Shape::Int32 | Shape::Int64 | Shape::Number | Shape::IntOrString | Shape::Any, value) => make_integers(value),
+        _ => {}
+    }
+}
+
+/// Turns 2.0 into 2 at any depth, as Go's encoder does. A Go client cannot decode 2.0 into an integer field.
+fn make_integers(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(make_integers),
+        Value::Object(members) => members.values_mut().for_each(make_integers),
+        Value::Number(number) if number.is_f64() => {
+            let whole = number.as_f64().filter(|float| float.fract() == 0.0);
+            if let Some(integer) = whole.and_then(|float| float.to_string().parse::<i64>().ok()) {
+                *value = integer.into();
             }
         }
         _ => {}

@@ -43,8 +43,11 @@ impl ConfigFile {
     pub fn parse(text: &str, path: &Path) -> anyhow::Result<ConfigFile> {
         let about = format!("in the kubeconfig {}", path.display());
         // A snippet would quote credentials.
-        let options =
-            serde_yaml::options! { with_snippet: false, duplicate_keys: serde_yaml::DuplicateKeyPolicy::LastWins };
+        let options = serde_yaml::options! {
+            with_snippet: false,
+            duplicate_keys: serde_yaml::DuplicateKeyPolicy::LastWins,
+            budget: serde_yaml::budget! { enforce_alias_anchor_ratio: false }
+        };
         let value: Option<Value> = serde_yaml::from_str_with_options(text, options).context(about.clone())?;
         let value = value.unwrap_or_default();
         ensure!(value.is_object() || value.is_null(), "{about}: expected the keys clusters, users and contexts");
