@@ -123,6 +123,8 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ),
     // The kubelet's resource usage summary.
     ("agent/node/src/kubelet/summary.rs", &[]),
+    // The field sets of `managedFields`.
+    ("controller/view/src/address_manager.rs", &["f:status.f:loadBalancer.f:ingress"]),
     // Admission requests and JSON Patch operations.
     ("proto/api/src/admission/conditions.rs", &["requestResource"]),
     ("proto/api/src/admission/mutating.rs", &["op"]),

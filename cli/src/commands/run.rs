@@ -4,6 +4,7 @@ use crate::commands::access::AccessArgs;
 use crate::missing_data::Service;
 use crate::{cluster_flags, machine_name};
 use anyhow::Context as _;
+use skiff_api::components::{ComponentError, Disabled};
 use skiff_client::registries::PullArgs;
 use skiff_identity::Redacted;
 use skiff_ingress::Ports;
@@ -75,6 +76,10 @@ pub struct ServerArgs {
     /// Unused ranges of the nodes' subnet, for Services with loadBalancerClass skiff.dev/pool; cluster-wide
     #[arg(long, value_delimiter = ',', value_name = "CIDR", help_heading = "Cluster network")]
     load_balancer_pool: Vec<skiff_network::Cidr>,
+    /// Built-in components to turn off: load-balancer, ingress or local-path (in k3s: servicelb, traefik,
+    /// local-storage); cluster-wide
+    #[arg(long, value_delimiter = ',', value_name = "COMPONENT", value_parser = component_name)]
+    disable: Vec<String>,
     /// Unused address of the servers' subnet, which one healthy server holds for the API, the registry, Ingress and
     /// published ports; cluster-wide
     #[arg(long, value_name = "ADDRESS", help_heading = "Cluster network")]
@@ -254,6 +259,10 @@ fn cluster_settings(matches: &clap::ArgMatches) -> ClusterSettings {
     ClusterSettings { running: flags.given.clone(), flags, rebuild: std::sync::Arc::new(rebuild) }
 }
 
+fn component_name(name: &str) -> Result<String, ComponentError> {
+    name.parse::<Disabled>().map(|_| name.to_owned())
+}
+
 impl ServerArgs {
     pub(crate) fn data(&self) -> (Service, &Path) {
         (Service::Server { joins: self.join.is_some(), runs_pods: !self.no_agent }, &self.data_dir)
@@ -300,6 +309,7 @@ impl ServerArgs {
                 .iter()
                 .flat_map(|range| (0..POOL_MAX).map_while(|n| range.nth(n)))
                 .collect(),
+            disabled: self.disable.join(",").parse()?,
             node_prefixes: [self.node_cidr_mask_size_ipv4, self.node_cidr_mask_size_ipv6],
             host: HostNetwork { check_ranges: skiff_network::check_ranges, open_firewall, virtual_ip: VIRTUAL_IP_HOST },
             virtual_ip: self.virtual_ip,

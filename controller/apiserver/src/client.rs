@@ -18,10 +18,11 @@ use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::verbs::delete_options::{DeleteOptions, options_body};
 use crate::verbs::watch::{WatchEvent, WatchStream};
+use crate::write_loops::{self, Attempt, Target};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use skiff_api::Kind;
 use skiff_api::status::Status;
+use skiff_api::{Kind, meta};
 use skiff_json::{Value, json};
 use skiff_store::{Revision, Term};
 use std::sync::Arc;
@@ -190,6 +191,55 @@ impl Client {
         reply
     }
 
+    /// Rejects a controller's write that is paused in a loop. Returns `None` for a write that is not tracked.
+    fn admit(&self, kind: &Kind, verb: &str, target: Target, content: &Value) -> Result<Option<Attempt>, Status> {
+        if self.fence.is_none() || write_loops::is_exempt(kind, verb) {
+            return Ok(None);
+        }
+
+        let attempt = self.state.write_loops().admit(target, content, self.state.now());
+        let message = "backing off, because another writer keeps undoing this change; see the event WriteLoop";
+        attempt.map(Some).ok_or_else(|| Status::too_many_requests(message, 1))
+    }
+
+    /// Executes an admitted write, and reports the loop that it may complete.
+    async fn write(
+        &self,
+        kind: &Kind,
+        attempt: Option<Attempt>,
+        request: BoxFuture<'_, Result<Reply, Status>>,
+    ) -> Result<Value, Status> {
+        let Some(attempt) = attempt else { return value(request.await?) };
+        let before = self.revision();
+        let reply = request.await?;
+        let is_created = reply.code() == 201;
+        let object = value(reply)?;
+
+        let has_changed = meta::resource_version(&object).parse().is_ok_and(|revision: Revision| revision > before);
+        let uid = if is_created { "" } else { meta::uid(&object) };
+        if has_changed && self.state.write_loops().record(attempt, uid, self.state.now()) {
+            self.report_loop(kind, &object).await;
+        }
+        Ok(object)
+    }
+
+    async fn report_loop(&self, kind: &Kind, object: &Value) {
+        let event = write_loops::event(kind, object, &self.user.name, self.state.now());
+        let message = meta::str_at(&event, &["message"]);
+        let namespace = meta::namespace(object);
+        let name = meta::name(object);
+        tracing::warn!(kind = kind.kind, namespace, name, "write loop: {message}");
+
+        let Some(events) = skiff_api::kinds::by_resource("", "v1", "events") else { return };
+        let client = Client { user: UserInfo::apiserver(), ..self.clone() };
+        let body = Body::Value(event.clone());
+        if let Err(status) =
+            client.run(&events, "create", meta::namespace(&event), "", "", Query::default(), body).await
+        {
+            tracing::debug!("failed to write event: {}", status.message);
+        }
+    }
+
     pub async fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Result<Value, Status> {
         value(self.run(kind, "get", namespace, name, "", Query::default(), Body::Empty).await?)
     }
@@ -235,13 +285,15 @@ impl Client {
     }
 
     pub async fn create(&self, kind: &Kind, namespace: &str, object: Value) -> Result<Value, Status> {
-        value(self.run(kind, "create", namespace, "", "", Query::default(), Body::Value(object)).await?)
+        let name = Some(meta::name(&object)).filter(|name| !name.is_empty()).unwrap_or(meta::generate_name(&object));
+        let attempt = self.admit(kind, "create", Target::new(kind, namespace, name, ""), &object)?;
+        let request = self.run(kind, "create", namespace, "", "", Query::default(), Body::Value(object));
+        self.write(kind, attempt, request).await
     }
 
     /// Replaces an object. If it has a resourceVersion, that must be the current one.
     pub async fn update(&self, kind: &Kind, namespace: &str, object: Value) -> Result<Value, Status> {
-        let name = skiff_api::meta::name(&object).to_string();
-        value(self.run(kind, "update", namespace, &name, "", Query::default(), Body::Value(object)).await?)
+        self.update_subresource(kind, namespace, "", object).await
     }
 
     /// Replaces the status of an object.
@@ -257,8 +309,10 @@ impl Client {
         subresource: &str,
         object: Value,
     ) -> Result<Value, Status> {
-        let name = skiff_api::meta::name(&object).to_string();
-        value(self.run(kind, "update", namespace, &name, subresource, Query::default(), Body::Value(object)).await?)
+        let name = meta::name(&object).to_string();
+        let attempt = self.admit(kind, "update", Target::new(kind, namespace, &name, subresource), &object)?;
+        let request = self.run(kind, "update", namespace, &name, subresource, Query::default(), Body::Value(object));
+        self.write(kind, attempt, request).await
     }
 
     /// `subresource` is empty, or for example `status`.
@@ -277,7 +331,8 @@ impl Client {
             query.set("force", if force { "true" } else { "false" });
         }
         let body = Body::Raw { bytes: Bytes::from(patch.to_string()), media: how.media().into() };
-        value(self.run(kind, "patch", namespace, name, subresource, query, body).await?)
+        let attempt = self.admit(kind, "patch", Target::new(kind, namespace, name, subresource), patch)?;
+        self.write(kind, attempt, self.run(kind, "patch", namespace, name, subresource, query, body)).await
     }
 
     /// Returns the object if its deletion is still pending, otherwise a success Status.
@@ -288,6 +343,7 @@ impl Client {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<Value, Status> {
+        self.state.write_loops().forget(Target::new(kind, namespace, name, ""));
         value(self.run(kind, "delete", namespace, name, "", Query::default(), options_body(options)).await?)
     }
 
@@ -333,7 +389,7 @@ impl Client {
     /// Removes the `kubernetes` finalizer of a namespace that is empty.
     pub async fn finalize_namespace(&self, namespace: Value) -> Result<Value, Status> {
         let kind = builtin("", "namespaces")?;
-        let name = skiff_api::meta::name(&namespace).to_string();
+        let name = meta::name(&namespace).to_string();
         value(self.run(&kind, "update", "", &name, "finalize", Query::default(), Body::Value(namespace)).await?)
     }
 

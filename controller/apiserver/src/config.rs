@@ -38,6 +38,8 @@ pub struct Config {
     pub node_port_range: (u16, u16),
     /// The addresses of `--load-balancer-pool`, which Services cannot name as `externalIPs`.
     pub balancer_pool: Vec<IpAddr>,
+    /// The built-in components that are turned off.
+    pub disabled: skiff_api::components::Disabled,
     /// The cluster's virtual IP, which they cannot name either.
     pub virtual_ip: tokio::sync::watch::Receiver<Option<IpAddr>>,
     /// Whether requests without credentials are accepted as `system:anonymous`, which may only read health and version.
@@ -156,6 +158,7 @@ impl Config {
             admission: AdmissionOptions::default(),
             audit: None,
             balancer_pool: Vec::new(),
+            disabled: Default::default(),
             virtual_ip: tokio::sync::watch::channel(None).1,
             service_cidr: ServiceCidr::default(),
             node_port_range: (30000, 32767),

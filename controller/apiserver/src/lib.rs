@@ -33,6 +33,7 @@ mod allocation;
 mod audit;
 mod auth;
 mod background;
+mod builtin_classes;
 mod call;
 mod client;
 mod cluster_info;
@@ -75,6 +76,7 @@ mod stream;
 mod subresources;
 mod verb_labels;
 mod verbs;
+mod write_loops;
 
 pub use admission::AdmissionOptions;
 pub use aggregate::FRONT_PROXY_KEY;

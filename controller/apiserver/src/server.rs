@@ -104,6 +104,7 @@ impl ApiServer {
             openapi: endpoints::OpenApiHashes::default(),
             dialer: reach.clone(),
             metrics: converter.metrics.clone(),
+            write_loops: Default::default(),
             ready: false.into(),
             context: context.clone(),
             authorizer,
@@ -531,7 +532,7 @@ async fn prepare(client: Client) -> TaskResult {
     let first = || async {
         bootstrap::run(&client).await?;
         if state.config.controllers {
-            bootstrap::classes(&client).await?;
+            crate::builtin_classes::create_missing(&client).await?;
         }
         default_services::ensure_services(state, &client).await
     };
@@ -540,7 +541,8 @@ async fn prepare(client: Client) -> TaskResult {
     let further = || async {
         fairness::ensure(&client).await?;
         aggregate::register(&client).await?;
-        service_ranges::ensure(&client).await
+        service_ranges::ensure(&client).await?;
+        crate::builtin_classes::remove_disabled(&client).await
     };
     let mut further = std::pin::pin!(retry_until_ok(further));
     let is_made = tokio::time::timeout(OPTIONAL_BOOTSTRAP_TIMEOUT, &mut further).await.is_ok();

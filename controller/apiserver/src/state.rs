@@ -17,8 +17,9 @@ use crate::memory_budget::MemoryBudget;
 use crate::metrics::Metrics;
 use crate::service_ranges::ServiceRanges;
 use crate::storage::selector::SelectorCache;
+use crate::write_loops::WriteLoops;
 use skiff_api::usage::ClusterUsage;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub struct State {
     pub context: Arc<Context>,
@@ -43,6 +44,7 @@ pub struct State {
     /// `None` if auditing is off.
     pub audit: Option<Audit>,
     pub metrics: Arc<Metrics>,
+    pub write_loops: Mutex<WriteLoops>,
     /// Set once the default namespaces and roles exist.
     pub ready: std::sync::atomic::AtomicBool,
 }
@@ -57,6 +59,10 @@ impl std::ops::Deref for State {
 }
 
 impl State {
+    pub fn write_loops(&self) -> MutexGuard<'_, WriteLoops> {
+        self.write_loops.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The latest resource usage of nodes and pods, with the custom and external metrics for HPAs.
     pub fn usage(&self) -> ClusterUsage {
         let usage = self.config.usage.as_ref().map(|source| source.0()).unwrap_or_default();

@@ -2,6 +2,7 @@
 //! this, leader or not, because node updates are also served from the view.
 
 use futures_util::stream;
+use skiff_api::components::Disabled;
 use skiff_apiserver::ObjectStore;
 use skiff_apiserver::feed::Feed;
 use skiff_daemon::supervise;
@@ -11,8 +12,8 @@ use std::sync::Arc;
 use tokio::sync::broadcast;
 
 /// Starts following the store until it stops. Returns the view and its change channel.
-pub fn follow(objects: ObjectStore) -> (SharedView, broadcast::Sender<Changes>) {
-    let (shared, publisher, changes) = SharedView::new();
+pub fn follow(objects: ObjectStore, disabled: Disabled) -> (SharedView, broadcast::Sender<Changes>) {
+    let (shared, publisher, changes) = SharedView::without(disabled);
     let tasks = Tasks::until(objects.store().stop_token(), (objects.clone(), Arc::new(publisher)));
 
     tasks.spawn("view", |(objects, publisher)| async move {

@@ -38,7 +38,7 @@ impl LeaderContext {
             skiff_reconcile::MANAGER => UserInfo::new(account, []),
             account => UserInfo::service_account("kube-system", account, ""),
         };
-        let client = self.api.client(user).with_manager("kube-controller-manager");
+        let client = self.api.client(user).with_manager(skiff_view::CONTROLLER_MANAGER);
         if bug!("not_fenced") { client } else { client.fenced(self.term) }
     }
 }

@@ -68,7 +68,7 @@ async fn lead(ca: &str, liveness: Liveness) -> LeaderContext {
     let config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
     let api = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes)).unwrap();
     api.ready().await;
-    let (view, changes) = follow(api.objects().clone());
+    let (view, changes) = follow(api.objects().clone(), Default::default());
     let term = api.store().leadership().borrow().term;
     let settings = Settings {
         ca: ca.into(),

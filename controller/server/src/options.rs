@@ -30,6 +30,8 @@ pub struct Options {
     pub node_prefixes: [u8; 2],
     /// Addresses that can be allocated to load balancers.
     pub balancer_pool: Vec<IpAddr>,
+    /// The built-in components that are turned off.
+    pub disabled: skiff_api::components::Disabled,
     /// The value at startup. A running server follows the store.
     pub virtual_ip: Option<IpAddr>,
     pub token_file: Option<PathBuf>,

@@ -27,7 +27,7 @@ pub async fn follow(feed: impl Stream<Item = FeedEvent> + Send, publisher: Arc<P
             FeedEvent::Object { resource, key, json } => batch.push((resource, key, json)),
             FeedEvent::Kinds(these) => kinds = Some(these),
             FeedEvent::Reached(reached) => {
-                let mut view = if fresh { View::default() } else { publisher.last() };
+                let mut view = if fresh { View::empty(publisher.last().disabled) } else { publisher.last() };
                 let changes = apply_batch(&mut view, batch.drain(..), guard);
                 view.revision = reached;
                 // Publish new kinds together with their objects, never earlier.

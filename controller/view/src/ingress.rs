@@ -16,6 +16,7 @@ impl View {
             class.metadata.annotations.as_ref().and_then(|all| all.get(DEFAULT)).is_some_and(|value| value == "true")
         };
         match class_of(ingress) {
+            _ if self.disabled.ingress => false,
             Some(name) => self.ingress_classes.get(&Key::new("", name)).is_some_and(is_ours),
             None => self.ingress_classes.values().any(|class| is_default(class) && is_ours(class)),
         }

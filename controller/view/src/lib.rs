@@ -24,6 +24,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+mod address_manager;
 mod autoscaler;
 mod changes;
 pub mod claims;
@@ -50,6 +51,7 @@ mod summaries;
 mod table;
 mod view;
 
+pub use address_manager::{AddressManager, CONTROLLER_MANAGER};
 pub use changes::{Change, Changes};
 pub use claims::ClaimState;
 pub use devices::DeviceClaim;

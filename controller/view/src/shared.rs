@@ -4,6 +4,7 @@
 use crate::changes::Changes;
 use crate::view::View;
 use arc_swap::ArcSwap;
+use skiff_api::components::Disabled;
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
 
@@ -28,9 +29,14 @@ pub struct Publisher {
 impl SharedView {
     /// Returns an empty view, its publisher and its change channel.
     pub fn new() -> (SharedView, Publisher, broadcast::Sender<Changes>) {
+        SharedView::without(Disabled::default())
+    }
+
+    /// Like [`SharedView::new`], for a server on which these components are turned off.
+    pub fn without(disabled: Disabled) -> (SharedView, Publisher, broadcast::Sender<Changes>) {
         let (sender, revision) = watch::channel(0);
         let (changes_tx, _) = broadcast::channel(BATCHES_MAX);
-        let view = Arc::new(ArcSwap::from_pointee(View::default()));
+        let view = Arc::new(ArcSwap::from_pointee(View::empty(disabled)));
         let publisher = Publisher { view: view.clone(), revision: sender, changes_tx: changes_tx.clone() };
         (SharedView { view, revision }, publisher, changes_tx)
     }

@@ -3,6 +3,7 @@
 //! A reader sees the cluster at one revision for as long as it holds the view, and never blocks the writer. The tables
 //! are persistent maps that share unchanged data with the next view.
 
+use crate::address_manager;
 use crate::changes::Change;
 use crate::document::Document;
 use crate::identities::Identities;
@@ -28,6 +29,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::StorageClass;
+use skiff_api::components::Disabled;
 use skiff_api::kinds::{self, Registry};
 use skiff_api::object::{Key, Resource};
 use std::collections::BTreeMap;
@@ -41,6 +43,8 @@ macro_rules! tables {
         pub struct View {
             /// The view includes all changes up to this store revision.
             pub revision: u64,
+            /// The built-in components that are turned off, and so own none of the objects.
+            pub disabled: Disabled,
             /// None means the built-in kinds.
             kinds: Option<Arc<Registry>>,
             $(pub $table: Table<$kind>,)*
@@ -120,9 +124,8 @@ macro_rules! whole {
             type Json = $kind;
 
             fn metadata(object: &mut $kind) -> Metadata {
-                // `managedFields` is unused and often a third of the object. An update that omits it leaves it
-                // unchanged.
-                object.metadata.managed_fields = None;
+                // `managedFields` is often a third of the object. An update that omits it leaves it unchanged.
+                address_manager::prune(&mut object.metadata);
                 Metadata::from(&object.metadata)
             }
 
@@ -163,6 +166,10 @@ impl std::error::Error for Unreadable {
 }
 
 impl View {
+    pub(crate) fn empty(disabled: Disabled) -> View {
+        View { disabled, ..View::default() }
+    }
+
     /// Applies one change: the object's JSON, or None for a deletion. Kinds without a table get only an identity.
     ///
     /// # Errors

@@ -7,7 +7,7 @@
 use super::Admission;
 use crate::context::Context;
 use crate::storage::keys;
-use skiff_api::ingress::{CONTROLLER, DEFAULT};
+use skiff_api::ingress::{CLASS, CONTROLLER, DEFAULT};
 use skiff_api::meta::{self, list_at, str_at};
 use skiff_api::status::Status;
 use skiff_json::Value;
@@ -62,6 +62,11 @@ pub async fn stamp(admission: &Admission<'_>, object: &mut Value) -> Result<(), 
 pub async fn is_own_ingress(context: &Context, ingress: &Value) -> Result<bool, Status> {
     let named =
         ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"));
+    // The class returns when the controller is enabled again, and no claim may have been forged by then.
+    if context.config.disabled.ingress && named.is_none_or(|name| name == CLASS) {
+        return Ok(true);
+    }
+
     let is_meant = |class: &Value| {
         named.map_or(meta::annotation(class, DEFAULT) == Some("true"), |name| name == meta::name(class))
     };

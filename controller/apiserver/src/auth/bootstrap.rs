@@ -4,11 +4,10 @@
 //! An existing role with the auto-update annotation is updated to match; objects that users added are left alone.
 
 use super::user::UserInfo;
-use crate::client::{Client, Select};
+use crate::client::Client;
 use skiff_api::kinds;
 use skiff_api::meta;
 use skiff_api::status::Status;
-use skiff_api::{ingress, local_volumes};
 use skiff_json::{Map, Value, json};
 
 const DATA: &str = include_str!("../../data/bootstrap-rbac.json");
@@ -130,21 +129,6 @@ pub async fn ensure(
             }
         }
     }
-}
-
-/// Creates the built-in StorageClass for local volumes and the built-in IngressClass, if missing. Existing ones are not
-/// modified.
-pub async fn classes(client: &Client) -> Result<(), Status> {
-    ensure(client, "storage.k8s.io", "storageclasses", "", local_volumes::class()).await?;
-    let kind = kinds::by_resource("networking.k8s.io", "v1", "ingressclasses").ok_or_else(Status::no_such_resource)?;
-    let existing = client.list(&kind, &Select::all()).await?.items;
-    let is_default = |class: &Value| meta::annotation(class, ingress::DEFAULT) == Some("true");
-    let mut class = ingress::class();
-    // Do not replace an existing default class.
-    if existing.iter().any(is_default) {
-        meta::set_annotation(&mut class, ingress::DEFAULT, "false");
-    }
-    ensure(client, "networking.k8s.io", "ingressclasses", "", class).await
 }
 
 /// The user that creates the bootstrap objects.

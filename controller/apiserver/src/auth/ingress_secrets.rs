@@ -15,7 +15,9 @@ pub async fn has_certificate(context: &Context, node: &str, namespace: &str, sec
     let read = async |group: &str, resource: &str, name: &str| {
         context.read_key(&keys::object_of(group, resource, "", name), Consistency::Linearizable).await
     };
-    if !read("", "nodes", node).await?.is_some_and(|node| ingress::node_serves(&node.bytes)) {
+    if context.config.disabled.ingress
+        || !read("", "nodes", node).await?.is_some_and(|node| ingress::node_serves(&node.bytes))
+    {
         return Ok(false);
     }
     let all = context.scan(&keys::object_of(GROUP, "ingresses", namespace, "")).await?;

@@ -37,7 +37,9 @@ pub async fn handle(state: &State, request: &PathRequest<'_>) -> Result<Response
             let audit = state.audit.as_ref().map(|audit| audit.metrics()).unwrap_or_default();
             let (store, aggregated) = (state.store.store().metrics(), state.aggregator.services.metrics());
             let process = skiff_daemon::recorded::process();
-            let parts = [state.metrics.render(), state.fairness.metrics(), audit, store, aggregated, process, extra];
+            let loops = state.write_loops().metrics(state.now());
+            let parts =
+                [state.metrics.render(), state.fairness.metrics(), audit, store, aggregated, process, loops, extra];
             Ok(respond::response(200, PROMETHEUS_TEXT, parts.concat()))
         }
         ["metrics", "slis"] => Ok(respond::response(200, PROMETHEUS_TEXT, health::metrics(state))),

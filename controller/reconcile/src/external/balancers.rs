@@ -3,7 +3,7 @@
 //! Source of the rules: Kubernetes documentation, "Service" ("type: LoadBalancer"), and "Create an External Load
 //! Balancer".
 
-use super::ports::{grants, has_its_ports, ingress_points, is_node_load_balancer, ports};
+use super::ports::{grants, has_foreign_address, has_its_ports, ingress_points, is_node_load_balancer, ports};
 use super::{addresses, external_ips, gateway, is_local, nodes_with_pods, pools, serving_nodes, with_virtual_ip};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
@@ -48,14 +48,17 @@ impl Controller for LoadBalancers {
                 let service = slice.labels.get(SERVICE_LABEL).map(|name| Key::new(&change.key.namespace, name));
                 let service = service.and_then(|key| view.services.get(&key));
                 service.is_some_and(|service| {
-                    (is_node_load_balancer(service) || ingress::is_pooled(service)) && is_local(service)
+                    (is_node_load_balancer(view, service) || ingress::is_pooled(service)) && is_local(service)
                 })
             }),
             // A terminated pod frees its host ports.
             "pods" => {
                 let has_ended = view.pods.get(&change.key).is_none_or(|pod| pod.is_finished());
                 has_ended
-                    && view.services.values().any(|service| is_node_load_balancer(service) && !has_its_ports(service))
+                    && view
+                        .services
+                        .values()
+                        .any(|service| is_node_load_balancer(view, service) && !has_its_ports(service))
             }
             _ => true,
         };
@@ -73,9 +76,9 @@ impl Controller for LoadBalancers {
             return plan;
         }
         pools::plan(c, &mut plan);
-        plan.actions.extend(c.view.services.values().filter_map(|service| release(service)));
+        plan.actions.extend(c.view.services.values().filter_map(|service| release(c.view, service)));
         plan.actions.extend(external_ips::events(c.view));
-        if !c.view.services.values().any(|service| is_node_load_balancer(service)) {
+        if !c.view.services.values().any(|service| is_node_load_balancer(c.view, service)) {
             return plan;
         }
         let nodes = serving_nodes(c);
@@ -97,9 +100,7 @@ impl Controller for LoadBalancers {
                     Vec::new()
                 }
             };
-            // Entries without ports come from another load balancer controller that got there first.
-            let is_foreign = ingress_points(service).iter().any(|place| place.ports.is_none());
-            if ingress_points(service) != wanted && !is_foreign {
+            if ingress_points(service) != wanted {
                 plan.push(set_status(service, wanted));
             }
         }
@@ -109,6 +110,7 @@ impl Controller for LoadBalancers {
 
 fn set_status(service: &Service, places: Vec<LoadBalancerIngress>) -> Action {
     let (mut changed, ingress) = (service.clone(), Some(places).filter(|places| !places.is_empty()));
+    changed.metadata.managed_fields = None;
     changed.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
     Action::Update {
         resource: Resource::new("", "v1", "services"),
@@ -117,13 +119,13 @@ fn set_status(service: &Service, places: Vec<LoadBalancerIngress>) -> Action {
     }
 }
 
-/// Clears the status of a terminating Service, so that nodes stop serving it and its ports become free.
-fn release(service: &Service) -> Option<Action> {
+/// Clears Skiff's addresses from a Service that is terminating, or from any if this controller is disabled. Nodes then
+/// stop serving it, and its ports become free.
+fn release(view: &View, service: &Service) -> Option<Action> {
     let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
-    let is_ours = !has_class
-        && !ingress_points(service).is_empty()
-        && ingress_points(service).iter().all(|place| place.ports.is_some());
-    (is_ours && service.metadata.deletion_timestamp.is_some()).then(|| set_status(service, Vec::new()))
+    let is_ours = !has_class && !ingress_points(service).is_empty() && !has_foreign_address(service);
+    let is_unserved = service.metadata.deletion_timestamp.is_some() || view.disabled.load_balancer;
+    (is_ours && is_unserved).then(|| set_status(service, Vec::new()))
 }
 
 /// The Service's ingress points: all nodes, or with `externalTrafficPolicy: Local` those with a ready pod.

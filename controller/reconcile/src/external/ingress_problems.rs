@@ -23,6 +23,13 @@ pub fn missing_class(view: &View, ingress: &Ingress) -> Option<Problem> {
     let mut annotations = view.ingress_classes.values().flat_map(|class| &class.metadata.annotations);
     let message = match class_of(ingress) {
         _ if balancer.is_some_and(|addresses| !addresses.is_empty()) => return None,
+        name if view.disabled.ingress => {
+            let class = name.and_then(|name| view.ingress_classes.get(&Key::new("", name)));
+            let controller = class.and_then(|class| class.spec.as_ref()?.controller.as_deref());
+            let is_ours = controller.map_or(name == Some(CLASS), |controller| controller == CONTROLLER);
+            let message = "the servers have --disable ingress; set ingressClassName to another controller's class";
+            return is_ours.then(|| ("ControllerDisabled", message.into()));
+        }
         Some(name) if view.ingress_classes.get(&Key::new("", name)).is_some() => return None,
         None if annotations.any(|all| all.get(DEFAULT).is_some_and(|value| value == "true")) => return None,
         Some(name) => format!("IngressClass {:?} does not exist", name.chars().take(253).collect::<String>()),

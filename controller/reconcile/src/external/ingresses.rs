@@ -7,9 +7,9 @@ use super::{addresses, claims, is_true, serving_nodes, with_virtual_ip};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus};
-use skiff_api::ingress::{READY, ports};
+use skiff_api::ingress::{READY, class_of, ports};
 use skiff_routing::ownership::SHARE_WITH;
-use skiff_view::{Change, Key, View};
+use skiff_view::{AddressManager, Change, Key, View};
 use std::collections::BTreeSet;
 
 pub(crate) struct Ingresses;
@@ -32,7 +32,7 @@ impl Controller for Ingresses {
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         let takes_ports =
-            |key| view.services.get(key).is_some_and(|service| super::ports::is_node_load_balancer(service));
+            |key| view.services.get(key).is_some_and(|service| super::ports::is_node_load_balancer(view, service));
         match change.resource.plural.as_str() {
             "ingresses" => vec![change.key.clone()],
             // The Service may have just freed a port that Ingresses are waiting for.
@@ -54,7 +54,10 @@ impl Controller for Ingresses {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        let own = view.ingresses.iter().filter(|(_, one)| view.is_served(one) || missing_class(view, one).is_some());
+        let own = view
+            .ingresses
+            .iter()
+            .filter(|(_, one)| view.is_served(one) || has_own_address(one) || missing_class(view, one).is_some());
         own.map(|(key, _)| key.clone()).collect()
     }
 
@@ -68,6 +71,7 @@ impl Controller for Ingresses {
         let event = |(reason, message): Problem| EventNote::warning(identity, "Ingress", reason, message).once(c.view);
         if !c.view.is_served(ingress) {
             plan.actions.extend(missing_class(c.view, ingress).and_then(event));
+            plan.actions.extend(has_own_address(ingress).then(|| set_status(ingress, Vec::new())));
             return plan;
         }
         let taken = grants(c.view, BTreeSet::new()).ingresses;
@@ -77,20 +81,32 @@ impl Controller for Ingresses {
             .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));
         let wanted: Vec<_> = with_virtual_ip(c, nodes).into_iter().map(|(address, _)| address).collect();
         plan.actions.extend(problems(c.view, key, ingress, &taken).into_iter().filter_map(event));
-        if status_addresses(ingress) != wanted {
-            let place = |ip| IngressLoadBalancerIngress { ip: Some(ip), ..IngressLoadBalancerIngress::default() };
-            let places: Vec<_> = wanted.into_iter().map(place).collect();
-            let status = IngressLoadBalancerStatus { ingress: Some(places).filter(|places| !places.is_empty()) };
-            let mut changed = (**ingress).clone();
-            changed.status.get_or_insert_default().load_balancer = Some(status);
-            plan.push(Action::Update {
-                resource: claims::ingresses(),
-                object: value(&changed),
-                subresource: Some("status"),
-            });
+
+        // Any controller may take an Ingress without a class.
+        let current = status_addresses(ingress);
+        let is_foreign = class_of(ingress).is_none()
+            && !current.is_empty()
+            && AddressManager::of(&ingress.metadata) == AddressManager::Other;
+        if current != wanted && !is_foreign {
+            plan.push(set_status(ingress, wanted));
         }
         plan
     }
+}
+
+fn has_own_address(ingress: &Ingress) -> bool {
+    AddressManager::of(&ingress.metadata) == AddressManager::Skiff && !status_addresses(ingress).is_empty()
+}
+
+fn set_status(ingress: &Ingress, addresses: Vec<String>) -> Action {
+    let place = |ip| IngressLoadBalancerIngress { ip: Some(ip), ..IngressLoadBalancerIngress::default() };
+    let places: Vec<_> = addresses.into_iter().map(place).collect();
+    let status = IngressLoadBalancerStatus { ingress: Some(places).filter(|places| !places.is_empty()) };
+
+    let mut changed = ingress.clone();
+    changed.metadata.managed_fields = None;
+    changed.status.get_or_insert_default().load_balancer = Some(status);
+    Action::Update { resource: claims::ingresses(), object: value(&changed), subresource: Some("status") }
 }
 
 /// The event reasons and messages for parts of an Ingress that are not served.

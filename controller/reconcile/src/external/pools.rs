@@ -122,6 +122,7 @@ fn choose_announcer(
 
 fn with_status(c: &Context<'_>, service: &Service, ips: &[IpAddr], node: Result<String, Failure>) -> Service {
     let mut changed = service.clone();
+    changed.metadata.managed_fields = None;
     let status = changed.status.get_or_insert_default();
     let place = |ip: &IpAddr| LoadBalancerIngress {
         ip: Some(ip.to_string()),

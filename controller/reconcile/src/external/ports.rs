@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
 use skiff_api::ingress;
 use skiff_api::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_routing::Socket;
-use skiff_view::{Key, View};
+use skiff_view::{AddressManager, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -60,9 +60,19 @@ impl std::fmt::Display for PortConflict {
     }
 }
 
-/// Whether the nodes serve this Service: it has type `LoadBalancer` and no class, which would select another
+/// Whether another load balancer has given the Service its addresses. Skiff's own entries always have ports.
+pub fn has_foreign_address(service: &Service) -> bool {
+    let is_other = AddressManager::of(&service.metadata) == AddressManager::Other;
+    ingress_points(service).iter().any(|place| is_other || place.ports.is_none())
+}
+
+/// Whether the nodes serve this Service: it has type `LoadBalancer`, and neither the class nor an address of another
 /// controller.
-pub fn is_node_load_balancer(service: &Service) -> bool {
+pub fn is_node_load_balancer(view: &View, service: &Service) -> bool {
+    if view.disabled.load_balancer || has_foreign_address(service) {
+        return false;
+    }
+
     let spec = service.spec.as_ref().filter(|_| service.metadata.deletion_timestamp.is_none());
     spec.is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none())
 }
@@ -143,7 +153,7 @@ fn grant<'v>(all: &mut BTreeMap<Port, String>, (key, service): (&'v Key, &'v Arc
 pub fn gateway_conflicts(view: &View) -> impl Fn(Socket) -> Option<PortConflict> {
     let mut all = reserved(view);
     all.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), "the nodes' DNS".into())));
-    for (key, service) in view.services.iter().filter(|(_, service)| is_node_load_balancer(service)) {
+    for (key, service) in view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)) {
         let had = ingress_points(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
         all.extend(had.map(|one| ((one.protocol.clone(), one.port), format!("the Service {key}"))));
     }
@@ -153,7 +163,8 @@ pub fn gateway_conflicts(view: &View) -> impl Fn(Socket) -> Option<PortConflict>
 /// Computes port ownership from the view and the ports of `gateways`.
 pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
     let mut all = reserved(view);
-    let mut services: Vec<_> = view.services.iter().filter(|(_, service)| is_node_load_balancer(service)).collect();
+    let mut services: Vec<_> =
+        view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)).collect();
     let created = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
     services.sort_by_cached_key(|(key, service)| (!has_its_ports(service), created(service), (*key).clone()));
     let waiting = services.split_off(services.partition_point(|(_, service)| has_its_ports(service)));

@@ -88,6 +88,43 @@ fn service_lists_every_serving_node() {
     check("most are silent", &lost.with_lost_nodes(&["n1", "n2", "n3"]), &LoadBalancers, "ports", &[]);
 }
 
+fn addresses_by(manager: &str, mut object: Value) -> Value {
+    let fields = json!({"f:status": {"f:loadBalancer": {"f:ingress": {}}}});
+    object["metadata"]["managedFields"] = json!([{"manager": manager, "subresource": "status", "fieldsV1": fields}]);
+    object
+}
+
+#[test]
+fn a_service_of_another_load_balancer_keeps_its_address_and_holds_no_port() {
+    let foreign = addresses_by("kube-vip", service("a", 1, 80, &["192.0.2.77"]));
+    let objects = vec![node(1, json!({})), foreign.clone(), service("b", 2, 80, &[])];
+    balancers("the same port", objects, &[&given("b", &["192.0.2.1"], 80)]);
+
+    let mut world = World::of([node(1, json!({})), foreign, service("b", 2, 80, &["192.0.2.1"])]);
+    world.view.disabled.load_balancer = true;
+    check("disabled", &world, &LoadBalancers, "ports", &["update services d/b/status status-"]);
+}
+
+#[test]
+fn the_class_decides_who_writes_the_address_of_an_ingress() {
+    let own = skiff_view::CONTROLLER_MANAGER;
+    for (class_name, manager, is_written) in [
+        (Some("skiff"), "nginx", true),
+        (None, "nginx", false),
+        (None, own, true),
+        (Some("nginx"), "nginx", false),
+        (Some("nginx"), own, true),
+    ] {
+        let [mut class, mut site] =
+            own_ingress(json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.77"}]}}}));
+        skiff_api::meta::set_annotation(&mut class, ingress::DEFAULT, "true");
+        site["spec"]["ingressClassName"] = json!(class_name);
+
+        let plan = planned(vec![node(1, json!({})), class, addresses_by(manager, site)], &Ingresses, "d/i");
+        assert_eq!(plan.contains("update ingresses"), is_written, "{class_name:?} {manager}: {plan}");
+    }
+}
+
 #[test]
 fn local_traffic_policy_lists_only_nodes_with_pods() {
     let endpoint =

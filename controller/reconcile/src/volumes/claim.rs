@@ -20,6 +20,8 @@ const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
+const DISABLED: &str = "the servers have --disable local-path; use another StorageClass, or remove that flag";
+
 /// The reconcile state of one PVC.
 struct ClaimState<'a> {
     c: &'a Context<'a>,
@@ -245,6 +247,9 @@ impl ClaimState<'_> {
         let Some(class) = class else {
             let named = class_of(self.claim).filter(|name| !name.is_empty());
             return match named {
+                Some(local_volumes::CLASS) if self.c.view.disabled.local_path => {
+                    self.record_event(true, "ProvisioningFailed", DISABLED.into())
+                }
                 Some(name) => {
                     let why = format!("storageclass.storage.k8s.io {name:?} not found");
                     self.record_event(true, "ProvisioningFailed", why);
@@ -257,6 +262,7 @@ impl ClaimState<'_> {
         };
         let node_name = node.and_then(|node| node.metadata.name.as_deref());
         match class.provisioner.as_str() {
+            DRIVER if self.c.view.disabled.local_path => self.record_event(true, "ProvisioningFailed", DISABLED.into()),
             DRIVER => match self.local(class, node) {
                 Ok(action) => self.plan.push(action),
                 Err(why) => self.record_event(true, "ProvisioningFailed", why.into()),

@@ -174,6 +174,8 @@ mod tests {
             ("cluster-cidr=fd00:0::/56", "cluster-cidr=fd00::/56", None),
             ("encrypt-resources=a+b", "encrypt-resources=b+a", None),
             (&*format!("{ttl}=1m"), &*format!("{ttl}=60s"), None),
+            ("disable=traefik+servicelb+local-storage", "disable=load-balancer+local-path+ingress", None),
+            ("disable=traefik", "disable=servicelb", Some("cluster has --disable traefik")),
             ("token-auth-file=/a", "token-auth-file=/b", None),
             ("token-auth-file=/a", "", Some("--token-auth-file /a: copy that file")),
             ("cluster-cidr=10.52.0.0/16", "cluster-cidr=10.42.0.0/16", Some("cluster has --cluster-cidr 10.52.0.0/16")),

@@ -23,6 +23,8 @@ pub enum Syntax {
     Ranges,
     Duration,
     Address,
+    /// Built-in components, each of which has two names.
+    Components,
     /// The path of a local file, which cannot be adopted. Servers agree if all or none of them have the flag.
     File,
 }
@@ -51,6 +53,7 @@ pub const SETTINGS: &[Setting] = &[
     sticky("encrypt-resources", Syntax::Set),
     setting("load-balancer-pool", Syntax::Set),
     setting(VIRTUAL_IP, Syntax::Address),
+    setting("disable", Syntax::Components),
     setting("registry-name", Syntax::Set),
     setting("eviction-grace-ms", Syntax::Text),
     setting("node-monitor-grace-period", Syntax::Duration),
@@ -102,10 +105,12 @@ impl Flags {
         let set = |values: &[String]| values.iter().filter(|value| !value.is_empty()).cloned().collect::<BTreeSet<_>>();
         let ranges = |values: &[String]| Cidr::list(&values.concat()).ok();
         let duration = |values: &[String]| skiff_types::duration::parse_or_seconds(&values.concat()).ok();
+        let components = |values: &[String]| values.join(",").parse::<skiff_api::components::Disabled>();
         let address = |values: &[String]| values.concat().parse::<std::net::IpAddr>().ok();
 
         match setting.syntax {
             Syntax::Address => address(left) == address(right),
+            Syntax::Components => components(left) == components(right),
             Syntax::File => left.is_empty() == right.is_empty(),
             Syntax::Set => set(left) == set(right),
             Syntax::Ranges if ranges(left).is_some() => ranges(left) == ranges(right),

@@ -72,6 +72,7 @@ fn api_config(server: &ServerState) -> anyhow::Result<ApiConfig> {
     config.second_service_cidr = server.ranges.services.get(1).copied();
     config.balancer_pool = options.balancer_pool.clone();
     config.virtual_ip = server.virtual_ip.address.subscribe();
+    config.disabled = options.disabled;
     config.anonymous = options.anonymous;
     config.verb_labels = options.verb_labels;
     config.ca_pem = server.authority.bundle();

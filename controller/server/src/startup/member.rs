@@ -49,7 +49,7 @@ pub(super) async fn start(
 
     let keys = KeyManager::open(&files)?;
     let objects = ObjectStore::new(store.clone(), encryption_at_rest(options, &keys)?);
-    let (view, changes) = skiff_manager::follow(objects.clone());
+    let (view, changes) = skiff_manager::follow(objects.clone(), options.disabled);
 
     Ok(ServerState {
         options: options.clone(),

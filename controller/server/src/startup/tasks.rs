@@ -43,6 +43,7 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
 pub(super) fn spawn_when_ready(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("promotion", promotion::run);
     tasks.spawn("settings", settings::sync::follow);
+    tasks.spawn("encryption-purge", encryption::purge::run);
     tasks.spawn("token-keys", token_keys::run);
     tasks.spawn("images", images::replicate);
     tasks.spawn("manifests", manifests::run);
@@ -114,7 +115,7 @@ async fn publish_node_state(server: Arc<ServerState>) -> TaskResult {
 
 /// Runs the controllers and scheduler without agents, treating every node as live, until dropped. For tests.
 pub async fn run_without_agents(api: ApiServer, settings: Settings) -> TaskResult {
-    let (view, changes) = skiff_manager::follow(api.objects().clone());
+    let (view, changes) = skiff_manager::follow(api.objects().clone(), Default::default());
     let term = api.store().leadership().wait_for(|leadership| leadership.is_leader()).await?.term;
     api.ready().await;
 
