@@ -24,6 +24,7 @@ pub mod cgroup;
 mod client;
 mod copy_tree;
 pub mod data_format;
+pub mod destination;
 pub mod durable;
 mod error;
 mod helper;

@@ -14,15 +14,16 @@ use skiff_routing::{BackendTls, Target};
 use skiff_types::cidr::Cidr;
 
 use crate::annotated::Annotated;
+use crate::budget::Matcher;
 use crate::clients::IngressState;
 use crate::headers::{self, ClientInfo};
-use crate::pool::{ATTEMPTS_MAX, InFlightGuard, Pool};
+use crate::pool::{ATTEMPTS_MAX, BackendConnector, InFlightGuard, Pool};
 use crate::request_target::{RequestTarget, bad_request, has_dot_segments};
 use crate::response::LocalReply;
 use crate::site::{RouteRule, Site};
 use crate::table::{BackendProtocol, Table};
 use crate::upload::Upload;
-use crate::variables::Variables;
+use crate::variables::{Variables, path_groups};
 
 const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,6 +31,7 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Check<'r> {
     pub table: &'r Table,
     pub pool: &'r Pool,
+    pub matcher: &'r Matcher,
     pub site: &'r Site,
     pub rule: &'r RouteRule,
     pub annotated: &'r Annotated,
@@ -49,7 +51,7 @@ pub struct Grant {
 struct AuthServer<'r> {
     addresses: Vec<SocketAddr>,
     protocol: BackendProtocol,
-    tls: Option<&'r BackendTls>,
+    tls: BackendConnector<'r>,
     path: PathAndQuery,
 }
 
@@ -127,10 +129,9 @@ impl<'r> Check<'r> {
     /// Sends the request's headers to the authentication server. Its response body is never passed on.
     async fn query(&self, auth: &ExternalAuth, path: PathAndQuery) -> Result<response::Parts, String> {
         let server = self.server(auth, path).await?;
-        let tls = self.table.backend_connector(self.site, server.tls).ok_or("TLS cannot be set up")?;
         let (mut tried, mut last) = (Vec::new(), "auth-url leads to no usable address".to_owned());
         for _ in 0..ATTEMPTS_MAX {
-            let Some(pod) = self.pool.next(&server.addresses, &tried, tls) else { break };
+            let Some(pod) = self.pool.next(&server.addresses, &tried, server.tls) else { break };
             let (_busy, mut request) = (InFlightGuard::new(pod.clone()), self.auth_request(auth, &server.path)?);
             match pod.send(&mut request, server.protocol).await {
                 Ok(response) => return Ok(response.into_parts().0),
@@ -143,31 +144,63 @@ impl<'r> Check<'r> {
     }
 
     async fn server(&self, auth: &ExternalAuth, path: PathAndQuery) -> Result<AuthServer<'r>, String> {
-        let of_service = |target: &Target, tls, path| {
+        let connector =
+            |tls: Option<&BackendTls>| self.table.backend_connector(self.site, tls).ok_or("TLS cannot be set up");
+        let of_service = |target: &Target, tls, path| -> Result<_, String> {
             let backend = self.table.backend(target).ok_or_else(|| format!("Service {target} does not exist"))?;
             Ok(AuthServer { addresses: backend.endpoints.clone(), protocol: backend.protocol, tls, path })
         };
-        let (requested, tls) = (self.request.target, self.annotated.auth_tls.as_ref());
+        let requested = self.request.target;
+        let tls = self.annotated.auth_tls.as_ref();
         if let Some(target) = &self.annotated.auth_target {
-            return of_service(target, tls, path);
+            return self.permitted(of_service(target, connector(tls)?, path)?, Some(target));
         }
         let is_own_host = |host: &&String| **host == requested.host && matches!(auth.url.port, 80 | 443);
         if let Some(host) = auth.url.host.as_ref().filter(|host| !is_own_host(host)) {
             let addresses = self.state.resolve(host, auth.url.port).await;
-            return Ok(AuthServer { addresses, protocol: BackendProtocol::Http1, tls, path });
+            return self.permitted(
+                AuthServer { addresses, protocol: BackendProtocol::Http1, tls: connector(tls)?, path },
+                None,
+            );
         }
-        // The client chose this host, so it is never looked up in DNS.
+
+        // The client chose this host, so it is never looked up in DNS. The rule is public, so no filter applies.
         let probe = Request::get(path.clone()).body(()).map_err(|error| error.to_string())?;
         let is_trusted = |rule: &RouteRule| rule.namespace() == self.rule.namespace() || !rule.is_guest;
-        let rule = self.site.find(&requested.host, &probe).filter(|rule| is_trusted(rule) && !rule.is_guarded());
+        let rule = match self.site.find(&requested.host, &probe) {
+            Ok(rule) => rule.cloned(),
+            Err(costly) => self
+                .site
+                .find_queued(&requested.host, probe, costly, self.matcher)
+                .await
+                .map_err(|reply| reply.message)?,
+        };
+        let rule = rule.as_ref().filter(|rule| is_trusted(rule) && !rule.is_guarded());
         let missing = "auth-url needs a rule without access restrictions on the same host";
         let (rule, share) = rule.and_then(|rule| Some((rule, rule.action.shares.first()?))).ok_or(missing)?;
         let target = RequestTarget { raw_host: requested.raw_host.clone(), host: requested.host.clone(), path };
-        let variables = Variables { target: &target, pattern: rule.pattern.as_ref(), ..self.request };
+        let groups = path_groups(rule, &target, self.matcher).await.map_err(|reply| reply.message)?;
+        let variables = Variables { target: &target, groups: &groups, ..self.request };
         let rewrite = rule.annotated.as_ref().and_then(|annotated| annotated.behavior.rewrite.as_ref());
         let path =
             rewrite.map_or(Ok(target.path.clone()), |to| variables.rewrite(to)).map_err(|reply| reply.message)?;
-        of_service(share.target.as_ref().ok_or(missing)?, share.tls.as_ref(), path)
+        of_service(share.target.as_ref().ok_or(missing)?, connector(share.tls.as_ref())?, path)
+    }
+
+    /// Removes the addresses that the Ingress's namespace may not reach. Fails with the reason if that leaves none.
+    fn permitted(&self, mut server: AuthServer<'r>, service: Option<&Target>) -> Result<AuthServer<'r>, String> {
+        let Some(filter) = &self.table.auth_filter else {
+            return service.map(|_| server).ok_or_else(|| "auth-url must name a Service".into());
+        };
+
+        let mut denial = None;
+        server.addresses.retain(|to| {
+            let verdict = filter.check(self.rule.namespace(), *to, service);
+            verdict
+                .map_err(|reason| denial = Some(format!("auth-url leads to {to}, which is blocked: {reason}")))
+                .is_ok()
+        });
+        denial.filter(|_| server.addresses.is_empty()).map_or(Ok(server), Err)
     }
 
     fn auth_request(&self, auth: &ExternalAuth, path: &PathAndQuery) -> Result<Request<Upload>, String> {

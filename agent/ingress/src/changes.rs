@@ -50,7 +50,10 @@ impl<'t> Changes<'t> {
                 check.rule.action.shares.get(at).and_then(|share| check.table.backend(share.target.as_ref()?));
             backend.map_or(&[][..], |backend| &backend.endpoints)
         };
-        let backend = check.annotated.backend(request.headers, endpoints);
+        let is_ready = |at| !endpoints(at).is_empty();
+        let by_pattern =
+            check.annotated.canary_by_pattern(request.headers, is_ready, check.rule.namespace(), check.matcher).await?;
+        let backend = check.annotated.backend(request.headers, by_pattern, endpoints);
         let pod = match &behavior.affinity {
             Some(affinity) => session_pod(affinity, request.headers, endpoints(backend)),
             None => behavior.hash_by.as_ref().and_then(|key| hashed_pod(&request.text(key), endpoints(backend))),

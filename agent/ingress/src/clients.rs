@@ -16,6 +16,8 @@ const CLIENTS_MAX: usize = 16_384;
 const VERIFIED_MAX: usize = 1024;
 /// Password hashes computed at once on a node. A namespace gets one of them.
 const HASHERS: usize = 2;
+/// DNS lookups at once for a namespace.
+const LOOKUPS_MAX: usize = 4;
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
 
 static HASHING: Semaphore = Semaphore::const_new(HASHERS);
@@ -32,9 +34,21 @@ pub struct IngressState {
     clients: Mutex<HashMap<IpAddr, Client>>,
     /// Digests of a hash with its password, so a changed Secret takes effect at once.
     verified: Mutex<HashSet<Vec<u8>>>,
-    /// Shared by the namespace.
-    hashing: Arc<tokio::sync::Mutex<()>>,
+    turns: Turns,
     resolved: Arc<tokio::sync::Mutex<Option<Resolved>>>,
+}
+
+/// Shared by a namespace, which therefore cannot occupy all blocking threads.
+#[derive(Clone)]
+struct Turns {
+    hashing: Arc<tokio::sync::Mutex<()>>,
+    lookups: Arc<Semaphore>,
+}
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns { hashing: Arc::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+    }
 }
 
 struct Resolved {
@@ -58,8 +72,8 @@ impl IngressStates {
         let mut all = lock(&self.0);
         all.get(source).cloned().unwrap_or_else(|| {
             let sibling = all.iter().find(|(other, _)| other.split('/').next() == source.split('/').next());
-            let hashing = sibling.map(|(_, state)| state.hashing.clone()).unwrap_or_default();
-            all.entry(source.into()).or_insert(Arc::new(IngressState { hashing, ..IngressState::default() })).clone()
+            let turns = sibling.map(|(_, state)| state.turns.clone()).unwrap_or_default();
+            all.entry(source.into()).or_insert(Arc::new(IngressState { turns, ..IngressState::default() })).clone()
         })
     }
 
@@ -106,7 +120,7 @@ impl IngressState {
         if lock(&self.verified).contains(&key) {
             return true;
         }
-        let turn = self.hashing.clone().lock_owned().await;
+        let turn = self.turns.hashing.clone().lock_owned().await;
         // A browser sends its first requests in parallel.
         if lock(&self.verified).contains(&key) {
             return true;
@@ -123,7 +137,7 @@ impl IngressState {
         true
     }
 
-    /// The addresses of an authentication server, without those that only the node itself should reach.
+    /// The addresses of an authentication server.
     pub async fn resolve(&self, host: &str, port: u16) -> Vec<SocketAddr> {
         let (mut cached, name) = (self.resolved.clone().lock_owned().await, (host.to_owned(), port));
         let is_fresh = |one: &&Resolved| {
@@ -133,25 +147,16 @@ impl IngressState {
         if let Some(known) = cached.as_ref().filter(is_fresh) {
             return known.addresses.clone();
         }
+
+        let lookups = self.turns.lookups.clone();
         // The task holds the lock, so an Ingress has one lookup at a time.
         let lookup = tokio::spawn(async move {
+            let _turn = lookups.acquire().await;
             let found = tokio::net::lookup_host((name.0.trim_matches(['[', ']']), port)).await.into_iter().flatten();
-            let addresses: Vec<_> = found.filter(|address| is_remote(address.ip())).collect();
+            let addresses: Vec<_> = found.collect();
             cached.insert(Resolved { name: name.clone(), at: Instant::now(), addresses }).addresses.clone()
         });
         lookup.await.unwrap_or_default()
-    }
-}
-
-/// The proxy runs in the node's network, where a tenant must not reach the loopback or a cloud's metadata service.
-fn is_remote(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local() && v4.octets()[0] != 0,
-        // AWS has its IPv6 metadata service in fd00:ec2::/32.
-        IpAddr::V6(v6) => {
-            !(v6.is_loopback() || v6.is_unspecified() || v6.is_unicast_link_local())
-                && v6.segments()[..2] != [0xfd00, 0xec2]
-        }
     }
 }
 
@@ -176,13 +181,5 @@ mod tests {
             state.admit(&limits, client.to_be_bytes().into(), start);
         }
         assert!(lock(&state.clients).len() <= CLIENTS_MAX);
-    }
-
-    #[test]
-    fn loopback_and_link_local_addresses_are_not_remote() {
-        for text in ["127.0.0.2", "0.0.0.0", "169.254.0.1", "::1", "::", "::ffff:127.0.0.1", "fe80::1"] {
-            assert!(!is_remote(text.parse().unwrap()), "{text}");
-        }
-        assert!(is_remote([192, 0, 2, 1].into()));
     }
 }

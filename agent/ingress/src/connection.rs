@@ -7,10 +7,12 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::StatusCode;
 use http::header::{CONNECTION, HeaderValue};
+use http::{Request, StatusCode};
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -21,14 +23,16 @@ use tokio_rustls::StartHandshake;
 
 use crate::activity::Activity;
 use crate::batch::Batched;
+use crate::client_body::ClientBody;
 use crate::head_timer::HeadTimer;
 use crate::headers::ClientInfo;
+use crate::http1::inbound::Inbound;
 use crate::limiter::ClientStream;
 use crate::pool::{ATTEMPTS_MAX, InFlightGuard, PodEndpoint};
 use crate::proxy::Proxy;
 use crate::routes::ListenPort;
 use crate::trust::{ClientCertificate, Verifier};
-use crate::{filters, relay, tls};
+use crate::{filters, forwarded, relay, tls};
 
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the request headers.
@@ -51,7 +55,8 @@ impl ConnectionHandler {
     /// Serves one client until it disconnects.
     pub async fn serve(&self, conn: ClientStream, client: IpAddr) -> io::Result<()> {
         let _ = conn.stream.set_nodelay(true);
-        let origin = ClientInfo::new(client, conn.stream.local_addr()?.ip(), self.entry);
+        let mut origin = ClientInfo::new(client, conn.stream.local_addr()?.ip(), self.entry);
+        origin.is_proxied = forwarded::is_trusted(&self.proxy.headers.forwarded_from, client);
         match self.entry.transport {
             Transport::Opaque | Transport::Datagram => self.proxy_stream(conn, &origin, None).await,
             Transport::Plain => {
@@ -145,19 +150,25 @@ impl ConnectionHandler {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let (visits, mut draining) = (Activity::new(), self.proxy.draining.subscribe());
-        let context = Arc::new((self.proxy.clone(), origin));
+        let is_uploading = Arc::new(AtomicBool::new(false));
+        let context = Arc::new((self.proxy.clone(), origin, is_uploading.clone()));
         let (visited, shared) = (visits.clone(), context.clone());
-        let service = service_fn(move |request| {
+        let service = service_fn(move |request: Request<Incoming>| {
             let (visit, shared) = (is_http2.then(|| visited.begin()), shared.clone());
             // Boxed once, to avoid copying the future at each step before it is spawned.
             Box::pin(async move {
-                let (proxy, origin) = &*shared;
-                let mut response = proxy.serve(origin, request).await;
+                let (proxy, origin, is_uploading) = &*shared;
+                // hyper cannot skip unread chunks, even if they have all arrived.
+                let is_chunked = !is_http2 && request.body().size_hint().exact().is_none();
+                let mut response = proxy.serve(origin, request.map(|body| ClientBody::new(body, is_http2))).await;
+
                 let is_over_quota = response.status() == StatusCode::SERVICE_UNAVAILABLE && !origin.charge.is_held();
-                let is_last = is_over_quota || *proxy.draining.borrow();
+                let is_rejected_early =
+                    || response.status().as_u16() >= 300 && (is_chunked || is_uploading.load(Ordering::Relaxed));
+                let is_last = !is_http2 && (is_over_quota || is_rejected_early() || *proxy.draining.borrow());
                 // Closing an idle connection would race with the client's next request. This way the client knows
                 // first.
-                if !is_http2 && is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 Ok::<_, Infallible>(response.map(|body| body.with_guard(visit)))
@@ -165,7 +176,8 @@ impl ConnectionHandler {
         });
         if !is_http2 {
             let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout);
-            let Some((stream, deadline)) = relayed.await? else { return Ok(()) };
+            let Some((stream, input, deadline)) = relayed.await? else { return Ok(()) };
+            let stream = Inbound::new(stream, input, is_uploading);
             let mut builder = http1::Builder::new();
             builder.timer(HeadTimer::new(deadline)).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
             let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();

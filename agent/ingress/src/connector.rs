@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -20,6 +20,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use x509_parser::extensions::GeneralName;
+
+/// The process's provider, which may verify more signature algorithms than ring alone.
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
+}
 
 /// A backend TLS configuration: trusted CAs and the client certificate.
 #[derive(Debug)]
@@ -31,7 +36,7 @@ pub struct Connector {
 impl Connector {
     /// Returns `None` if the hostname is invalid.
     pub fn new(tls: &BackendTls, roots: Arc<RootCertStore>, own: Option<Arc<CertifiedKey>>) -> Option<Connector> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crypto_provider();
         let roots = Some(roots).filter(|_| tls.authorities != Authorities::Any);
         let check =
             BackendVerifier { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };

@@ -7,13 +7,30 @@ use std::net::IpAddr;
 use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, UPGRADE};
 
 use skiff_routing::Transport;
+use skiff_types::cidr::Cidr;
 
+use crate::forwarded::Forwarded;
 use crate::quota::Charge;
 use crate::routes::ListenPort;
 use crate::trust::ClientCertificate;
 
 /// The beginning of the content type of gRPC.
 pub const GRPC: &[u8] = b"application/grpc";
+
+/// A node's settings for headers.
+#[derive(Debug, Clone, Default)]
+pub struct HeaderOptions {
+    /// The proxies in front whose `X-Forwarded-*` headers are trusted.
+    pub forwarded_from: Vec<Cidr>,
+    /// `Strict-Transport-Security` for HTTPS responses that have none.
+    pub hsts: Option<HeaderValue>,
+}
+
+impl HeaderOptions {
+    pub(crate) fn hsts_for(&self, origin: &ClientInfo) -> Option<&HeaderValue> {
+        self.hsts.as_ref().filter(|_| origin.scheme == "https")
+    }
+}
 
 /// Information about a client connection.
 #[derive(Debug)]
@@ -22,33 +39,64 @@ pub struct ClientInfo {
     /// The local address that the client connected to.
     pub local: IpAddr,
     pub entry: ListenPort,
+    /// Whether the connection is from a proxy whose headers are trusted.
+    pub is_proxied: bool,
+    /// The scheme, the port and the host that the client used, which such a proxy may report.
+    pub scheme: &'static str,
+    pub port: u16,
+    forwarded_host: Option<HeaderValue>,
     /// The TLS server name (SNI).
     pub server_name: Option<String>,
     pub client_cert: ClientCertificate,
     pub charge: Charge,
     /// Forwarding headers, identical for every request on the connection.
-    forwarded: [(HeaderName, HeaderValue); 4],
+    forwarded: [(HeaderName, HeaderValue); 6],
     /// The same as HTTP/1 header lines.
     pub forwarded_lines: Vec<u8>,
 }
 
 impl ClientInfo {
     pub fn new(client: IpAddr, local: IpAddr, entry: ListenPort) -> ClientInfo {
+        let scheme = if entry.transport == Transport::Tls { "https" } else { "http" };
+        ClientInfo::with_scheme(client, local, entry, scheme, entry.port)
+    }
+
+    /// The client of one request from a trusted proxy.
+    pub fn behind_proxy(&self, reported: Forwarded) -> ClientInfo {
+        let client = reported.client.unwrap_or(self.client);
+        let scheme = reported.scheme.unwrap_or(self.scheme);
+        ClientInfo {
+            is_proxied: true,
+            forwarded_host: reported.host,
+            server_name: self.server_name.clone(),
+            client_cert: self.client_cert.clone(),
+            charge: self.charge.clone(),
+            ..ClientInfo::with_scheme(client, self.local, self.entry, scheme, reported.port.unwrap_or(self.port))
+        }
+    }
+
+    fn with_scheme(client: IpAddr, local: IpAddr, entry: ListenPort, scheme: &'static str, port: u16) -> ClientInfo {
         let address = HeaderValue::try_from(client.to_canonical().to_string());
         let address = address.unwrap_or(HeaderValue::from_static("unknown"));
         let forwarded = [
-            ("x-forwarded-port", entry.port.into()),
-            ("x-forwarded-proto", HeaderValue::from_static(scheme(entry))),
+            ("x-forwarded-port", port.into()),
+            ("x-forwarded-proto", HeaderValue::from_static(scheme)),
+            ("x-forwarded-scheme", HeaderValue::from_static(scheme)),
+            ("x-scheme", HeaderValue::from_static(scheme)),
             ("x-forwarded-for", address.clone()),
             ("x-real-ip", address),
         ];
         let lines = forwarded.iter().flat_map(|(name, value)| [name.as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
-        let forwarded_lines = lines.flatten().copied().collect();
+        let forwarded_lines = lines.collect::<Vec<_>>().concat();
         let forwarded = forwarded.map(|(name, value)| (HeaderName::from_static(name), value));
         ClientInfo {
             client,
             local,
             entry,
+            is_proxied: false,
+            scheme,
+            port,
+            forwarded_host: None,
             server_name: None,
             client_cert: ClientCertificate::default(),
             charge: Charge::default(),
@@ -58,14 +106,21 @@ impl ClientInfo {
     }
 }
 
-pub fn scheme(entry: ListenPort) -> &'static str {
-    if entry.transport == Transport::Tls { "https" } else { "http" }
+/// Whether a name in lower case must not pass from a client to a pod. CGI programs read `Proxy` as the variable
+/// `HTTP_PROXY`, and treat `_` and `.` as `-`.
+pub fn is_reserved(name: &[u8]) -> bool {
+    let [b'x', b'-' | b'_' | b'.', rest @ ..] = name else {
+        return matches!(name, b"forwarded" | b"proxy" | b"content_length" | b"transfer_encoding");
+    };
+
+    let letters = || rest.iter().map(|&letter| if matches!(letter, b'_' | b'.') { b'-' } else { letter });
+    let starts_with = |prefix: &str| letters().take(prefix.len()).eq(prefix.bytes());
+    starts_with("forwarded-") || starts_with("original-forwarded-") || letters().eq(*b"real-ip") || rest == b"scheme"
 }
 
-/// Whether a name in lower case is a forwarding header. Some servers treat `_` as `-`, so both spellings match.
-pub fn is_forwarding_header(name: &[u8]) -> bool {
-    let letters = || name.iter().map(|&letter| if letter == b'_' { b'-' } else { letter });
-    letters().take(12).eq(*b"x-forwarded-") || letters().eq(*b"x-real-ip") || name == b"forwarded"
+/// Some servers merge a request's trailers into its headers.
+pub fn clean_trailers(trailers: &mut HeaderMap) {
+    strip(trailers, |name| is_reserved(name.as_str().as_bytes()));
 }
 
 /// `name` is in lower case.
@@ -84,6 +139,10 @@ pub fn is_hop_by_hop(name: &[u8]) -> bool {
 
 /// Removes hop-by-hop headers, those listed in `Connection`, and those matching `more`.
 fn strip(headers: &mut HeaderMap, more: impl Fn(&HeaderName) -> bool) {
+    if !headers.keys().any(|name| is_hop_by_hop(name.as_str().as_bytes()) || more(name)) {
+        return;
+    }
+
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let named = values.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
     let always = headers.keys().filter(|name| is_hop_by_hop(name.as_str().as_bytes()) || more(name)).cloned();
@@ -113,7 +172,7 @@ pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) {
     let takes_trailers = headers.get(TE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"trailers"));
     // The proxy responds to `Expect` itself when the pod first reads the body.
-    strip(headers, |name| name == EXPECT || is_forwarding_header(name.as_str().as_bytes()));
+    strip(headers, |name| name == EXPECT || is_reserved(name.as_str().as_bytes()));
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -124,7 +183,10 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) 
         headers.insert(COOKIE, one);
     }
     headers.insert(HOST, host.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());
+    headers.insert(
+        const { HeaderName::from_static("x-forwarded-host") },
+        origin.forwarded_host.as_ref().unwrap_or(host).clone(),
+    );
     for (name, value) in &origin.forwarded {
         headers.insert(name, value.clone());
     }
@@ -132,7 +194,7 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) 
 
 /// Removes a header, also where it is spelled with `_` for `-`.
 pub fn remove_spellings(headers: &mut HeaderMap, name: &str) {
-    let fold = |letter: u8| if letter == b'_' { b'-' } else { letter.to_ascii_lowercase() };
+    let fold = |letter: u8| if matches!(letter, b'_' | b'.') { b'-' } else { letter.to_ascii_lowercase() };
     let found = headers.keys().filter(|one| one.as_str().bytes().map(fold).eq(name.bytes().map(fold)));
     for one in found.cloned().collect::<Vec<_>>() {
         headers.remove(one);
@@ -168,7 +230,9 @@ mod tests {
         lines
     }
 
-    const FORWARDED: [&str; 6] = [
+    const FORWARDED: [&str; 8] = [
+        "x-scheme: https",
+        "x-forwarded-scheme: https",
         "host: a.example:81",
         "x-forwarded-for: 192.0.2.7",
         "x-forwarded-host: a.example:81",
@@ -205,6 +269,7 @@ mod tests {
         check(&["connection: upgrade", "upgrade: websocket", "expect: 100-continue"], &[]);
         check(&["connection: upgrade", "upgrade: h2c", "http2-settings: AAMAAABkAAQAAP__"], &[]);
         check(&["te: trailers"], &["te: trailers"]);
+        check(&["proxy: x", "x-scheme: x", "x_scheme: x", "x.real.ip: x", "x-original-forwarded-for: x"], &[]);
         check(&["te: gzip"], &[]);
         check(&["cookie: a=1", "cookie: b=2"], &["cookie: a=1; b=2"]);
     }

@@ -308,7 +308,7 @@ mod tests {
     fn backend_for(routes: &Routes, url: &str) -> String {
         let (host, path) = url.split_at(url.find('/').unwrap());
         let request = http::Request::get(path).body(()).unwrap();
-        let found = routes.site(ENTRY, host).and_then(|site| site.find(host, &request));
+        let found = routes.site(ENTRY, host).and_then(|site| site.find(host, &request).unwrap());
         let service = |choice: &RouteRule| choice.action.shares[0].target.clone().unwrap().service;
         found.map_or("-".into(), |choice| if choice.is_denied { "denied".into() } else { service(choice) })
     }
@@ -344,6 +344,10 @@ mod tests {
         check("Prefix", "/aaa/bbb", "/aaa/bbb/", true);
         check("Prefix", "/aaa/bbb", "/aaa/bbb/ccc", true);
         check("Prefix", "/aaa/bbb", "/aaa/bbbxyz", false);
+        check("Prefix", "/a/b", "//a//%62", true);
+        check("Exact", "/é", "/%C3%A9", true);
+        check("Exact", "/a%20b", "/a%20b", true);
+        check("Exact", "/a", "/%2561", false);
         check("Prefix", "/Foo", "/foo", false);
     }
 

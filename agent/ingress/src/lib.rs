@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `hosts` | Ingress host matching. Pure |
 //! | `site`, `ingresses` | rule matching for one owner, and conversion of Ingresses to rules. Pure |
+//! | `budget` | limits on the work of matching, per request and per namespace |
 //! | `denied` | paths with an access restriction, in every spelling. Pure |
 //! | [`routes`] | site lookup by port and host. Pure |
 //! | `request_target` | a request's host and path. Pure |
@@ -17,13 +18,13 @@
 //! | [`certificates`] | certificate selection by server name. Pure |
 //! | `trust`, `connector` | trusted CAs, and TLS to pods |
 //! | [`table`] | routes, certificates and backend endpoints |
-//! | `headers` | hop-by-hop and forwarding headers. Pure |
-//! | `upload`, `response` | request and response bodies |
-//! | `http1` | the HTTP/1.1 client for pods |
+//! | `headers`, `forwarded` | hop-by-hop and forwarding headers. Pure |
+//! | `client_body`, `upload`, `response` | request and response bodies |
+//! | `http1` | the HTTP/1.1 client for pods, and the input of HTTP/1 clients |
 //! | `pool` | connection pooling and load balancing |
 //! | `mirror`, `tee` | request and body mirroring |
 //! | `proxy`, `upstream` | proxying of one request, and its retries |
-//! | `relay`, `simple`, `rewound` | the fast path for simple HTTP/1.1 requests |
+//! | `relay`, `simple` | the fast path for simple HTTP/1.1 requests |
 //! | `limiter`, `activity` | connection limits and idle tracking |
 //! | `quota`, `tunnel` | per-namespace connection quota, and upgraded connections |
 //! | `proxy_protocol` | client addresses behind a load balancer |
@@ -42,8 +43,10 @@ mod access;
 mod activity;
 mod annotated;
 mod batch;
+mod budget;
 pub mod certificates;
 mod changes;
+mod client_body;
 mod clients;
 mod connection;
 mod connector;
@@ -51,6 +54,7 @@ mod cors;
 mod denied;
 mod filters;
 mod flows;
+mod forwarded;
 mod head_timer;
 mod headers;
 mod hosts;
@@ -67,7 +71,6 @@ mod quota;
 mod relay;
 mod request_target;
 mod response;
-mod rewound;
 pub mod routes;
 mod simple;
 mod site;
@@ -84,9 +87,10 @@ mod variables;
 mod workers;
 
 pub use certificates::Certificates;
+pub use headers::HeaderOptions;
 pub use limiter::ClientLimits;
 pub use listen::{ListenerStatus, Ports, Server};
 pub use proxy_protocol::TrustedProxies;
 pub use routes::Routes;
 pub use sockets::{Registration, Sockets};
-pub use table::{Backend, BackendProtocol, Table};
+pub use table::{AuthFilter, Backend, BackendProtocol, Table};

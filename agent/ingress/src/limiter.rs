@@ -46,7 +46,7 @@ pub struct ConnectionLimiter {
 }
 
 /// A client's connection, which holds its share of both limits.
-pub type ClientStream = Limited<TcpStream, (OwnedSemaphorePermit, Slot)>;
+pub type ClientStream = Limited<TcpStream, (OwnedSemaphorePermit, Option<Slot>)>;
 
 impl ConnectionLimiter {
     pub fn new(bounds: &ClientLimits) -> ConnectionLimiter {
@@ -73,7 +73,7 @@ impl ConnectionLimiter {
     }
 
     /// Returns `None` if the source address is at its limit.
-    pub fn admit(&self, permit: OwnedSemaphorePermit, source: IpAddr) -> Option<(OwnedSemaphorePermit, Slot)> {
-        Some((permit, self.per_source.try_acquire(source_of(source))?))
+    pub fn admit(&self, source: IpAddr) -> Option<Slot> {
+        self.per_source.try_acquire(source_of(source))
     }
 }

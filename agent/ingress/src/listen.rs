@@ -15,9 +15,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::timeout;
 
+use crate::budget::Matcher;
 use crate::clients::IngressStates;
 use crate::connection::{ConnectionHandler, HANDSHAKE_TIMEOUT};
 use crate::flows::Flows;
+use crate::forwarded;
+use crate::headers::HeaderOptions;
 use crate::limiter::{ClientLimits, ClientStream, ConnectionLimiter};
 use crate::mirror::Mirrors;
 use crate::pool::Pool;
@@ -81,7 +84,7 @@ impl Server {
         relays: TrustedProxies,
         table: watch::Receiver<Arc<Table>>,
     ) -> Server {
-        Server::start_on(Sockets::default(), ports, limits, relays, table)
+        Server::start_on(Sockets::default(), ports, limits, relays, HeaderOptions::default(), table)
     }
 
     /// As [`Server::start`], claiming and registering its sockets in `sockets`.
@@ -90,6 +93,7 @@ impl Server {
         ports: Ports,
         limits: ClientLimits,
         relays: TrustedProxies,
+        headers: HeaderOptions,
         table: watch::Receiver<Arc<Table>>,
     ) -> Server {
         let (pool, https_port, draining) = (Pool::default(), ports.https, watch::Sender::new(false));
@@ -102,6 +106,8 @@ impl Server {
             pool,
             mirrors,
             quota,
+            headers,
+            matcher: Matcher::default(),
             states: IngressStates::default(),
             upgrade_idle_timeout,
             https_port,
@@ -145,6 +151,7 @@ async fn prune_pool(proxy: Arc<Proxy>) -> TaskResult {
     loop {
         let now = table.borrow_and_update().clone();
         proxy.pool.prune(now.endpoints(), now.certificates.trust.connectors());
+        proxy.matcher.prune();
         proxy.states.prune(now.routes.annotated().map(|(rule, _)| rule.action.source.as_str()));
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return Ok(()) },
@@ -315,9 +322,17 @@ async fn admit(
         let named = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream, client)).await?;
         client = named.ok_or_else(|| io::Error::other("missing PROXY protocol header"))?;
     }
-    let slot = shared_state
-        .limiter
-        .admit(permit, client)
-        .ok_or_else(|| io::Error::other("too many connections from this client"))?;
-    handler.serve(ClientStream::new(stream, slot), client).await
+
+    // A proxy in front carries the connections of many clients.
+    let slot = if forwarded::is_trusted(&shared_state.proxy.headers.forwarded_from, client) {
+        None
+    } else {
+        Some(
+            shared_state
+                .limiter
+                .admit(client)
+                .ok_or_else(|| io::Error::other("too many connections from this client"))?,
+        )
+    };
+    handler.serve(ClientStream::new(stream, (permit, slot)), client).await
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use http::header::HOST;
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, Uri, Version};
-use hyper::body::Body as _;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::net::TcpStream;
@@ -76,20 +75,34 @@ fn connect_timeout(request: &Request<Upload>) -> Duration {
 pub enum SendError {
     /// The request was not sent, so it can be retried on another pod.
     NotSent { reason: String },
-    /// The pod may have started processing the request. Only one without a body is still intact.
+    /// The pod may have started processing the request. Only one with a repeatable body is still intact.
     Lost { reason: String },
+    /// The same on a reused connection, which a healthy pod may have been closing.
+    Stale { reason: String },
+    /// The response is not valid HTTP.
+    Invalid { reason: String },
+    /// The response did not begin within this time.
+    TimedOut(Duration),
 }
 
 impl SendError {
-    pub fn into_reason(self) -> String {
-        let (SendError::NotSent { reason } | SendError::Lost { reason }) = self;
-        reason
+    pub fn of_exchange(error: &std::io::Error, is_reused: bool) -> SendError {
+        let reason = error_chain(error);
+        match error.kind() {
+            std::io::ErrorKind::InvalidData => SendError::Invalid { reason },
+            _ if is_reused => SendError::Stale { reason },
+            _ => SendError::Lost { reason },
+        }
     }
-}
 
-impl From<std::io::Error> for SendError {
-    fn from(error: std::io::Error) -> SendError {
-        SendError::Lost { reason: error_chain(&error) }
+    pub fn into_reason(self) -> String {
+        match self {
+            SendError::NotSent { reason }
+            | SendError::Lost { reason }
+            | SendError::Stale { reason }
+            | SendError::Invalid { reason } => reason,
+            SendError::TimedOut(_) => "no response in time".into(),
+        }
     }
 }
 
@@ -198,7 +211,10 @@ impl PodEndpoint {
             return Box::pin(self.send_http2(request)).await;
         }
         let connection = self.http1_connection(connect_timeout(request)).await?;
-        Ok(exchange::send(connection, request, self.idle()).await?)
+        let is_reused = connection.is_reused;
+        exchange::send(connection, request, self.idle())
+            .await
+            .map_err(|error| SendError::of_exchange(&error, is_reused))
     }
 
     /// This thread's idle HTTP/1 connections.
@@ -230,15 +246,22 @@ impl PodEndpoint {
                     lock(shared).insert(new).clone()
                 }
             };
-            let is_empty = request.body().is_end_stream();
-            let mut sent = if is_empty { with_head_of(request, Upload::default()) } else { std::mem::take(request) };
+            let mut sent = if request.body().is_repeatable() {
+                let body = request.body_mut().take();
+                with_head_of(request, body)
+            } else {
+                std::mem::take(request)
+            };
             *sent.version_mut() = Version::HTTP_2;
             let mut error = match connection.try_send_request(sent).await {
                 Ok(response) => return Ok(response.map(PodBody::Http2)),
                 Err(error) => error,
             };
             let (unsent, reason) = (error.take_message(), error_chain(&error.into_error()));
-            let Some(unsent) = unsent else { return Err(SendError::Lost { reason }) };
+            let Some(unsent) = unsent else {
+                let is_stale = is_pooled && connection.is_closed();
+                return Err(if is_stale { SendError::Stale { reason } } else { SendError::Lost { reason } });
+            };
             *request = unsent;
             if !is_pooled {
                 return Err(not_sent(reason));

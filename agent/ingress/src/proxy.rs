@@ -5,34 +5,37 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
-use http::{Request, Response, StatusCode, Uri, Version};
-use hyper::body::{Body as _, Incoming};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, STRICT_TRANSPORT_SECURITY};
+use http::{Method, Request, Response, StatusCode, Uri, Version};
+use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, Transport, WeightedBackend};
+use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, WeightedBackend};
 use tokio::sync::watch;
 
 use crate::access::Check;
 use crate::annotated::Annotated;
+use crate::budget::Matcher;
 use crate::changes::Changes;
+use crate::client_body::ClientBody;
 use crate::clients::IngressStates;
 use crate::cors::CorsRequest;
 use crate::filters;
-use crate::headers::{self, ClientInfo};
+use crate::forwarded::Forwarded;
+use crate::headers::{self, ClientInfo, HeaderOptions};
 use crate::http1::body::PodBody;
 use crate::ingresses::CHALLENGES;
 use crate::mirror::{self, Mirrors};
 use crate::pool::{InFlightGuard, Pool, SendError};
 use crate::quota::{Charge, Quota};
-use crate::request_target::{RequestTarget, bad_request};
+use crate::request_target::{RequestTarget, bad_request, validate};
 use crate::response::{LocalReply, ResponseBody};
 use crate::site::{RouteRule, Site};
 use crate::table::{BackendProtocol, Table};
 use crate::tunnel;
-use crate::upload::{Progress, Upload};
+use crate::upload::{BUFFERED_BYTES_MAX, BodyFault, Progress, Upload, with_head_of};
 use crate::upstream::{Attempts, Upstream, gateway_timeout};
-use crate::variables::Variables;
+use crate::variables::{Variables, path_groups};
 use crate::workers::Workers;
 
 /// State shared by all requests.
@@ -42,6 +45,8 @@ pub struct Proxy {
     pub pool: Pool,
     pub mirrors: Mirrors,
     pub quota: Quota,
+    pub matcher: Matcher,
+    pub headers: HeaderOptions,
     pub states: IngressStates,
     pub upgrade_idle_timeout: Duration,
     /// The port for HTTPS redirects, or `None` if HTTPS is disabled.
@@ -107,22 +112,39 @@ impl<'t> RouteDecision<'t> {
             .ok_or_else(|| unavailable("TLS to the service cannot be set up"))?;
         let is_http2 = is_grpc || self.changes.is_some_and(|changes| changes.behavior.backend_http2);
         let app_protocol = if is_http2 { BackendProtocol::Http2 } else { backend.protocol };
-        Ok(Upstream { backend, app_protocol, tls, preferred: self.changes.and_then(|changes| changes.pod) })
+        let retries = self.changes.map(|changes| changes.behavior.retries).unwrap_or_default();
+        Ok(Upstream { backend, retries, app_protocol, tls, preferred: self.changes.and_then(|changes| changes.pod) })
     }
 }
 
 impl Proxy {
     /// Handles a request. Errors become responses.
-    pub async fn serve(&self, origin: &ClientInfo, request: Request<Incoming>) -> Response<ResponseBody> {
+    pub async fn serve(&self, origin: &ClientInfo, request: Request<ClientBody>) -> Response<ResponseBody> {
+        let reported = || Forwarded::read(request.headers(), &self.headers.forwarded_from);
+        let behind_proxy = origin.is_proxied.then(|| Box::new(origin.behind_proxy(reported())));
+        let origin = behind_proxy.as_deref().unwrap_or(origin);
+
         let is_logged = tracing::enabled!(target: "access", tracing::Level::DEBUG);
         let started = is_logged.then(|| (Instant::now(), request.method().clone()));
         let (table, mut requested, mut route) = (self.table.borrow().clone(), None, "");
-        let response_counts = async {
+        let mut queued_rule = None;
+        let response = async {
+            validate(&request)?;
             let requested = &*requested.insert(RequestTarget::from_request(&request)?);
             if let Some(to_client_response) = table.routes.challenge(requested.path.path()) {
                 return Ok(Response::new(ResponseBody::Local(Some(to_client_response.clone().into()))));
             }
-            let decision = self.choose(&table, origin, requested, &request)?;
+
+            let site = site_for(&table, origin, requested)?;
+            let rule = match site.find(&requested.host, &request) {
+                Ok(rule) => rule,
+                Err(costly) => {
+                    let search = site.find_queued(&requested.host, with_head_of(&request, ()), costly, &self.matcher);
+                    queued_rule = Box::pin(search).await?;
+                    queued_rule.as_ref()
+                }
+            };
+            let decision = self.admit(&table, site, rule.ok_or_else(|| no_rule(requested))?, (origin, requested))?;
             route = &decision.choice.action.source;
             if let Some(annotated) = &decision.choice.annotated {
                 // Boxed, so that other requests do not pay for the size of this future.
@@ -143,11 +165,15 @@ impl Proxy {
             Ok(response)
         };
         let counter = self.count_response();
-        let response = response_counts.await.unwrap_or_else(LocalReply::response);
+        let mut response = response.await.unwrap_or_else(LocalReply::response);
+        if let Some(hsts) = self.headers.hsts_for(origin) {
+            response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(|| hsts.clone());
+        }
+
         let status = response.status().as_u16();
         counter.finish(response.status());
         if let Some((started, method)) = started {
-            let url = requested.map(|requested| format!("{}{}", requested.host, requested.path));
+            let url = requested.map(|requested| format!("{}{}", requested.host, requested.path.path()));
             let (port, took_ms) = (origin.entry.port, started.elapsed().as_millis() as u64);
             tracing::debug!(target: "access", client = %origin.client, port, %method, url, route, status, took_ms);
         }
@@ -167,11 +193,18 @@ impl Proxy {
         requested: &RequestTarget,
         request: &Request<()>,
     ) -> Option<PlainRoute<'t>> {
-        if tracing::enabled!(target: "access", tracing::Level::DEBUG) || requested.path.path().starts_with(CHALLENGES) {
+        if origin.is_proxied
+            || tracing::enabled!(target: "access", tracing::Level::DEBUG)
+            || requested.path.path().starts_with(CHALLENGES)
+        {
             return None;
         }
-        let decision = self.choose(table, origin, requested, request).ok()?;
-        let (rule, share, none) = (decision.choice, decision.share?, Filters::default());
+
+        let site = site_for(table, origin, requested).ok()?;
+        let rule = site.find(&requested.host, request).ok()??;
+        let decision = self.admit(table, site, rule, (origin, requested)).ok()?;
+        let share = decision.share?;
+        let none = Filters::default();
         let (service, terms) = (share.target.as_ref()?, &rule.action.terms);
         let to = decision.upstream(service, share.tls.as_ref(), false).ok()?;
         let is_plain = rule.annotated.is_none()
@@ -187,7 +220,7 @@ impl Proxy {
         annotated: &Annotated,
         decision: &RouteDecision<'_>,
         (origin, target): (&ClientInfo, &RequestTarget),
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
     ) -> Response<ResponseBody> {
         let (&RouteDecision { table, site, choice: rule, .. }, behavior) = (decision, &*annotated.behavior);
         let cors = behavior.cors.as_ref().map(|cors| (cors, CorsRequest::for_ingress(&request, cors)));
@@ -200,10 +233,17 @@ impl Proxy {
                 return Ok(response);
             }
             let ((head, body), state) = (request.into_parts(), &*self.states.get(&rule.action.source));
-            let (scheme, client) = (headers::scheme(origin.entry), origin.client.to_canonical());
-            let (method, headers, pattern) = (&head.method, &head.headers, rule.pattern.as_ref());
-            let request = Variables { scheme, client, method, target, headers, pattern };
-            let check = Check { table, pool: &self.pool, site, rule, annotated, state, origin, request };
+            let matcher = &self.matcher;
+            let groups = path_groups(rule, target, matcher).await?;
+            let request = Variables {
+                scheme: origin.scheme,
+                client: origin.client.to_canonical(),
+                method: &head.method,
+                target,
+                headers: &head.headers,
+                groups: &groups,
+            };
+            let check = Check { table, pool: &self.pool, matcher, site, rule, annotated, state, origin, request };
             let changes = Changes::decide(behavior, check).await?;
             let share = rule.action.shares.get(changes.backend);
             let decision = RouteDecision { table, site, choice: rule, share, changes: Some(&changes) };
@@ -216,33 +256,14 @@ impl Proxy {
         response
     }
 
-    /// Selects the rule for a request.
-    fn choose<'t, B>(
+    /// Checks that a request may use its rule, and selects a backend.
+    fn admit<'t>(
         &self,
         table: &'t Table,
-        origin: &ClientInfo,
-        requested: &RequestTarget,
-        request: &Request<B>,
+        site: &'t Site,
+        choice: &'t RouteRule,
+        (origin, requested): (&ClientInfo, &RequestTarget),
     ) -> Result<RouteDecision<'t>, LocalReply> {
-        let unknown = || {
-            LocalReply::new(
-                StatusCode::NOT_FOUND,
-                format!("there is no rule for {}{}", requested.host, requested.path.path()),
-            )
-        };
-        let site = table.routes.site(origin.entry, &requested.host).filter(|site| site.serves_address(origin.local));
-        let site = site.ok_or_else(unknown)?;
-        // A client may reuse a connection for any name in the certificate, but a listener serves only connections whose
-        // SNI selected it.
-        let other_name = origin.server_name.as_ref().filter(|name| **name != requested.host);
-        let is_other = |first: &Site| !std::ptr::eq(first, site) && first.protocol.or(site.protocol).is_some();
-        if matches!(site.protocol, Some(Protocol::Tls | Protocol::TlsTerminated))
-            || !table.certificates.trust.admits(site, &origin.client_cert)
-            || other_name.is_some_and(|name| table.routes.site(origin.entry, name).is_none_or(is_other))
-        {
-            return Err(LocalReply::new(StatusCode::MISDIRECTED_REQUEST, "this host requires a separate connection"));
-        }
-        let choice = site.find(&requested.host, request).ok_or_else(unknown)?;
         if choice.is_denied {
             let message =
                 "this route has an access restriction that is not enforced here; see the events of its Ingress";
@@ -255,10 +276,10 @@ impl Proxy {
         let is_forced = choice.annotated.as_ref().is_some_and(|annotated| annotated.behavior.force_https);
         let wants_https = is_forced || (site.has_tls && choice.action.terms.to_https && self.https_port.is_some());
         // An ACME challenge comes before there is a certificate.
-        if wants_https && origin.entry.transport == Transport::Plain && !requested.path.path().starts_with(CHALLENGES) {
+        if wants_https && origin.scheme == "http" && !requested.path.path().starts_with(CHALLENGES) {
             let to = Redirect {
                 scheme: Some("https".into()),
-                port: self.https_port,
+                port: self.https_port.filter(|_| !origin.is_proxied),
                 status_code: Some(308),
                 ..Redirect::default()
             };
@@ -272,12 +293,12 @@ impl Proxy {
         &self,
         decision: &RouteDecision<'_>,
         from: (&ClientInfo, &RequestTarget),
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
     ) -> Result<Response<ResponseBody>, LocalReply> {
         let mut response = match decision.filters().find_map(|filters| filters.redirect.as_ref()) {
             Some(to) => redirect(to, decision.choice, from).response(),
             None => {
-                let is_grpc = is_grpc(&request);
+                let is_grpc = is_grpc(&request, decision.choice);
                 let Some(WeightedBackend { target: Some(target), tls, .. }) = decision.share else {
                     // Clients of gRPC read 503 as UNAVAILABLE.
                     let status =
@@ -301,7 +322,7 @@ impl Proxy {
         to: &Upstream<'_>,
         decision: &RouteDecision<'_>,
         (origin, requested): (&ClientInfo, &RequestTarget),
-        mut request: Request<Incoming>,
+        mut request: Request<ClientBody>,
     ) -> Result<Response<ResponseBody>, LocalReply> {
         let terms = &decision.choice.action.terms;
         let length = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
@@ -319,11 +340,15 @@ impl Proxy {
         parts.uri = rewritten(decision, requested, &mut parts.headers)?;
         decision.changes.inspect(|changes| changes.edit_request(&mut parts));
         let mut request = Request::from_parts(parts, body);
+        let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
+        if needs_buffering(&request, to.app_protocol) {
+            Box::pin(buffer(request.body_mut(), &progress, terms)).await?;
+        }
         // Upgraded connections are not mirrored.
         if client.is_none() {
             self.mirror(decision, &mut request);
         }
-        let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
+
         let (mut response, mut busy) = tokio::select! {
             biased;
             sent = self.send(&mut request, &progress, to, terms) => sent?,
@@ -341,7 +366,7 @@ impl Proxy {
 
     fn mirror(&self, decision: &RouteDecision<'_>, request: &mut Request<Upload>) {
         for one in decision.filters().flat_map(|filters| &filters.mirrors).filter(|one| mirror::is_sampled(one)) {
-            if let Ok(to) = decision.upstream(&one.target, one.tls.as_ref(), is_grpc(request))
+            if let Ok(to) = decision.upstream(&one.target, one.tls.as_ref(), is_grpc(request, decision.choice))
                 && let Some(pod) = self.pool.next(&to.backend.endpoints, &[], to.tls)
             {
                 self.mirrors.copy(request, pod, to.app_protocol);
@@ -349,7 +374,7 @@ impl Proxy {
         }
     }
 
-    /// Tries pods in turn until one responds or may have received the request.
+    /// Tries pods in turn until one responds or the failure is final.
     async fn send(
         &self,
         request: &mut Request<Upload>,
@@ -357,31 +382,59 @@ impl Proxy {
         to: &Upstream<'_>,
         terms: &ProxyOptions,
     ) -> Result<(Response<PodBody>, InFlightGuard), LocalReply> {
-        let mut attempts = Attempts::new(is_retryable(request));
+        let mut attempts = Attempts::new(request.method().is_idempotent() && request.body().is_repeatable());
         loop {
             let busy = attempts.next_pod(&self.pool, to)?;
             let sent =
                 progress.with_idle_timeout(terms.answer_timeout, pin!(busy.pod.send(request, to.app_protocol))).await;
-            match sent.ok_or_else(|| gateway_timeout(terms.answer_timeout))? {
-                Ok(response) => return Ok((response, busy)),
-                Err(SendError::Lost { .. }) if progress.is_too_long() => return Err(body_too_large(terms)),
-                Err(error) => attempts.failed(busy.pod.at, error)?,
+            let error = match sent {
+                Some(Ok(response)) => return Ok((response, busy)),
+                Some(Err(error)) => error,
+                None => SendError::TimedOut(terms.answer_timeout),
+            };
+
+            if let Some(fault) = progress.fault() {
+                return Err(body_failed(fault, terms));
             }
+            attempts.failed(&busy.pod, error, to)?;
         }
     }
 }
 
-pub fn log_failure(service: &Target, requested: &RequestTarget, LocalReply { status, message, .. }: &LocalReply) {
-    tracing::info!(%service, url = format!("{}{}", requested.host, requested.path), %status, "{message}");
+fn no_rule(requested: &RequestTarget) -> LocalReply {
+    LocalReply::new(StatusCode::NOT_FOUND, format!("there is no rule for {}{}", requested.host, requested.path.path()))
 }
 
-fn is_grpc<B>(request: &Request<B>) -> bool {
-    request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(headers::GRPC))
+fn site_for<'t>(table: &'t Table, origin: &ClientInfo, requested: &RequestTarget) -> Result<&'t Site, LocalReply> {
+    let site = table.routes.site(origin.entry, &requested.host).filter(|site| site.serves_address(origin.local));
+    let site = site.ok_or_else(|| no_rule(requested))?;
+    // A client may reuse a connection for any name in the certificate, but a listener serves only connections whose
+    // SNI selected it.
+    let other_name = origin.server_name.as_ref().filter(|name| **name != requested.host);
+    let is_other = |first: &Site| !std::ptr::eq(first, site) && first.protocol.or(site.protocol).is_some();
+    if matches!(site.protocol, Some(Protocol::Tls | Protocol::TlsTerminated))
+        || !table.certificates.trust.admits(site, &origin.client_cert)
+        || other_name.is_some_and(|name| table.routes.site(origin.entry, name).is_none_or(is_other))
+    {
+        return Err(LocalReply::new(StatusCode::MISDIRECTED_REQUEST, "this host requires a separate connection"));
+    }
+    Ok(site)
+}
+
+pub fn log_failure(service: &Target, requested: &RequestTarget, LocalReply { status, message, .. }: &LocalReply) {
+    tracing::info!(%service, url = format!("{}{}", requested.host, requested.path.path()), %status, "{message}");
+}
+
+/// Whether the pod must be reached over HTTP/2. gRPC-Web needs no trailers, and is ordinary HTTP.
+fn is_grpc<B>(request: &Request<B>, rule: &RouteRule) -> bool {
+    let suffix = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(headers::GRPC));
+    let Some(suffix) = suffix else { return false };
+    matches!(suffix, [] | [b'+' | b';' | b' ', ..]) || rule.action.source.starts_with("GRPCRoute ")
 }
 
 fn redirect(to: &Redirect, choice: &RouteRule, (origin, requested): (&ClientInfo, &RequestTarget)) -> LocalReply {
     let path = filters::path(&requested.path, &choice.path, to.path.as_ref());
-    let location = filters::location(to, (headers::scheme(origin.entry), &requested.host, origin.entry.port), &path);
+    let location = filters::location(to, (origin.scheme, &requested.host, origin.port), &path);
     let status = to.status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
     LocalReply::redirect(status, location)
 }
@@ -393,9 +446,34 @@ fn body_too_large(terms: &ProxyOptions) -> LocalReply {
     LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 
-/// Whether a pod may receive the request twice: its method is safe and it has no body.
-fn is_retryable(request: &Request<Upload>) -> bool {
-    request.method().is_safe() && request.body().is_end_stream() && headers::upgrade(request.headers()).is_none()
+fn body_failed(fault: BodyFault, terms: &ProxyOptions) -> LocalReply {
+    match fault {
+        BodyFault::TooLong => body_too_large(terms),
+        BodyFault::Broken => bad_request("the request body is incomplete or has invalid chunks"),
+    }
+}
+
+/// A short body is read first if the request can then be retried, or if servers expect its length.
+fn needs_buffering(request: &Request<Upload>, protocol: BackendProtocol) -> bool {
+    if request.body().is_repeatable() {
+        return false;
+    }
+    match request.body().size_hint().exact() {
+        Some(length) => length <= BUFFERED_BYTES_MAX && request.method().is_idempotent(),
+        None => {
+            protocol == BackendProtocol::Http1 && (request.method().is_safe() || request.method() == Method::DELETE)
+        }
+    }
+}
+
+async fn buffer(body: &mut Upload, progress: &Progress, terms: &ProxyOptions) -> Result<(), LocalReply> {
+    let limit = terms.whole_timeout.unwrap_or(ProxyOptions::TIMEOUT_MAX);
+    match tokio::time::timeout(limit, progress.with_idle_timeout(terms.answer_timeout, pin!(body.buffer()))).await {
+        Ok(Some(outcome)) => outcome.map_err(|fault| body_failed(fault, terms)),
+        Ok(None) | Err(_) => {
+            Err(LocalReply::new(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))
+        }
+    }
 }
 
 /// Applies the request filters to the headers, and returns the rewritten path.

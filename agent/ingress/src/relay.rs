@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use hyper::body::Body as _;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, Sleep};
@@ -23,9 +23,8 @@ use crate::http1::response::Head;
 use crate::pool::{CONNECT_TIMEOUT, InFlightGuard, PodEndpoint, SendError};
 use crate::proxy::{PlainRoute, Proxy, log_failure};
 use crate::response::LocalReply;
-use crate::rewound::Rewound;
 use crate::simple::{self, Routable, SimpleRequest};
-use crate::upstream::{Attempts, gateway_timeout};
+use crate::upstream::Attempts;
 
 /// Data up to this size is copied behind what precedes it, so that a short response is one write.
 const COPY_BYTES_MAX: usize = 8 << 10;
@@ -41,6 +40,7 @@ struct Client<S> {
 struct Exchange<'r> {
     proxy: &'r Proxy,
     method: &'r Method,
+    hsts: Option<&'r HeaderValue>,
     request: SimpleRequest,
     /// The request, and then the head of the response.
     output: &'r mut Vec<u8>,
@@ -53,16 +53,17 @@ struct Relayed {
     is_chunked: bool,
 }
 
-/// Serves requests until the connection ends, or until one needs the general path. Then returns the connection, and
-/// the deadline for the head of that request.
+/// Serves requests until the connection ends, or until one needs the general path. Then returns the connection, its
+/// unread input and the deadline for the head of that request.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     proxy: &Proxy,
     origin: &ClientInfo,
     stream: S,
     head_timeout: Duration,
-) -> io::Result<Option<(Rewound<S>, Instant)>> {
+) -> io::Result<Option<(S, Input, Instant)>> {
     let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep(head_timeout)) };
     let (mut routable, mut output, mut is_last) = (Routable::default(), Vec::new(), false);
+    let hsts = proxy.headers.hsts_for(origin);
     while !is_last {
         let deadline = Instant::now() + head_timeout;
         if client.input.bytes.is_empty() && poll_fn(|cx| client.poll_request(deadline, cx)).await? == 0 {
@@ -75,12 +76,11 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             (request.body_length as u64 <= route.terms.body_bytes_max).then_some((request, target, route))
         });
         let Some((request, target, route)) = routed else {
-            let first = Bytes::copy_from_slice(&client.input.bytes);
-            return Ok(Some((Rewound { first, stream: client.stream }, deadline)));
+            return Ok(Some((client.stream, client.input, deadline)));
         };
         client.input.bytes.advance(request.length);
         let counter = proxy.count_response();
-        let mut exchange = Exchange { proxy, method: routable.request.method(), request, output: &mut output };
+        let mut exchange = Exchange { proxy, method: routable.request.method(), hsts, request, output: &mut output };
         let (mut response, _busy) = match exchange.run(&route, &mut client).await? {
             Ok((response, busy)) => (response, Some(busy)),
             Err(reply) => {
@@ -104,45 +104,61 @@ impl Exchange<'_> {
         route: &PlainRoute<'_>,
         client: &mut Client<S>,
     ) -> io::Result<Result<(Relayed, InFlightGuard), LocalReply>> {
-        let deadline = Instant::now() + route.terms.answer_timeout;
-        let mut pending = pin!(self.try_pods(route));
-        poll_fn(|cx| {
-            if let Poll::Ready(outcome) = pending.as_mut().poll(cx) {
-                return Poll::Ready(Ok(outcome));
-            }
-            client.check_open(cx)?;
-            client.poll_deadline(deadline, cx).map(|()| Ok(Err(gateway_timeout(route.terms.answer_timeout))))
-        })
-        .await
-    }
-
-    async fn try_pods(&mut self, route: &PlainRoute<'_>) -> Result<(Relayed, InFlightGuard), LocalReply> {
-        let mut attempts = Attempts::new(self.method.is_safe() && self.request.body_length == 0);
+        let limit = route.terms.answer_timeout;
+        let mut attempts = Attempts::new(self.method.is_idempotent());
         loop {
-            let busy = attempts.next_pod(&self.proxy.pool, &route.to)?;
-            match self.send(&busy.pod).await {
-                Ok(response) => return Ok((response, busy)),
-                Err(error) => attempts.failed(busy.pod.at, error)?,
+            let busy = match attempts.next_pod(&self.proxy.pool, &route.to) {
+                Ok(busy) => busy,
+                Err(reply) => return Ok(Err(reply)),
+            };
+
+            let sent = {
+                let deadline = Instant::now() + limit;
+                let mut pending = pin!(self.send(&busy.pod));
+                poll_fn(|cx| {
+                    if let Poll::Ready(outcome) = pending.as_mut().poll(cx) {
+                        return Poll::Ready(io::Result::Ok(outcome));
+                    }
+                    client.check_open(cx)?;
+                    client.poll_deadline(deadline, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
+                })
+                .await?
+            };
+
+            let error = match sent {
+                Ok(response) => return Ok(Ok((response, busy))),
+                Err(error) => error,
+            };
+            if let Err(reply) = attempts.failed(&busy.pod, error, &route.to) {
+                return Ok(Err(reply));
             }
         }
     }
 
     async fn send(&mut self, pod: &PodEndpoint) -> Result<Relayed, SendError> {
-        let (mut connection, method) = (pod.http1_connection(CONNECT_TIMEOUT).await?, self.method);
-        connection.stream.write_all(self.output).await?;
-        connection.stream.flush().await?;
+        let mut connection = pod.http1_connection(CONNECT_TIMEOUT).await?;
+        let is_reused = connection.is_reused;
+        let failed = |error| SendError::of_exchange(&error, is_reused);
+        connection.stream.write_all(self.output).await.map_err(failed)?;
+        connection.stream.flush().await.map_err(failed)?;
+
+        let method = self.method;
         let rewrite = |head: &Head<'_>| {
             self.request.is_last |= *self.proxy.draining.borrow();
-            Ok((head.status, head.framing, simple::write_head(self.output, head, method, self.request.is_last)))
+            Ok((
+                head.status,
+                head.framing,
+                simple::write_head(self.output, head, method, self.request.is_last, self.hsts),
+            ))
         };
         let (status, framing, is_chunked) =
-            read_head(&mut connection.stream, &mut connection.input, method, rewrite).await?;
+            read_head(&mut connection.stream, &mut connection.input, method, rewrite).await.map_err(failed)?;
         Ok(Relayed { status, body: PodBody::http1(connection, framing, pod.idle(), None), is_chunked })
     }
 
     fn fail(&mut self, reply: &LocalReply) -> Relayed {
         self.request.is_last |= *self.proxy.draining.borrow();
-        simple::write_error(self.output, reply, self.method, self.request.is_last);
+        simple::write_error(self.output, reply, self.method, self.request.is_last, self.hsts);
         Relayed { status: reply.status, body: PodBody::Complete(Bytes::new()), is_chunked: false }
     }
 }

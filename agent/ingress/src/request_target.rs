@@ -1,8 +1,8 @@
 //! Extracts and validates a request's host and path, for HTTP/1 and HTTP/2.
 
-use http::header::{HOST, HeaderValue};
+use http::header::{HOST, HeaderValue, TRANSFER_ENCODING};
 use http::uri::{Authority, PathAndQuery};
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode, Version};
 
 use crate::response::LocalReply;
 
@@ -30,10 +30,33 @@ pub fn has_dot_segments(path: &str) -> bool {
     path.split(['/', '\\']).any(|element| matches!(element.split(';').next(), Some("." | "..")))
 }
 
+/// Rejects requests that hyper accepts, but that a pod could read differently or should never get.
+pub fn validate<B>(request: &Request<B>) -> Result<(), LocalReply> {
+    if matches!(*request.method(), Method::CONNECT | Method::TRACE) {
+        return Err(LocalReply::new(StatusCode::METHOD_NOT_ALLOWED, "the proxy does not forward this method"));
+    }
+    if request.version() == Version::HTTP_2 {
+        return Ok(());
+    }
+
+    let headers = request.headers();
+    if [HOST, TRANSFER_ENCODING].iter().any(|name| headers.get_all(name).iter().nth(1).is_some()) {
+        return Err(bad_request("the request has more than one Host or Transfer-Encoding header"));
+    }
+    if headers.get(TRANSFER_ENCODING).is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked")) {
+        return Err(LocalReply::new(StatusCode::NOT_IMPLEMENTED, "the only supported Transfer-Encoding is chunked"));
+    }
+    Ok(())
+}
+
 impl RequestTarget {
     pub fn path_of<B>(request: &Request<B>) -> Result<PathAndQuery, LocalReply> {
         let path = request.uri().path_and_query().ok_or_else(|| bad_request("the request has no path"))?;
-        if has_dot_segments(path.path()) {
+        let text = path.path();
+        if matches!(text.as_bytes(), b"*") || (text.contains('%') && text.contains("%00")) {
+            return Err(bad_request("the path is * or contains a NUL byte"));
+        }
+        if has_dot_segments(text) {
             return Err(bad_request("the path has . or .. segments; request the resolved path"));
         }
         Ok(path.clone())
@@ -42,6 +65,10 @@ impl RequestTarget {
     pub fn from_request<B>(request: &Request<B>) -> Result<RequestTarget, LocalReply> {
         let authority = match request.uri().authority() {
             Some(authority) => authority.clone(),
+            // Health checks of load balancers are often such requests. Rules without a host serve them.
+            None if request.version() == Version::HTTP_10 && !request.headers().contains_key(HOST) => {
+                Authority::from_static("_")
+            }
             None => {
                 let host = request.headers().get(HOST).ok_or_else(|| bad_request("the request has no host"))?;
                 Authority::try_from(host.as_bytes()).map_err(|_| bad_request("invalid Host header"))?

@@ -9,6 +9,7 @@ use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
 
 use crate::activity::ActivityGuard;
+use crate::budget::Overloaded;
 use crate::http1::body::PodBody;
 use crate::pool::InFlightGuard;
 
@@ -77,6 +78,12 @@ pub struct LocalReply {
     pub status: StatusCode,
     pub message: String,
     headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+impl From<Overloaded> for LocalReply {
+    fn from(error: Overloaded) -> LocalReply {
+        LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, error.message)
+    }
 }
 
 impl LocalReply {

@@ -180,7 +180,7 @@ mod tests {
         let request = http::Request::builder().method(words[0]).uri(words[2]);
         let request = words[3..].iter().fold(request, |request, name| request.header(*name, "1")).body(()).unwrap();
         let site = routes.site(ListenPort { port: 80, transport: Transport::Plain, has_ingresses: true }, words[1]);
-        let found = site.and_then(|site| site.find(words[1], &request));
+        let found = site.and_then(|site| site.find(words[1], &request).unwrap());
         assert_eq!(found.map_or("-", |choice| &choice.action.source), expect, "{request_line}");
     }
 
@@ -246,6 +246,23 @@ mod tests {
         check(&routes, "POST h /a.S/GetOne", "call");
         check(&routes, "POST h /b.S/GetOne", "method");
         check(&routes, "POST h /a.S/Put", "any");
+    }
+
+    #[test]
+    fn costly_conditions_of_any_kind_exceed_the_budget_of_a_proxy_thread() {
+        let long = "a".repeat(4000);
+        let request = http::Request::get(format!("/{long}/{long}?q={long}")).header("h", &long).body(()).unwrap();
+        let subjects =
+            [Subject::Path, Subject::Service, Subject::Method, Subject::Header("h".into()), Subject::Query("q".into())];
+        let patterned = subjects
+            .map(|subject| Match { patterns: vec![(subject, Pattern::new(".*a.{20}b").unwrap())], ..Match::default() });
+        let literal = Match { query: vec![Pair::default(); 16], ..Match::default() };
+
+        for when in patterned.into_iter().chain([literal]) {
+            let routes = Routes::new([], &[listener("", 0), route("costly", 1, ["", ""], when.clone())]);
+            assert!(routes.listeners().next().unwrap().find("h", &request).is_err(), "{when:?}");
+            check(&routes, "GET h /a/b?q=a h", "-");
+        }
     }
 
     #[test]

@@ -65,7 +65,11 @@ impl Routable {
             return None;
         };
         let path = parsed.path.filter(|path| path.starts_with('/') && parsed.version == Some(1))?;
-        *self.request.method_mut() = parsed.method?.parse().ok().filter(|method: &Method| method != Method::CONNECT)?;
+        *self.request.method_mut() = parsed
+            .method?
+            .parse()
+            .ok()
+            .filter(|method: &Method| !matches!(*method, Method::CONNECT | Method::TRACE))?;
         *self.request.uri_mut() = Uri::try_from(path).ok()?;
         let path = self.request.uri().path_and_query()?.as_str();
         output.clear();
@@ -124,7 +128,7 @@ fn copy_fields<'i>(fields: &[httparse::Header<'i>], output: &mut Vec<u8>) -> Opt
             b"content-type" if field.value.starts_with(headers::GRPC) => return None,
             b"host" | b"content-length" | b"cookie" | b"expect" => return None,
             name if headers::is_hop_by_hop(name) => return None,
-            name => !headers::is_forwarding_header(name),
+            name => !headers::is_reserved(name),
         };
         if !is_copied {
             output.truncate(start);
@@ -141,7 +145,10 @@ fn write_length(output: &mut Vec<u8>, length: u64) {
     let _ = write!(output, "content-length: {length}\r\n");
 }
 
-fn end_head(output: &mut Vec<u8>, has_date: bool, is_last: bool) {
+fn end_head(output: &mut Vec<u8>, has_date: bool, is_last: bool, hsts: Option<&HeaderValue>) {
+    if let Some(hsts) = hsts {
+        extend(output, [b"strict-transport-security: ", hsts.as_bytes(), b"\r\n"]);
+    }
     if !has_date {
         extend(output, [b"date: ", httpdate::fmt_http_date(SystemTime::now()).as_bytes(), b"\r\n"]);
     }
@@ -149,7 +156,13 @@ fn end_head(output: &mut Vec<u8>, has_date: bool, is_last: bool) {
 }
 
 /// Writes the head of a pod's response for the client. Returns whether the body must follow in chunks.
-pub fn write_head(output: &mut Vec<u8>, head: &Head<'_>, method: &Method, is_last: bool) -> bool {
+pub fn write_head(
+    output: &mut Vec<u8>,
+    head: &Head<'_>,
+    method: &Method,
+    is_last: bool,
+    mut hsts: Option<&HeaderValue>,
+) -> bool {
     output.clear();
     extend(output, [b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", head.reason.as_bytes(), b"\r\n"]);
     let connection = head.fields.iter().filter(|field| field.name.eq_ignore_ascii_case("connection"));
@@ -166,6 +179,9 @@ pub fn write_head(output: &mut Vec<u8>, head: &Head<'_>, method: &Method, is_las
             output.truncate(start);
         } else {
             has_date |= name == b"date";
+            if hsts.is_some() && name == b"strict-transport-security" {
+                hsts = None;
+            }
         }
     }
     let is_chunked = !matches!(head.framing.decoder, Decoder::Length(_));
@@ -175,16 +191,22 @@ pub fn write_head(output: &mut Vec<u8>, head: &Head<'_>, method: &Method, is_las
     } else if let Some(length) = head.length.filter(|_| may_have_length) {
         write_length(output, length);
     }
-    end_head(output, has_date, is_last || head.status == StatusCode::SWITCHING_PROTOCOLS);
+    end_head(output, has_date, is_last || head.status == StatusCode::SWITCHING_PROTOCOLS, hsts);
     is_chunked
 }
 
 /// Writes the response for a request that no pod responded to.
-pub fn write_error(output: &mut Vec<u8>, reply: &LocalReply, method: &Method, is_last: bool) {
+pub fn write_error(
+    output: &mut Vec<u8>,
+    reply: &LocalReply,
+    method: &Method,
+    is_last: bool,
+    hsts: Option<&HeaderValue>,
+) {
     output.clear();
     let _ = write!(output, "HTTP/1.1 {}\r\ncontent-type: text/plain; charset=utf-8\r\n", reply.status);
     write_length(output, reply.message.len() as u64 + 1);
-    end_head(output, false, is_last);
+    end_head(output, false, is_last, hsts);
     if method != Method::HEAD {
         extend(output, [reply.message.as_bytes(), b"\n"]);
     }

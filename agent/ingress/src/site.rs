@@ -15,8 +15,15 @@ use percent_encoding::percent_decode_str;
 use skiff_routing::{Action, BackendTls, Match, Pair, Pattern, Protocol, Subject};
 
 use crate::annotated::Annotated;
+use crate::budget::{Budget, Exhausted, Matcher, Overloaded};
 use crate::denied::{DeniedPath, decoded, normalize};
 use crate::hosts::keys;
+
+/// The cost of looking at a rule, or at one of its conditions.
+const RULE_STEPS: usize = 8;
+
+/// The matching rule, if any. The error is the rule at which the budget ran out.
+pub type Found<'s> = Result<Option<&'s Arc<RouteRule>>, &'s Arc<RouteRule>>;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Site {
@@ -150,15 +157,44 @@ impl RouteRule {
     }
 
     /// Whether all conditions other than the path lookup match.
-    fn matches_request<B>(&self, request: &Request<B>) -> bool {
+    fn matches_request<B>(&self, request: &Request<B>, budget: &mut Budget) -> Result<bool, Exhausted> {
         let Match { last, method, headers, query, patterns, .. } = &self.when;
+        let conditions = headers.len() + query.len() + patterns.len();
+        if conditions == 0 && last.is_none() && method.is_none() {
+            return Ok(true);
+        }
+
+        // Each condition may search the whole target.
+        let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+        budget.spend((1 + conditions) * (RULE_STEPS + target_bytes / 8))?;
+
         let has_header = |one: &Pair| request.headers().get_all(&one.name).iter().any(|value| *value == one.value);
         let has_parameter = |one: &Pair| parameter(request, &one.name).is_some_and(|is| *is == *one.value.as_bytes());
-        last.as_deref().is_none_or(|last| request.uri().path().rsplit('/').next() == Some(last))
+        let mut is_match = last.as_deref().is_none_or(|last| request.uri().path().rsplit('/').next() == Some(last))
             && method.as_deref().is_none_or(|method| request.method() == method)
             && headers.iter().all(has_header)
-            && query.iter().all(has_parameter)
-            && patterns.iter().all(|(subject, pattern)| has_pattern(request, subject, pattern))
+            && query.iter().all(has_parameter);
+        for (subject, pattern) in patterns {
+            is_match = is_match && has_pattern(request, subject, pattern, budget)?;
+        }
+        Ok(is_match)
+    }
+
+    /// Whether this regular expression of an Ingress takes a path from the best rule so far.
+    fn takes(
+        &self,
+        best: Option<&Arc<RouteRule>>,
+        decoded: &[u8],
+        normalized: &str,
+        budget: &mut Budget,
+    ) -> Result<bool, Exhausted> {
+        budget.spend(RULE_STEPS + self.path.len())?;
+        match &self.pattern {
+            Some(pattern) if best.is_none_or(|other| self.outranks(other, normalized)) => Ok(budget
+                .is_match(pattern, decoded)?
+                || (self.is_guarded() && budget.is_match(pattern, normalized.as_bytes())?)),
+            _ => Ok(false),
+        }
     }
 }
 
@@ -168,16 +204,45 @@ fn parameter<'r, B>(request: &'r Request<B>, name: &str) -> Option<Cow<'r, [u8]>
     all.find(|pair| percent_decode_str(pair.0).eq(name.bytes())).map(|pair| percent_decode_str(pair.1).into())
 }
 
-fn has_pattern<B>(request: &Request<B>, subject: &Subject, pattern: &Pattern) -> bool {
+fn has_pattern<B>(
+    request: &Request<B>,
+    subject: &Subject,
+    pattern: &Pattern,
+    budget: &mut Budget,
+) -> Result<bool, Exhausted> {
     let path = request.uri().path();
     let call = || path.strip_prefix('/')?.split_once('/');
+    let mut is_match = |input: &[u8]| budget.is_match(pattern, input);
     match subject {
-        Subject::Path => pattern.is_match(path.as_bytes()),
-        Subject::Service => call().is_some_and(|(service, _)| pattern.is_match(service.as_bytes())),
-        Subject::Method => call().is_some_and(|(_, method)| pattern.is_match(method.as_bytes())),
-        Subject::Header(name) => request.headers().get_all(name).iter().any(|value| pattern.is_match(value.as_bytes())),
-        Subject::Query(name) => parameter(request, name).is_some_and(|value| pattern.is_match(&value)),
+        Subject::Path => is_match(path.as_bytes()),
+        Subject::Service => call().map_or(Ok(false), |(service, _)| is_match(service.as_bytes())),
+        Subject::Method => call().map_or(Ok(false), |(_, method)| is_match(method.as_bytes())),
+        Subject::Header(name) => request
+            .headers()
+            .get_all(name)
+            .iter()
+            .try_fold(false, |found, value| Ok(found || is_match(value.as_bytes())?)),
+        Subject::Query(name) => parameter(request, name).map_or(Ok(false), |value| is_match(&value)),
     }
+}
+
+/// Searches the rules of these hosts in order, and then their default backends.
+fn find_in<'s, B>(
+    mut hosts: impl Iterator<Item = &'s Arc<HostRules>> + Clone,
+    request: &Request<B>,
+    is_ingress: bool,
+    budget: &mut Budget,
+) -> Found<'s> {
+    for rules in hosts.clone() {
+        let mut found = rules.find(request.uri().path(), request, budget)?;
+        if is_ingress {
+            found = rules.find_decoded(found, request, budget)?;
+        }
+        if found.is_some() {
+            return Ok(found);
+        }
+    }
+    Ok(hosts.find_map(|rules| rules.default.as_ref()))
 }
 
 impl HostRules {
@@ -196,25 +261,58 @@ impl HostRules {
         candidates.insert(candidates.partition_point(|rival| rival.rank() >= choice.rank()), choice);
     }
 
-    fn find<B>(&self, request: &Request<B>) -> Option<&Arc<RouteRule>> {
-        let path = request.uri().path();
+    /// `path` is the spelling of the request's path that exact and prefix rules are compared with.
+    fn find<B>(&self, path: &str, request: &Request<B>, budget: &mut Budget) -> Found<'_> {
+        let found = self.find_plain(path, request, budget)?;
+        if self.restricted.is_empty() && self.regexes.is_empty() {
+            return Ok(found);
+        }
+        self.refine(request.uri().path(), found, budget)
+    }
+
+    fn find_plain<B>(&self, path: &str, request: &Request<B>, budget: &mut Budget) -> Found<'_> {
         let above = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
         let candidates = self.exact.get(path).into_iter().chain([&self.patterned]);
-        let candidates = candidates.chain(above.filter_map(|path| self.below.get(path)));
-        let found = candidates.flatten().find(|choice| choice.matches_request(request));
-        if self.restricted.is_empty() && self.regexes.is_empty() { found } else { self.refine(path, found) }
+        for rules in candidates.chain(above.filter_map(|path| self.below.get(path))) {
+            for rule in rules {
+                if rule.matches_request(request, budget).map_err(|Exhausted| rule)? {
+                    return Ok(Some(rule));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lets a longer rule match the decoded path, as in nginx. A spelling never lifts a restriction.
+    fn find_decoded<'s, B>(
+        &'s self,
+        found: Option<&'s Arc<RouteRule>>,
+        request: &Request<B>,
+        budget: &mut Budget,
+    ) -> Found<'s> {
+        let path = request.uri().path();
+        let is_encoded = path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | b"//"));
+        if !is_encoded || found.or(self.default.as_ref()).is_some_and(|rule| rule.is_guarded()) {
+            return Ok(found);
+        }
+
+        let other = self.find(&String::from_utf8_lossy(&decoded(path)), request, budget)?;
+        Ok(other.filter(|other| found.is_none_or(|rule| other.path.len() > rule.path.len())).or(found))
     }
 
     /// Lets regular expressions and restricted paths take a request from the best plain rule.
-    fn refine<'s>(&'s self, path: &str, mut found: Option<&'s Arc<RouteRule>>) -> Option<&'s Arc<RouteRule>> {
-        let (decoded, path) = (decoded(path), normalize(path));
+    fn refine<'s>(&'s self, path: &str, mut found: Option<&'s Arc<RouteRule>>, budget: &mut Budget) -> Found<'s> {
+        let decoded = decoded(path);
+        let path = normalize(path);
         for rule in &self.regexes {
-            let matches = |pattern: &Pattern| {
-                pattern.is_match(&decoded) || (rule.is_guarded() && pattern.is_match(path.as_bytes()))
-            };
-            if found.is_none_or(|other| rule.outranks(other, &path)) && rule.pattern.as_ref().is_some_and(matches) {
+            if rule.takes(found, &decoded, &path, budget).map_err(|Exhausted| rule)? {
                 found = Some(rule);
             }
+        }
+
+        if let Some((_, rule)) = self.restricted.last() {
+            let steps = RULE_STEPS + found.map_or(0, |found| found.path.len());
+            budget.spend(steps * self.restricted.len()).map_err(|Exhausted| rule)?;
         }
         let matching = self.restricted.iter().filter(|(own, rule)| {
             let wins = || found.is_none_or(|other| rule.overrides(own.literal(), other));
@@ -225,7 +323,7 @@ impl HostRules {
             (*own == DeniedPath::All, own.literal().len(), !rule.is_guest, rule.is_denied, is_exact)
         };
         // Reversed, so that the oldest of equals wins.
-        matching.rev().max_by_key(rank).map(|(_, rule)| rule).or(found)
+        Ok(matching.rev().max_by_key(rank).map(|(_, rule)| rule).or(found))
     }
 
     pub fn choices(&self) -> impl Iterator<Item = &Arc<RouteRule>> {
@@ -248,10 +346,29 @@ impl Site {
         self.hosts.values().flat_map(|paths| paths.choices()).map(Arc::as_ref)
     }
 
-    /// `host` is in lower case and without a port.
-    pub fn find<B>(&self, host: &str, request: &Request<B>) -> Option<&Arc<RouteRule>> {
-        let mut hosts = keys(host).filter_map(|key| self.hosts.get(key)).chain(&self.fallbacks.0);
-        hosts.clone().find_map(|paths| paths.find(request)).or_else(|| hosts.find_map(|paths| paths.default.as_ref()))
+    fn rules_of<'s>(&'s self, host: &str) -> impl Iterator<Item = &'s Arc<HostRules>> + Clone {
+        keys(host).filter_map(|key| self.hosts.get(key)).chain(&self.fallbacks.0)
+    }
+
+    /// Searches within the budget of a proxy thread. `host` is in lower case and without a port.
+    pub fn find<B>(&self, host: &str, request: &Request<B>) -> Found<'_> {
+        find_in(self.rules_of(host), request, self.protocol.is_none(), &mut Budget::inline())
+    }
+
+    /// Repeats a search that ran out of budget at the rule `costly`, in the turn of that rule's namespace.
+    pub async fn find_queued(
+        &self,
+        host: &str,
+        request: Request<()>,
+        costly: &RouteRule,
+        matcher: &Matcher,
+    ) -> Result<Option<Arc<RouteRule>>, Overloaded> {
+        let hosts: Vec<_> = self.rules_of(host).cloned().collect();
+        let is_ingress = self.protocol.is_none();
+        let search = move |budget: &mut Budget| {
+            find_in(hosts.iter(), &request, is_ingress, budget).map(|rule| rule.cloned()).map_err(|_| Exhausted)
+        };
+        matcher.run_queued(costly.namespace(), search).await
     }
 
     /// The first rule for a host, for connections routed by host alone.

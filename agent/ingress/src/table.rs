@@ -44,11 +44,30 @@ pub struct Backend {
     pub protocol: BackendProtocol,
 }
 
+/// Decides where the `auth-url` of an Ingress may lead.
+pub trait AuthFilter: std::fmt::Debug + Send + Sync {
+    /// `service` is the one that has the address `to` as an endpoint, if the URL names one.
+    fn check(
+        &self,
+        namespace: &str,
+        to: SocketAddr,
+        service: Option<&Target>,
+    ) -> Result<(), Box<dyn std::error::Error>>;
+}
+
+impl PartialEq for dyn AuthFilter {
+    fn eq(&self, other: &dyn AuthFilter) -> bool {
+        std::ptr::addr_eq(self, other)
+    }
+}
+
 /// Everything needed to route a request.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Table {
     pub routes: Arc<Routes>,
     pub certificates: Arc<Certificates>,
+    /// Without a filter, `auth-url` can name only Services.
+    pub auth_filter: Option<Arc<dyn AuthFilter>>,
     backends: OrdMap<Target, Arc<Backend>>,
     /// Keyed by Secret (`NAMESPACE/NAME`) and by whether it is read as a map.
     passwords: Arc<BTreeMap<(String, bool), Passwords>>,

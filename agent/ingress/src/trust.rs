@@ -15,7 +15,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use skiff_routing::{Authorities, BackendTls};
 
-use crate::connector::Connector;
+use crate::connector::{Connector, crypto_provider};
 use crate::routes::Routes;
 use crate::site::{RouteRule, Site};
 
@@ -55,16 +55,16 @@ impl<T> PartialEq for WithId<T> {
 }
 
 /// The certificate chain that a client presented in its handshake.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct ClientCertificate {
-    chain: Vec<CertificateDer<'static>>,
+    chain: Arc<[CertificateDer<'static>]>,
     /// The ID of the verifier that last accepted the chain.
-    verified_by: AtomicU64,
+    verified_by: Arc<AtomicU64>,
 }
 
 impl ClientCertificate {
     pub fn new(chain: &[CertificateDer<'static>], verified_by: &Verifier) -> ClientCertificate {
-        ClientCertificate { chain: chain.to_vec(), verified_by: verified_by.id.into() }
+        ClientCertificate { chain: chain.into(), verified_by: Arc::new(verified_by.id.into()) }
     }
 }
 
@@ -104,7 +104,7 @@ impl Trust {
         for site in routes.sites() {
             if let Some(names) = site.clients.as_ref().filter(|names| !all.client_verifiers.contains_key(*names)) {
                 let verifier = TrustInputs::new(routes, names, None).make(self.client_verifiers.get(names), |from| {
-                    let provider = Arc::new(rustls::crypto::ring::default_provider());
+                    let provider = crypto_provider();
                     WebPkiClientVerifier::builder_with_provider(from.roots(), provider).build().ok()
                 });
                 all.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));

@@ -1,18 +1,20 @@
 //! Expands the NGINX variables in annotation values for one request, and rewrites paths with them.
 
 use std::net::IpAddr;
+use std::ops::Range;
 
 use http::header::{HeaderMap, HeaderValue};
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
-use skiff_routing::Pattern;
 use skiff_routing::annotations::{Piece, Template};
 
 use crate::annotated::cookie;
+use crate::budget::{Budget, Matcher, Overloaded};
 use crate::denied::decoded;
 use crate::request_target::{RequestTarget, bad_request, has_dot_segments};
 use crate::response::LocalReply;
+use crate::site::RouteRule;
 
 const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'\\');
 const NOT_IN_PATH: &AsciiSet = &NOT_IN_URL.add(b'#').add(b'%').add(b'?').add(b'{').add(b'}').add(b'|').add(b'^');
@@ -26,8 +28,20 @@ pub struct Variables<'r> {
     pub method: &'r Method,
     pub target: &'r RequestTarget,
     pub headers: &'r HeaderMap,
-    /// The regular expression that matched the path.
-    pub pattern: Option<&'r Pattern>,
+    /// The result of [`path_groups`].
+    pub groups: &'r [Range<usize>],
+}
+
+/// The places in the decoded path of the groups of a rule's regular expression.
+pub async fn path_groups(
+    rule: &RouteRule,
+    target: &RequestTarget,
+    matcher: &Matcher,
+) -> Result<Vec<Range<usize>>, Overloaded> {
+    let Some(pattern) = rule.pattern.clone() else { return Ok(Vec::new()) };
+    let path = decoded(target.path.path());
+    let search = move |budget: &mut Budget| budget.spend(pattern.group_steps(&path)).map(|()| pattern.groups(&path));
+    matcher.run(rule.namespace(), search).await
 }
 
 impl Variables<'_> {
@@ -51,7 +65,7 @@ impl Variables<'_> {
                 Piece::Text(text) => text.as_bytes().to_vec(),
                 Piece::Group(number) => {
                     let path = decoded(target.path.path());
-                    encoded(self.pattern.and_then(|pattern| pattern.group(&path, *number)).unwrap_or_default(), set)
+                    encoded(self.groups.get(*number).and_then(|group| path.get(group.clone())).unwrap_or_default(), set)
                 }
                 Piece::Scheme => self.scheme.into(),
                 Piece::Host => target.host.as_bytes().to_vec(),
@@ -109,7 +123,7 @@ mod tests {
                 method: request.method(),
                 target: &RequestTarget::from_request(&request).unwrap(),
                 headers: request.headers(),
-                pattern: Some(&pattern),
+                groups: &pattern.groups(&decoded(request.uri().path())),
             };
             let found = variables.rewrite(&settings.behavior.rewrite.unwrap()).ok();
             assert_eq!(found.as_ref().map(PathAndQuery::as_str), expect, "{path} {to} {requested}");

@@ -63,7 +63,7 @@ impl Worker {
             CURRENT.set(index);
             runtime.blocking_recv().map(|runtime| runtime.block_on(stopped))
         })?;
-        let runtime = Builder::new_current_thread().max_blocking_threads(8).enable_io().enable_time().build()?;
+        let runtime = Builder::new_current_thread().max_blocking_threads(64).enable_io().enable_time().build()?;
         let handle = runtime.handle().clone();
         let _ = send_runtime.send(runtime).map_err(Runtime::shutdown_background);
         Ok(Worker { runtime: handle, load: Arc::default(), _stop })

@@ -637,3 +637,115 @@ async fn pipelined_requests_keep_their_order_across_both_paths() {
         expect(&mut client, path).await;
     }
 }
+
+/// Takes a request off the fast path, and does not reach the pod.
+const GENERAL: &str = "\r\nkeep-alive: 1";
+
+async fn two_pods(annotations: Value) -> (Fixture, [TcpListener; 2]) {
+    let pods = [TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap()];
+    (fixture(&pods.each_ref().map(|pod| pod.local_addr().unwrap()), BackendProtocol::Http1, annotations).await, pods)
+}
+
+/// The index of the pod that gets the next request, and its connection after the body `hi`.
+async fn next_attempt(pods: &[TcpListener; 2]) -> (usize, TcpStream) {
+    let (index, accepted) = tokio::select! {
+        accepted = pods[0].accept() => (0, accepted),
+        accepted = soon(pods[1].accept()) => (1, accepted),
+    };
+    let mut upstream = accepted.unwrap().0;
+    soon(head(&mut upstream)).await.unwrap();
+    expect(&mut upstream, "hi").await;
+    (index, upstream)
+}
+
+#[tokio::test]
+async fn an_idempotent_request_is_repeated_on_another_pod() {
+    let usual = json!({});
+    let impatient = json!({"ingress.skiff.dev/response-timeout-seconds": "1"});
+    let off = json!({"nginx.ingress.kubernetes.io/proxy-next-upstream": "off"});
+    let once = json!({"nginx.ingress.kubernetes.io/proxy-next-upstream-tries": "1"});
+    let check = async |method: &str, more: &str, annotations: &Value, expected: &str| {
+        let (world, pods) = two_pods(annotations.clone()).await;
+        let request = format!("{method} / HTTP/1.1\r\nhost: a.example\r\ncontent-length: 2{more}");
+        let play = async {
+            let (failed, upstream) = next_attempt(&pods).await;
+            let _hanging = (*annotations == impatient).then_some(upstream);
+            if expected == "204" {
+                let (next, mut upstream) = next_attempt(&pods).await;
+                assert_ne!(next, failed);
+                upstream.write_all(NO_CONTENT).await.unwrap();
+            }
+        };
+        assert_eq!(&tokio::join!(world.request(&request, "hi"), play).0[9..12], expected, "{request}");
+    };
+
+    for more in ["", GENERAL] {
+        for (method, expected) in [("GET", "204"), ("PUT", "204"), ("DELETE", "204"), ("POST", "502")] {
+            check(method, more, &usual, expected).await;
+        }
+    }
+    check("GET", "", &off, "502").await;
+    check("GET", "", &once, "502").await;
+    tokio::join!(check("GET", "", &impatient, "204"), check("PUT", GENERAL, &impatient, "204"));
+}
+
+#[tokio::test]
+async fn an_early_response_reaches_a_client_that_sends_its_whole_body_first() {
+    const LENGTH: usize = 20 << 20;
+    for (host, limit, expected) in [("a.example", "1m", "413"), ("b.example", "0", "404"), ("a.example", "0", "401")] {
+        let (_world, pod, mut client) = scripted(json!({"nginx.ingress.kubernetes.io/proxy-body-size": limit})).await;
+        tokio::spawn(async move {
+            let (mut upstream, _) = pod.accept().await.unwrap();
+            upstream.write_all(b"HTTP/1.1 401 No\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            std::future::pending::<()>().await;
+        });
+
+        let request = format!("POST / HTTP/1.1\r\nhost: {host}\r\ncontent-length: {LENGTH}\r\n\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        soon(client.write_all(&vec![0; LENGTH])).await.unwrap();
+        let response = soon(head(&mut client)).await.unwrap();
+        assert!(&response[9..12] == expected && response.contains("connection: close"), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn request_forms_that_nginx_accepts_reach_the_pod_on_one_connection() {
+    let (_world, pod, mut client) = scripted(json!({})).await;
+    for (line, rest, expected, body) in [
+        (
+            "POST /",
+            "content-type: application/grpc-web+proto|te: trailers|content-length: 1||<",
+            "POST / HTTP/1.1",
+            "<",
+        ),
+        ("GET /?q=up{job=\"a\"}", "proxy: forged|x-scheme: forged||", "GET /?q=up{job=%22a%22} ", ""),
+        ("GET /", "transfer-encoding: chunked||2|\"<|1|>|0||", "content-length: 3", "\"<>"),
+        ("GET /<`>", "|", "GET /%3C%60%3E ", ""),
+    ] {
+        let request = format!("{line} HTTP/1.1|host: a.example|{rest}").replace('|', "\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        let (mut upstream, _) = soon(pod.accept()).await.unwrap();
+        let received = soon(head(&mut upstream)).await.unwrap();
+        assert!(received.contains(expected) && !received.contains("forged"), "{received}");
+
+        expect(&mut upstream, body).await;
+        upstream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await.unwrap();
+        assert_eq!(status(&mut client).await, "204");
+    }
+}
+
+#[tokio::test]
+async fn ambiguous_requests_are_rejected() {
+    let (world, _pod, _) = scripted(json!({})).await;
+    for (line, fields, expected) in [
+        ("GET /", "host: b.example", "400"),
+        ("GET /%00", "a: 1", "400"),
+        ("TRACE /", "a: 1", "405"),
+        ("POST /", "transfer-encoding: gzip, chunked", "501"),
+        ("POST /", "transfer-encoding: chunked\r\ncontent-length: 5", "400"),
+        ("POST /", "transfer-encoding: chunked\r\n\r\nx", "400"),
+    ] {
+        let response = world.request(&format!("{line} HTTP/1.1\r\nhost: a.example\r\n{fields}"), "0\r\n\r\n").await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {expected}")), "{line} {fields}: {response}");
+    }
+}

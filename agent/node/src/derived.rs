@@ -362,9 +362,11 @@ mod tests {
                 assert_eq!(kept.rules, anew.rules, "{at}");
                 assert_eq!(kept.peers, anew.peers, "{at}");
                 assert_eq!(kept.policies, anew.policies, "{at}");
-                fed.apply(&Update::between(sent.replace(tables.clone()).as_ref(), &tables, "n0"));
+                fed.apply(&Update::between(sent.replace(tables.clone()).as_ref(), &tables));
                 let mut direct = served();
                 direct.apply(&Update { objects: all, is_snapshot: true, ..Update::default() });
+                // Filters are compared by identity.
+                direct.ingress.auth_filter.clone_from(&fed.ingress.auth_filter);
                 assert_eq!((&fed.ingress, &fed.zone), (&direct.ingress, &direct.zone), "{at}");
             }
         }

@@ -3,6 +3,7 @@
 
 use super::context::Agent;
 use super::link::Link;
+use crate::destinations::{Destinations, Purpose};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -12,6 +13,7 @@ use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
 use skiff_pods::{EnsuredImage, ImageError, ImageLocks, ImageSource, PullPolicy, RegistryImages};
 use skiff_proto::fleet as pb;
+use skiff_runtime::destination::TenantFilter;
 use skiff_runtime::image::{ProgressMeter, PullProgress};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::cmp::Reverse;
@@ -51,18 +53,31 @@ pub struct ClusterImages {
     store: ImageStore,
     registry: Arc<RegistryImages>,
     link: Link,
+    node: String,
     /// Pods of one Deployment request the same image together.
     transfers: ImageLocks,
 }
 
 impl ClusterImages {
-    pub fn new(store: ImageStore, link: Link) -> Self {
+    pub fn new(store: ImageStore, link: Link, node: String) -> Self {
         let registry = Arc::new(RegistryImages::new(store.clone()));
-        ClusterImages { store, registry, link, transfers: ImageLocks::default() }
+        ClusterImages { store, registry, link, node, transfers: ImageLocks::default() }
     }
 }
 
 impl ImageSource for ClusterImages {
+    fn destination_filter(&self, namespace: &str) -> Option<TenantFilter> {
+        let tables = self.link.tables();
+        let node = self.node.clone();
+        let namespace = namespace.to_owned();
+
+        // A registry decides how long a pull lasts, so each request is checked against the current state.
+        Some(Arc::new(move |to| {
+            let destinations = Destinations::new(&tables.borrow(), &node);
+            destinations.check(&namespace, to, Purpose::ImagePull)
+        }))
+    }
+
     fn ensure(
         &self,
         image: String,

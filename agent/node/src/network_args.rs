@@ -37,6 +37,8 @@ pub struct NetworkArgs {
     /// CIDRs of load balancers that send the PROXY protocol (version 1 or 2) to Ingresses
     #[arg(long, value_delimiter = ',', value_name = "CIDR")]
     pub ingress_proxy_protocol_from: Vec<skiff_network::Cidr>,
+    #[command(flatten)]
+    pub(crate) ingress: crate::ingress_args::IngressArgs,
 }
 
 impl NetworkArgs {

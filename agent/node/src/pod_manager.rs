@@ -55,13 +55,13 @@ pub fn dependencies(agent: &Agent) -> anyhow::Result<PodsDeps> {
     Ok(PodsDeps {
         runtime: runtime.clone(),
         classes: Arc::new(requests::ApiRuntimeClasses(link.clone())),
-        node: Arc::new(requests::ApiNodeSource(link.clone(), options.node.clone())),
+        node: Arc::new(requests::ApiNodeSource(link.clone(), agent.options.node.clone())),
         devices: agent.devices.clone(),
         claims: skiff_devices::ClaimManager::open(link.dir().join("claims.json"), mounts.clone()),
         network: Arc::new(PodLinks(agent.network.clone(), cni::open(agent)?)),
         mounts: mounts.clone(),
         tokens: Arc::new(ServerTokenSource(link.clone())),
-        images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone())),
+        images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone(), options.node.clone())),
         lease: link.lease(),
     })
 }

@@ -4,6 +4,7 @@
 //! Tables are persistent data structures whose clones share unchanged data, so consumers can cheaply diff them against
 //! the version they last applied.
 
+use crate::isolation_facts::CachedFact;
 use imbl::OrdSet;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -35,6 +36,8 @@ pub struct Tables {
     pub policies: ObjectMap<NetworkPolicy>,
     /// Pod addresses of policy peers, keyed by group name and node name.
     pub peers: ObjectMap<Vec<String>>,
+    /// The NetworkPolicies of the whole cluster, for the destination filter.
+    pub isolation: ObjectMap<CachedFact>,
     /// Index of (Service, EndpointSlice name) pairs.
     slices_of: OrdSet<(Key, String)>,
     /// Index of (Secret with passwords, Ingress name) pairs.
@@ -109,6 +112,7 @@ impl Tables {
             retain_listed(&mut self.routing, skiff_routing::RESOURCE, objects);
             retain_listed(&mut self.policies, "networkpolicies", objects);
             retain_listed(&mut self.peers, "peers", objects);
+            retain_listed(&mut self.isolation, skiff_routing::isolation::RESOURCE, objects);
         }
         for object in objects {
             match object.resource.as_str() {
@@ -129,6 +133,7 @@ impl Tables {
                 }
                 "peers" if object.name.is_empty() => {}
                 "peers" => set(&mut self.peers, object, |_, _| ()),
+                skiff_routing::isolation::RESOURCE => set(&mut self.isolation, object, |_, _| ()),
                 // A resource from a newer server, which this agent does not need.
                 _ => {}
             }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
+use skiff_runtime::destination::TenantFilter;
 use skiff_runtime::image::PullProgress;
 use tokio::sync::watch;
 
@@ -171,6 +172,11 @@ pub trait ImageSource: Send + Sync + 'static {
         pull_configs: Vec<Vec<u8>>,
         progress: watch::Sender<PullProgress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>>;
+
+    /// Where registry requests may go for the pods of a namespace. `None` outside a cluster.
+    fn destination_filter(&self, _namespace: &str) -> Option<TenantFilter> {
+        None
+    }
 }
 
 /// This node's own Node object.

@@ -7,6 +7,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod annotations;
+pub mod isolation;
 pub mod ownership;
 mod pattern;
 mod report;

@@ -1,25 +1,18 @@
-//! SSRF protection for registry requests. A registry chooses the URLs of tokens, layers and uploads, the node requests
-//! them from its own network, and responses appear in pod events. They must therefore not point to a cloud metadata
-//! service or to loopback.
+//! Applies the destination filter to registry requests. A registry chooses the URLs of tokens, layers and uploads, the
+//! node requests them from its own network, and responses appear in pod events.
 //!
-//! Private networks are allowed, because companies host layers there. A name is checked by the addresses that are
-//! actually dialled, since a separate lookup could return different ones (DNS rebinding).
+//! A name is checked by the addresses that are actually dialled, since a separate lookup could return different ones
+//! (DNS rebinding).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
-/// Metadata services whose addresses are not link-local: Alibaba's, Azure's, Oracle's, and over IPv6 Amazon's and
-/// Google's.
-const METADATA: [IpAddr; 5] = [
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-];
+use crate::destination::{Blocked, TenantFilter, check_address, current_tenant};
+
 const PROXY_VARIABLES: [&str; 6] = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
 
 /// The addresses that one registry may direct requests to.
@@ -28,12 +21,20 @@ pub struct AddressPolicy {
     host: String,
     /// Whether the registry itself is on loopback, fixed by its first known address.
     local: Arc<OnceLock<bool>>,
+    tenant: Option<TenantFilter>,
+    /// The host and port of each URL so far, because the resolver gets no port.
+    requested: Arc<Mutex<BTreeSet<(String, u16)>>>,
 }
 
 impl AddressPolicy {
     pub fn of(registry: &Url) -> AddressPolicy {
         let local = address(registry).map_or_else(OnceLock::new, |address| address.is_loopback().into());
-        AddressPolicy { host: registry.host_str().unwrap_or_default().to_owned(), local: Arc::new(local) }
+        AddressPolicy {
+            host: registry.host_str().unwrap_or_default().to_owned(),
+            local: Arc::new(local),
+            tenant: current_tenant(),
+            requested: Arc::default(),
+        }
     }
 
     /// The reason a URL is blocked, if that is evident without DNS.
@@ -41,7 +42,21 @@ impl AddressPolicy {
         if !matches!(url.scheme(), "http" | "https") {
             return Some("it is neither HTTP nor HTTPS");
         }
-        block_reason(address(url)?, self.local.get() == Some(&true))
+
+        let port = url.port_or_known_default()?;
+        self.requested.lock().unwrap_or_else(PoisonError::into_inner).insert((url.host_str()?.to_owned(), port));
+        self.check(address(url)?, &[port]).err()
+    }
+
+    fn check(&self, address: IpAddr, ports: &[u16]) -> Result<(), &'static str> {
+        match check_address(address) {
+            Err(Blocked::Loopback) if self.local.get() == Some(&true) => {}
+            Err(Blocked::Loopback) => return Err("it is on this machine, and the registry is not"),
+            verdict => verdict.map_err(Blocked::reason)?,
+        }
+
+        let Some(tenant) = &self.tenant else { return Ok(()) };
+        ports.iter().try_for_each(|port| tenant(SocketAddr::new(address, *port))).map_err(Blocked::reason)
     }
 
     /// Filters a name's addresses to those that may be dialled.
@@ -49,7 +64,10 @@ impl AddressPolicy {
         if name == self.host {
             self.local.get_or_init(|| found.iter().all(|at| at.ip().is_loopback()));
         }
-        let blocked = |at: &SocketAddr| block_reason(at.ip(), self.local.get() == Some(&true));
+
+        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let ports: Vec<_> = requested.iter().filter(|(host, _)| host == name).map(|(_, port)| *port).collect();
+        let blocked = |at: &SocketAddr| self.check(at.ip(), &ports).err();
         let reason = found.iter().find_map(blocked).unwrap_or("it has no address");
         found.retain(|at| blocked(at).is_none());
         if found.is_empty() { Err(format!("{name} is blocked: {reason}")) } else { Ok(found) }
@@ -81,23 +99,6 @@ fn address(url: &Url) -> Option<IpAddr> {
     }
 }
 
-fn block_reason(address: IpAddr, from_local: bool) -> Option<&'static str> {
-    let address = address.to_canonical();
-    let is_link_local = match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    };
-    if is_link_local || METADATA.contains(&address) {
-        Some("that is where clouds keep a machine's metadata and keys")
-    } else if address.is_unspecified() {
-        Some("it is no address of a host")
-    } else if address.is_loopback() && !from_local {
-        Some("it is on this machine, and the registry is not")
-    } else {
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,6 +124,17 @@ mod tests {
             for registry in ["r.example", "127.0.0.1:5000", never] {
                 check(registry, &format!("http://{never}/"), false);
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_tenants_filter_applies_to_addresses_and_names() {
+        let tenant = |to: SocketAddr| if to.port() == 443 { Ok(()) } else { Err(Blocked::IngressPolicy) };
+        let reach = crate::destination::on_behalf_of(Some(Arc::new(tenant)), async { reach("r.example") }).await;
+        for (scheme, expect) in [("https", true), ("http", false)] {
+            let allows = |host: &str| reach.block_reason(&format!("{scheme}://{host}").parse().unwrap()).is_none();
+            assert_eq!([allows("192.0.2.1"), allows("a.example")], [expect, true]);
+            assert_eq!(reach.filter_addresses("a.example", vec![([192, 0, 2, 1], 0).into()]).is_ok(), expect);
         }
     }
 

@@ -12,9 +12,25 @@ use tokio::task::JoinHandle;
 use super::connection::{Connection, IdleConnections};
 use super::decoder::Decoder;
 use super::response::Framing;
+use crate::client_body::LINGER_IDLE;
+use crate::upload::Progress;
 
 /// Sends the rest of a request after the pod has responded.
-pub type UploadTask = JoinHandle<io::Result<()>>;
+pub struct UploadTask {
+    pub task: JoinHandle<io::Result<()>>,
+    pub progress: Progress,
+}
+
+impl UploadTask {
+    /// Continues after the end of the response, for as long as the pod reads. A client that sends its whole request
+    /// first would otherwise never get to the response.
+    fn detach(mut self) {
+        tokio::spawn(async move {
+            self.progress.with_idle_timeout(LINGER_IDLE, Pin::new(&mut self.task)).await;
+            self.task.abort();
+        });
+    }
+}
 
 pub enum PodBody {
     /// It arrived with the head.
@@ -61,7 +77,7 @@ impl PodBody {
 
 impl Download {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Frame<Bytes>>>> {
-        if let Some(Poll::Ready(outcome)) = self.upload.as_mut().map(|upload| Pin::new(upload).poll(cx)) {
+        if let Some(Poll::Ready(outcome)) = self.upload.as_mut().map(|upload| Pin::new(&mut upload.task).poll(cx)) {
             // The write half has gone with the task.
             (self.upload, self.framing.is_reusable) = (None, false);
             outcome??;
@@ -83,8 +99,9 @@ impl Download {
     fn finish(&mut self) {
         let Some(connection) = self.connection.take().filter(|_| self.framing.is_reusable) else { return };
         // A pod that leaves the connection open still expects the rest of the request, so that task is detached.
-        if self.upload.take().is_none() {
-            self.idle.put(connection);
+        match self.upload.take() {
+            Some(upload) => upload.detach(),
+            None => self.idle.put(connection),
         }
     }
 }
@@ -98,7 +115,7 @@ impl Drop for Download {
                 self.finish();
             }
         }
-        self.upload.iter().for_each(JoinHandle::abort);
+        self.upload.iter().for_each(|upload| upload.task.abort());
     }
 }
 

@@ -27,6 +27,8 @@ pub struct Connection {
     pub stream: Box<dyn Stream>,
     pub input: Input,
     pub output: Vec<u8>,
+    /// Whether it has been idle, so that the pod may be closing it.
+    pub is_reused: bool,
 }
 
 /// A read buffer.
@@ -56,7 +58,7 @@ impl Input {
 
 impl Connection {
     pub fn new(stream: Box<dyn Stream>) -> Box<Connection> {
-        Box::new(Connection { stream, input: Input::new(), output: Vec::new() })
+        Box::new(Connection { stream, input: Input::new(), output: Vec::new(), is_reused: false })
     }
 
     /// Whether the pod has neither closed the connection nor sent anything. If so, `waker` is woken when it does. This
@@ -120,8 +122,13 @@ impl IdleConnections {
             if connection.input.read_size > READ_BYTES_MIN {
                 connection.input = Input { bytes: BytesMut::new(), read_size: connection.input.read_size / 2 };
             }
+            connection.is_reused = true;
             state.connections.push((Instant::now(), connection));
         }
+    }
+
+    pub fn clear(&self) {
+        self.state().connections.clear();
     }
 
     /// Closes the connections whose idle timeout has passed.

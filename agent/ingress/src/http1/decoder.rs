@@ -96,7 +96,7 @@ fn take_through(input: &mut BytesMut, end: &[u8]) -> io::Result<Option<BytesMut>
     }
 }
 
-fn chunk_size(line: &[u8]) -> Option<u64> {
+pub fn chunk_size(line: &[u8]) -> Option<u64> {
     let line = line.strip_suffix(b"\r\n").filter(|line| !line.contains(&b'\r'))?;
     number(line.split(|byte| *byte == b';').next()?.trim_ascii_end(), 16)
 }

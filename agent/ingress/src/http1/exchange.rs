@@ -62,7 +62,9 @@ async fn send_with_body(
     encoder: Encoder,
 ) -> io::Result<(Response<Framing>, Option<UploadTask>)> {
     let stream = std::mem::replace(&mut connection.stream, Box::new(tokio::io::empty()));
-    let (head, body) = (std::mem::take(&mut connection.output), std::mem::take(request.body_mut()));
+    let head = std::mem::take(&mut connection.output);
+    let body = request.body_mut().take();
+    let progress = body.progress.clone();
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut sending = Box::pin(async move {
         match upload(&mut writer, head, body, encoder).await {
@@ -85,11 +87,13 @@ async fn send_with_body(
     if sent.is_none() && response.status() == StatusCode::SWITCHING_PROTOCOLS {
         sent = Some(sending.as_mut().await?);
     }
-    let rest = sent.is_none().then(|| tokio::spawn(async { sending.await.map(drop) }));
+    let rest = sent.is_none().then(|| UploadTask { task: tokio::spawn(async { sending.await.map(drop) }), progress });
     connection.stream = match sent.flatten() {
         Some(writer) => reader.unsplit(writer),
         None => {
-            response.body_mut().is_reusable &= rest.is_some();
+            // After a redirect or an error, the pod has no use for the rest.
+            let expects_rest = rest.is_some() && response.status().is_success();
+            response.body_mut().is_reusable &= expects_rest;
             Box::new(tokio::io::join(reader, tokio::io::sink()))
         }
     };

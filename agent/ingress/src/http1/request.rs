@@ -72,10 +72,13 @@ pub fn encode_head(request: &Request<impl Body>, output: &mut Vec<u8>) -> (Encod
     }
     let encoder = match if body.is_end_stream() { Some(0) } else { body.size_hint().exact().or(declared) } {
         Some(length) => Encoder::Length(length),
-        // Some servers ignore the body of these, and would read its chunks as the next request.
-        None if matches!(*request.method(), Method::GET | Method::HEAD | Method::CONNECT) => Encoder::Length(0),
         None => Encoder::Chunked(announced_trailers(request.headers())),
     };
+    // Some servers ignore the body of these, and would read its chunks as the next request.
+    if matches!(encoder, Encoder::Chunked(_)) && matches!(*request.method(), Method::GET | Method::HEAD) {
+        output.extend_from_slice(b"connection: close\r\n");
+        is_reusable = false;
+    }
     match encoder {
         Encoder::Length(0) if declared.is_none() => {}
         Encoder::Length(length) => drop(write!(output, "content-length: {length}\r\n")),

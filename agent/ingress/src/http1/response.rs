@@ -14,7 +14,7 @@ use super::decoder::{Decoder, FIELDS_MAX, invalid, number};
 
 const HEAD_BYTES_MAX: usize = 408 << 10;
 /// hyper reuses the map for the client's next request, to which the proxy adds its forwarding headers.
-const SPARE_FIELDS: usize = 6;
+const SPARE_FIELDS: usize = 8;
 
 /// How a response continues after its head.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -198,7 +198,7 @@ async fn request_framing_follows_the_body() {
         ("PUT", "content-length: 2", None, &["a"], "content-length: 2||a failed"),
         ("PUT", "", None, &["0123456789", "", "a"], "transfer-encoding: chunked||a|0123456789|1|a|0||"),
         ("PUT", announced, None, &[trailers], "trailer: a, host|transfer-encoding: chunked||0|a: 1||"),
-        ("GET", "", None, &["a"], "|"),
+        ("GET", "", None, &["a"], "connection: close|transfer-encoding: chunked||1|a|0||"),
     ] {
         let frame = |text: &&'static str| {
             if text.contains(':') { Frame::trailers(map(text)) } else { Frame::data(Bytes::from(*text)) }

@@ -304,3 +304,22 @@ async fn hidden_backends_are_restored_but_never_hosts() {
     world.check("GET /", "=200 web").await;
     world.check("GET / | host: b.x", "=404").await;
 }
+
+#[tokio::test]
+async fn costly_expressions_are_served_up_to_the_limit_of_a_request() {
+    let costly = ".*a[a-z]{900}";
+    let world = World::new(&[
+        ingress("d / root", ""),
+        ingress("d / canary", &format!("canary=true & canary-by-header=x-c & canary-by-header-pattern={costly}|yes")),
+        ingress(&format!("d /r/({costly}|yes) regex"), "rewrite-target=/$1"),
+    ])
+    .await;
+    world.check("GET /r/yes", "=200 regex /yes").await;
+    world.check("GET / | x-c: yes", "=200 canary").await;
+    world.check("GET /r/no | x-c: no", "=200 root").await;
+
+    let long = "a".repeat(30_000);
+    world.check(&format!("GET /r/{long}"), "=503 | too costly").await;
+    world.check(&format!("GET / | x-c: {long}"), "=503 | too costly").await;
+    world.check(&format!("GET /{long}"), "=200 root").await;
+}

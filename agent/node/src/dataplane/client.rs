@@ -50,10 +50,9 @@ impl Client {
     pub async fn sync(
         &mut self,
         tables: Option<Arc<Tables>>,
-        node: &str,
         rules_failing_seconds: u32,
     ) -> anyhow::Result<(Status, bool)> {
-        let update = tables.as_ref().map(|now| Update::between(self.sent.as_deref(), now, node)).unwrap_or_default();
+        let update = tables.as_ref().map(|now| Update::between(self.sent.as_deref(), now)).unwrap_or_default();
         let update = Update { rules_failing_seconds, ..update };
         self.sent = tables;
         let exchange = async {

@@ -1,6 +1,7 @@
 //! Builds the Ingress and Gateway proxy's routing table (routes, backends, certificates and passwords) from the node's
 //! cached API objects.
 
+use crate::destinations::{Destinations, Purpose};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
 use skiff_api::ingress;
@@ -9,6 +10,7 @@ use skiff_ingress::{Backend, BackendProtocol, Routes, Table};
 use skiff_network::rules;
 use skiff_pods::Key;
 use skiff_routing::{Port, Target};
+use skiff_runtime::destination::Blocked;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,13 +33,44 @@ pub fn update_table(table: &mut Table, before: &Tables, now: &Tables, services: 
         table.certificates = Arc::new(table.certificates.next(&table.routes, secret));
         table.load_passwords(|namespace, name| Some(now.desired.secrets.get(&(namespace.into(), name.into()))?));
     }
+
+    // With policies, any Service or node can change where an address leads.
+    let is_refiltered = before.isolation != now.isolation
+        || (!now.isolation.is_empty() && (!services.is_empty() || before.nodes != now.nodes));
+    let destinations = Arc::new(Destinations::new(now, node));
+    if is_rerouted || is_refiltered {
+        table.auth_filter = Some(destinations.clone());
+    }
+
     let routes = table.routes.clone();
     for target in routes.targets() {
         let service = (target.namespace.clone(), target.service.clone());
-        if is_rerouted || services.contains(&service) {
-            table.set_backend(target, backend(target, &service, now));
+        if is_rerouted || is_refiltered || services.contains(&service) {
+            let mut backend = backend(target, &service, now);
+            if let Some(backend) = &mut backend
+                && let Some((endpoint, reason)) = remove_blocked(backend, target, &destinations)
+                && (services.contains(&service) || table.backend(target).is_none_or(|known| **known != *backend))
+            {
+                tracing::warn!(service = %target, %endpoint, "the proxy sends no requests to this endpoint: {reason}");
+            }
+            table.set_backend(target, backend);
         }
     }
+}
+
+/// Removes the endpoints that the Service's namespace may not reach, and returns one of them.
+fn remove_blocked(
+    backend: &mut Backend,
+    target: &Target,
+    destinations: &Destinations,
+) -> Option<(SocketAddr, Blocked)> {
+    let is_udp = matches!(target.port, Port::Udp(_));
+    let mut blocked = None;
+    backend.endpoints.retain(|endpoint| {
+        let verdict = destinations.check(&target.namespace, *endpoint, Purpose::Backend { is_udp });
+        verdict.map_err(|reason| blocked = Some((*endpoint, reason))).is_ok()
+    });
+    blocked
 }
 
 fn serves(tables: &Tables, node: &str) -> bool {

@@ -57,7 +57,6 @@ pub struct DataPlane(Arc<Inner>);
 
 struct Inner {
     link: Link,
-    node: String,
     started: Instant,
     /// The [`Config`] as JSON.
     config: String,
@@ -88,11 +87,11 @@ impl DataPlane {
             dns_upstreams: options.network.dns_upstream.iter().map(ToString::to_string).collect(),
             http_port: options.ingress.http,
             https_port: options.ingress.https,
+            ingress: options.network.ingress.clone(),
             proxy_protocol_from: options.network.ingress_proxy_protocol_from.iter().map(ToString::to_string).collect(),
         };
         Ok(DataPlane(Arc::new(Inner {
             link: link.clone(),
-            node: options.node.clone(),
             started: Instant::now(),
             config: skiff_json::to_string(&config)?,
             wanted: watch::Sender::default(),
@@ -194,7 +193,7 @@ impl Inner {
             let (sequence, tables) = wanted.borrow_and_update().clone();
             let has_state = tables.is_some();
             let failing_seconds = self.rules_failing_since.borrow().map_or(0, |since| since.elapsed().as_secs() as u32);
-            let (status, has_changed) = client.sync(tables, &self.node, failing_seconds).await?;
+            let (status, has_changed) = client.sync(tables, failing_seconds).await?;
             let is_outdated = status.config != self.config;
             let poll = if self.report_responses(&status) { POLL_UNDER_TRAFFIC } else { POLL_EVERY };
             self.observe(status);

@@ -8,10 +8,11 @@
 //!
 //! The two sides may run different versions of Skiff, so messages may only gain fields.
 
+use crate::ingress_args::IngressArgs;
 use crate::tables::Tables;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize};
-use skiff_pods::{Key, ObjectMap};
+use skiff_pods::ObjectMap;
 use skiff_proto::fleet::Object;
 use skiff_runtime::cgroup::Cgroup;
 use std::fs::File;
@@ -52,6 +53,8 @@ pub struct Config {
     pub https_port: Option<u16>,
     /// CIDRs of load balancers that send the PROXY protocol.
     pub proxy_protocol_from: Vec<String>,
+    #[serde(default)]
+    pub ingress: IngressArgs,
 }
 
 /// Changed objects. An empty update only requests a [`Status`].
@@ -88,32 +91,25 @@ pub struct Status {
 }
 
 impl Update {
-    /// The changes from `before` to `now` that concern DNS and Ingress on `node`; a snapshot without `before`.
-    pub fn between(before: Option<&Tables>, now: &Tables, node: &str) -> Update {
+    /// The changes from `before` to `now` that concern DNS and Ingress; a snapshot without `before`.
+    pub fn between(before: Option<&Tables>, now: &Tables) -> Update {
         let (mut update, empty) = (Update { is_snapshot: before.is_none(), ..Update::default() }, Tables::default());
         let before = before.unwrap_or(&empty);
-        update.add("services", (&before.desired.services, &now.desired.services), |_, _| true);
-        update.add("endpointslices", (&before.slices, &now.slices), |_, _| true);
-        update.add("ingresses", (&before.ingresses, &now.ingresses), |_, _| true);
-        update.add(skiff_routing::RESOURCE, (&before.routing, &now.routing), |_, _| true);
-        update.add("nodes", (&before.nodes, &now.nodes), |(_, name), _| name == node);
-        update.add("secrets", (&before.proxy_secrets, &now.proxy_secrets), |_, _| true);
+        update.add("services", (&before.desired.services, &now.desired.services));
+        update.add("endpointslices", (&before.slices, &now.slices));
+        update.add("ingresses", (&before.ingresses, &now.ingresses));
+        update.add(skiff_routing::RESOURCE, (&before.routing, &now.routing));
+        update.add(skiff_routing::isolation::RESOURCE, (&before.isolation, &now.isolation));
+        update.add("nodes", (&before.nodes, &now.nodes));
+        update.add("secrets", (&before.proxy_secrets, &now.proxy_secrets));
         update
     }
 
-    fn add<T: Serialize>(
-        &mut self,
-        resource: &str,
-        (before, now): (&ObjectMap<T>, &ObjectMap<T>),
-        is_needed: impl Fn(&Key, &T) -> bool,
-    ) {
-        for (key, was, is) in before.differences(now) {
-            let [was, is] = [was, is].map(|object| object.filter(|object| is_needed(key, object)));
-            if was.is_some() || is.is_some() {
-                let json = is.and_then(|object| skiff_json::to_vec(&**object).ok()).unwrap_or_default().into();
-                let (namespace, name) = key.clone();
-                self.objects.push(Object { resource: resource.into(), namespace, name, json, ..Object::default() });
-            }
+    fn add<T: Serialize>(&mut self, resource: &str, (before, now): (&ObjectMap<T>, &ObjectMap<T>)) {
+        for (key, _, is) in before.differences(now) {
+            let json = is.and_then(|object| skiff_json::to_vec(&**object).ok()).unwrap_or_default().into();
+            let (namespace, name) = key.clone();
+            self.objects.push(Object { resource: resource.into(), namespace, name, json, ..Object::default() });
         }
     }
 
@@ -199,7 +195,7 @@ mod tests {
         };
         let (password, tls) = (with(json!({"password": "eA=="})), with(json!({"tls.crt": "eA==", "tls.key": "eA=="})));
         let sent = |before: Option<&Tables>, now: &Tables| -> Vec<bool> {
-            Update::between(before, now, "n").objects.iter().map(|object| !object.json.is_empty()).collect()
+            Update::between(before, now).objects.iter().map(|object| !object.json.is_empty()).collect()
         };
         assert!(sent(None, &password).is_empty());
         assert_eq!(sent(Some(&password), &tls), [true]);

@@ -5,7 +5,7 @@ use super::health::{CONNECTION_TIMEOUT, HealthCheckServers};
 use super::protocol::{Config, Status, Update};
 use super::state::DataPlaneState;
 use skiff_dns::Zone;
-use skiff_ingress::{ClientLimits, ListenerStatus, Ports, Sockets, Table};
+use skiff_ingress::{ListenerStatus, Ports, Sockets, Table};
 use skiff_network::Cidr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -33,8 +33,14 @@ impl Services {
         let ports = Ports { http: config.http_port, https: config.https_port };
         let (zone, table) = (watch::Sender::new(Arc::new(served.zone.clone())), watch::Sender::default());
         publish_table(&table, &served.ingress);
-        let proxy =
-            skiff_ingress::Server::start_on(sockets.clone(), ports, ClientLimits::default(), relays, table.subscribe());
+        let proxy = skiff_ingress::Server::start_on(
+            sockets.clone(),
+            ports,
+            config.ingress.limits(),
+            relays,
+            config.ingress.headers(),
+            table.subscribe(),
+        );
         let mut checks = HealthCheckServers::new(sockets.clone(), config.health_port, served.is_node_eligible());
         checks.update(&served.health);
         let (proxy, checks, listening, dns) =

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_runtime::destination::on_behalf_of;
 use skiff_runtime::image::PullProgress;
 use tokio::sync::watch;
 
@@ -30,7 +31,11 @@ impl ImagePull<'_> {
     /// Returns the image and the final progress.
     pub async fn run(&self) -> Result<(EnsuredImage, PullProgress), ImageError> {
         let progress = watch::Sender::new(PullProgress::default());
-        let (mut pulled, mut pause) = (std::pin::pin!(self.pull_freeing_space(&progress)), FIRST_PROGRESS_DELAY);
+        let tenant =
+            self.ctx.deps.images.destination_filter(self.pod.metadata.namespace.as_deref().unwrap_or_default());
+        let mut pulled = std::pin::pin!(on_behalf_of(tenant, self.pull_freeing_space(&progress)));
+        let mut pause = FIRST_PROGRESS_DELAY;
+
         loop {
             let outcome = tokio::time::timeout(pause, &mut pulled).await;
             let now = *progress.borrow();

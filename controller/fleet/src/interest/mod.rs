@@ -15,6 +15,7 @@ mod drain;
 mod encode;
 mod groups;
 mod ingresses;
+mod isolation;
 mod policies;
 #[cfg(test)]
 mod policy_tests;
@@ -99,6 +100,7 @@ pub struct Interest {
     /// Volumes whose data must be deleted, with the node that has it.
     removals: HashMap<Key, String>,
     policies: Policies,
+    isolation: isolation::Isolation,
     ingresses: Ingresses,
     routing: routing::Routing,
     /// The revision of the last routing evaluation, which runs once per revision.
@@ -257,6 +259,10 @@ impl Interest {
         woken: &mut WakeSet,
     ) {
         let view = context.view;
+        for (key, fact) in self.isolation.sync(view, resource, key) {
+            self.publish_to_all(skiff_routing::isolation::RESOURCE, &key, fact, woken);
+        }
+
         match resource {
             "pods" => {
                 let row = |interest: &Interest| interest.pods.get(key).map(|bound| bound.row.clone());

@@ -69,6 +69,16 @@ fn known(agent: &Agent) -> (BTreeSet<String>, BTreeMap<String, BTreeSet<String>>
     (policies, groups)
 }
 
+fn check_isolation_facts(agent: &Agent, view: &View) {
+    let mut rebuilt = isolation::Isolation::default();
+    let facts = view.network_policies.iter().flat_map(|(key, _)| rebuilt.sync(view, POLICIES, key));
+    let expected: BTreeMap<_, _> = facts.filter_map(|(key, fact)| Some((key, fact?.json.to_vec()))).collect();
+
+    let known = agent.knows.iter().filter(|((resource, ..), _)| *resource == skiff_routing::isolation::RESOURCE);
+    let known = known.map(|((_, namespace, name), json)| (Key::new(namespace, name), json.as_bytes().to_vec()));
+    assert_eq!(known.collect::<BTreeMap<_, _>>(), expected);
+}
+
 fn policy(draw: &mut dyn FnMut(u64) -> u64) -> Value {
     let labels = |draw: &mut dyn FnMut(u64) -> u64| match draw(3) {
         0 => json!({}),
@@ -126,6 +136,7 @@ fn agents_have_exactly_their_policies() {
             if draw(2) == 0 {
                 agents[who].ask(&world, NODES[who]);
                 assert_eq!(known(&agents[who]), expect(&world.view, NODES[who]), "seed {seed}, step {step}");
+                check_isolation_facts(&agents[who], &world.view);
             }
             if draw(50) == 0 {
                 agents[who] = Agent::default();
@@ -134,29 +145,31 @@ fn agents_have_exactly_their_policies() {
     }
 }
 
-/// A new peer only updates one part, for the nodes that need it. Without policies, no node is woken.
+/// A new peer only updates one part, for the nodes that need it. Other nodes get the facts for their
+/// destination filters by the rate-limited broadcast, and only for namespaces that have a policy.
 #[test]
 fn new_peer_wakes_only_affected_nodes() {
     let mut world = World::new();
     NODES.iter().for_each(|node| drop(world.change("nodes", "", node, json!({}))));
     let pod = |node: &str, ip: &str, app: &str| json!({"metadata": {"labels": {"app": app}}, "spec": {"nodeName": node, "containers": []}, "status": {"podIP": ip}});
     let nodes = |names: &[&str]| WakeSet { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
+    let broadcast = |names: &[&str]| WakeSet { everyone: true, ..nodes(names) };
     assert_eq!(world.change("pods", "a", "db", pod("n1", "10.42.1.2", "db")), nodes(&["n1"]));
     let web = json!([{"from": [{"podSelector": {"matchLabels": {"app": "web"}}}]}]);
     let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "policyTypes": ["Ingress"], "ingress": web});
-    assert_eq!(world.change(POLICIES, "a", "p", json!({"spec": spec})), nodes(&["n1"]));
+    assert_eq!(world.change(POLICIES, "a", "p", json!({"spec": spec})), broadcast(&["n1"]));
     for n in 0..20 {
         world.change("pods", "a", &format!("web{n}"), pod("n2", &format!("10.42.2.{n}"), "web"));
     }
     let mut agent = Agent::default();
     agent.ask(&world, "n1");
     let before = agent.received;
-    assert_eq!(world.change("pods", "a", "web20", pod("n3", "10.42.3.2", "web")), nodes(&["n1", "n3"]));
+    assert_eq!(world.change("pods", "a", "web20", pod("n3", "10.42.3.2", "web")), broadcast(&["n1", "n3"]));
     assert_eq!(world.change("pods", "b", "web", pod("n3", "10.42.3.3", "web")), nodes(&["n3"]));
-    assert_eq!(world.change("pods", "a", "other", pod("n3", "10.42.3.4", "other")), nodes(&["n3"]));
+    assert_eq!(world.change("pods", "a", "other", pod("n3", "10.42.3.4", "other")), broadcast(&["n3"]));
     agent.ask(&world, "n1");
-    assert_eq!(agent.received - before, 1);
+    assert_eq!(agent.received - before, 3, "one part of the group, and a fact for each new pod");
     assert_eq!(known(&agent), expect(&world.view, "n1"));
-    assert_eq!(world.change(POLICIES, "a", "p", Value::Null), nodes(&["n1"]));
+    assert_eq!(world.change(POLICIES, "a", "p", Value::Null), broadcast(&["n1"]));
     assert_eq!(world.change("pods", "a", "web20", pod("n3", "10.42.3.9", "web")), nodes(&["n3"]));
 }

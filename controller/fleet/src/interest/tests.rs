@@ -129,7 +129,7 @@ impl Agent {
         }
         for object in &told.objects {
             let known = ["pods", "services", "endpointslices", "nodes", "configmaps", "secrets", CLAIMS, VOLUMES];
-            let resource = known.into_iter().chain([POLICIES, "peers"]).find(|r| **r == *object.resource);
+            let resource = known.into_iter().chain([POLICIES, "peers", "isolation"]).find(|r| **r == *object.resource);
             let place = (resource.unwrap(), object.namespace.clone(), object.name.clone());
             match object.json.is_empty() {
                 // Deleting a group deletes all its parts.

@@ -1,4 +1,4 @@
-//! The annotations that choose a backend and a pod: canaries and cookie affinity.
+//! The annotations that choose a backend and a pod: canaries, cookie affinity and retries.
 
 use super::reader::{Parsed, Reader, boolean, number, one_of, token};
 use crate::pattern::Pattern;
@@ -27,6 +27,41 @@ pub struct Affinity {
     pub is_secure: bool,
     /// The cookie also keeps a client on or off a canary.
     pub covers_canaries: bool,
+}
+
+/// When a request goes to another pod.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Retries {
+    pub pods_max: usize,
+    pub after_error: bool,
+    pub after_timeout: bool,
+}
+
+impl Default for Retries {
+    fn default() -> Retries {
+        Retries { pods_max: 3, after_error: true, after_timeout: true }
+    }
+}
+
+impl Retries {
+    const PODS_MAX: usize = 10;
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Retries {
+        const CASES: &[&str] = &["error", "timeout", "off"];
+        let cases = |text: &str| -> Parsed<Vec<&str>> {
+            text.split_whitespace().map(|word| Ok(CASES[one_of(CASES)(word)?])).collect()
+        };
+
+        let mut retries = Retries::default();
+        if let Some(cases) = reader.get("proxy-next-upstream", cases) {
+            retries.after_error = cases.contains(&"error") && !cases.contains(&"off");
+            retries.after_timeout = cases.contains(&"timeout") && !cases.contains(&"off");
+        }
+        if let Some(tries) = reader.get("proxy-next-upstream-tries", number) {
+            retries.pods_max = if tries == 0 { Retries::PODS_MAX } else { Retries::PODS_MAX.min(tries as usize) };
+        }
+        retries
+    }
 }
 
 impl Canary {

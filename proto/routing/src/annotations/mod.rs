@@ -11,7 +11,7 @@ mod template;
 mod tests;
 
 pub use access::{Access, AuthUrl, BasicAuth, ExternalAuth, Limits};
-pub use balancing::{Affinity, Canary, attribute as cookie_attribute};
+pub use balancing::{Affinity, Canary, Retries, attribute as cookie_attribute};
 pub use reader::Denial;
 pub use template::{Piece, Template};
 
@@ -59,6 +59,7 @@ pub struct Behavior {
     pub affinity: Option<Affinity>,
     /// The key for consistent hashing.
     pub hash_by: Option<Template>,
+    pub retries: Retries,
     pub backend_tls: bool,
     pub backend_http2: bool,
     pub connect_timeout: Option<Duration>,
@@ -173,6 +174,7 @@ impl Behavior {
             cors: cors(reader),
             affinity: Affinity::read(reader),
             hash_by: reader.get("upstream-hash-by", Template::parse),
+            retries: Retries::read(reader),
             backend_tls,
             backend_http2: matches!(protocol, Some(2 | 3)),
             connect_timeout: reader.get("proxy-connect-timeout", seconds),
