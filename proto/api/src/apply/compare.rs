@@ -72,13 +72,13 @@ fn at(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
         }
         NodeKind::List(list) if has_items(old) || has_items(new) => (false, of_items(list, [items(old), items(new)])),
         // A container that is empty on both sides is a leaf.
-        _ => (!is_same_number(old, new), Comparison::default()),
+        _ => (!is_same_value(old, new), Comparison::default()),
     };
     NodeDiff::new(old.is_some(), new.is_some(), differs, below)
 }
 
-pub(super) fn is_same_number(old: Option<&Value>, new: Option<&Value>) -> bool {
-    matches!((old, new), (Some(Value::Number(a)), Some(Value::Number(b))) if a.as_f64() == b.as_f64())
+pub(super) fn is_same_value(old: Option<&Value>, new: Option<&Value>) -> bool {
+    old.zip(new).is_some_and(|(old, new)| crate::patch::same_value(old, new))
 }
 
 fn of_members(schema: SchemaRef, old: Option<&Map>, new: Option<&Map>) -> Comparison {

@@ -1,7 +1,7 @@
 //! Caches the fields that a create owns. They depend only on the object's outline, which is its keys and the keys of
 //! its list items, and the pods of one template and most events have the same.
 
-use super::compare::is_same_number;
+use super::compare::is_same_value;
 use super::path::SchemaRef;
 use super::set::FieldSet;
 use super::typed::{NodeKind, node_kind};
@@ -53,7 +53,7 @@ pub(super) fn cached(
 fn write(out: &mut Vec<u8>, schema: SchemaRef, empty: Option<&Value>, new: &Value) {
     match (node_kind(schema, empty, Some(new)), new) {
         _ if out.len() > OUTLINE_BYTES_MAX => {}
-        _ if empty == Some(new) || is_same_number(empty, Some(new)) => out.push(b'='),
+        _ if is_same_value(empty, Some(new)) => out.push(b'='),
         (NodeKind::Map, Value::Object(members)) if !members.is_empty() => {
             out.push(b'{');
             for (key, member) in members {

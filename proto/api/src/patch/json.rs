@@ -155,10 +155,10 @@ fn apply_operation(doc: &mut Value, operation: &Value) -> Option<()> {
     }
 }
 
-/// Numbers compare by value: `1` equals `1.0`.
-fn same_value(a: &Value, b: &Value) -> bool {
+/// Numbers compare by value: `1` equals `1.0`. Two integers compare exactly, also beyond 2^53.
+pub(crate) fn same_value(a: &Value, b: &Value) -> bool {
     match (a, b) {
-        (Value::Number(x), Value::Number(y)) => x == y || x.as_f64() == y.as_f64(),
+        (Value::Number(x), Value::Number(y)) => x == y || x.is_f64() != y.is_f64() && x.as_f64() == y.as_f64(),
         (Value::Array(x), Value::Array(y)) => x.len() == y.len() && x.iter().zip(y).all(|(x, y)| same_value(x, y)),
         (Value::Object(x), Value::Object(y)) => {
             x.len() == y.len() && x.iter().all(|(k, v)| y.get(k).is_some_and(|w| same_value(v, w)))

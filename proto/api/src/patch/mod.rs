@@ -10,6 +10,7 @@ use crate::schema::TypeDef;
 use crate::status::{Details, Status};
 use skiff_json::{Map, Value};
 
+pub(crate) use json::same_value;
 pub use json::{json_patch, json_patch_detailed};
 use strategic::remove_nulled;
 
