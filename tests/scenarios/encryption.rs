@@ -20,7 +20,15 @@ fn contains_bytes(folder: &Path, bytes: &str) -> anyhow::Result<bool> {
             let path = entry?.path();
             if path.is_dir() {
                 folders.push(path);
-            } else if std::fs::read(&path)?.windows(bytes.len()).any(|w| w == bytes.as_bytes()) {
+                continue;
+            }
+
+            let content = match std::fs::read(&path) {
+                // A server deletes its old files after a re-encryption.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                read => read?,
+            };
+            if content.windows(bytes.len()).any(|w| w == bytes.as_bytes()) {
                 return Ok(true);
             }
         }
