@@ -184,7 +184,10 @@ pub fn variables(texts: &[String]) -> anyhow::Result<Vec<(String, String)>> {
 /// Reads the `NAME=VALUE` lines of a file. As in Docker, quotes are part of the value.
 fn lines_of(file: &Path) -> anyhow::Result<Vec<String>> {
     let text = skiff_runtime::text::read(file).with_context(|| format!("reading {}", file.display()))?;
-    let rows = text.split(if text.contains('\n') { '\n' } else { '\r' }).map(str::trim).zip(1..);
+    let rows = text.split(if text.contains('\n') { '\n' } else { '\r' });
+    // As in Docker, blanks at the end belong to a value.
+    let rows =
+        rows.map(|row| if row.contains('=') { row.trim_start().trim_end_matches('\r') } else { row.trim() }).zip(1..);
     let check = |(line, number): (&str, usize)| {
         let name = line.split('=').next().unwrap_or_default();
         ensure!(!name.is_empty(), "{}:{number}: write NAME=VALUE", file.display());
@@ -324,7 +327,8 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             lines_of(&path).map_err(|error| error.to_string())
         };
-        assert_eq!(read("\u{feff}A=1 \r\n  # x\r\n\r\nB=\"2\"").unwrap(), ["A=1", "B=\"2\""]);
+        assert_eq!(read("\u{feff}A=1 \r\n  # x\r\n\r\nB=\"2\"").unwrap(), ["A=1 ", "B=\"2\""]);
+        assert_eq!(read("\tA= x\t\nB= \nC \n").unwrap(), ["A= x\t", "B= ", "C"]);
         assert_eq!(read("my name=1").unwrap(), ["my name=1"]);
         assert!(read("A=1\n=2").unwrap_err().contains(":2: write NAME=VALUE"));
     }
