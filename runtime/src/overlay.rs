@@ -19,7 +19,8 @@ pub struct Overlay<'a> {
     pub layers_dir: &'a Path,
     /// The layers, top first.
     pub layers: &'a [String],
-    /// A directory that contains overlayfs' `upper` and `work`. `None` mounts read-only.
+    /// A directory that contains overlayfs' `upper` and `work`. `None` mounts read-only. If `upper` is a link, the
+    /// layer outlives its container, and `fsync` works on it.
     pub own: Option<&'a Path>,
     /// Disables `redirect_dir` and `metacopy`, so that the upper directory is a plain file-by-file diff (kernel
     /// overlayfs documentation).
@@ -40,11 +41,17 @@ impl Overlay<'_> {
         if self.plain {
             options.push_str(",redirect_dir=off,metacopy=off");
         }
+        let is_kept = self.own.is_some_and(|own| own.join("upper").is_symlink());
+        if is_kept {
+            // An index would tie it to the inodes of the image's layers, which may be unpacked again.
+            options.push_str(",index=off");
+        }
+
         let attempt = |options: &str| mount(Some("overlay"), root, Some("overlay"), flags, Some(options));
-        // `volatile` (Linux 5.10) skips syncs, since a container's writable layer need not survive a reboot. Callers
-        // that retain the layer sync it themselves.
+        // `volatile` (Linux 5.10) skips syncs, since most writable layers need not survive a reboot. Builds sync
+        // theirs themselves.
         let volatile = format!("{options},volatile");
-        let quick = if own.is_some() { attempt(&volatile) } else { Err(nix::Error::EINVAL) };
+        let quick = if own.is_some() && !is_kept { attempt(&volatile) } else { Err(nix::Error::EINVAL) };
         quick.or_else(|_| attempt(&options))?;
         let Some(own) = self.own else { return Ok(()) };
         let layers = distinct(self.layers).into_iter().map(|layer| self.layers_dir.join(layer)).collect();

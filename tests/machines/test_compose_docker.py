@@ -29,10 +29,8 @@ CONCURRENT_SEQUENCES = 4
 
 # The accepted differences, each with the words that list it in the manual.
 DIFFERENCES = {
-    "stop discards the container": "Files outside volumes outlive crashes and `restart`, but not `stop`",
     "mode of an empty volume": "A new volume at a path that the image lacks has mode 0777",
     "a copy is stale": "A service sees a change to a read-only `./file` only after `up` or `restart`",
-    "a new copy discards the container": "The next `up` after that change replaces the container",
     "an edit keeps the container": "An edit that leaves the pod the same, such as one of `ports`, keeps the container",
 }
 
@@ -217,10 +215,7 @@ class Sequence:
 
         # What the accepted differences depend on.
         self.copies = {}
-        self.copies_at_up = {}
-        self.is_up = False
         self.refreshed = []
-        self.stopped = set()
         self.last_edit = None
 
     def run(self):
@@ -257,7 +252,6 @@ class Sequence:
         self.counts[action.__name__] += 1
         self.last_edit = None
         self.refreshed = []
-        self.is_up = False
         action(*arguments)
         self.compare()
 
@@ -292,7 +286,6 @@ class Sequence:
     def up(self):
         self.compose("up", "-d", "--remove-orphans")
         self.deployed = True
-        self.is_up = True
         self.refreshed = list(self.file.services)
 
     def edit(self):
@@ -309,9 +302,7 @@ class Sequence:
         self.down("-v")
 
     def stop(self):
-        names = self.selection()
-        self.compose("stop", *names)
-        self.stopped.update(names or self.file.services)
+        self.compose("stop", *self.selection())
 
     def start(self):
         self.compose("start", *self.selection())
@@ -417,21 +408,16 @@ class Sequence:
             if path == SCRATCH:
                 for host in self.hosts:
                     (self.root(host, name) / SCRATCH).unlink(missing_ok=True)
-        self.stopped -= set(self.running)
 
         for name in self.refreshed:
             is_copy = f"./app.ini:{FILE_TARGET}:ro" in self.file.services[name]["volumes"].values()
             self.copies[name] = self.original() if is_copy else None
-        if self.is_up:
-            self.copies_at_up = dict(self.copies)
 
     def original(self):
         return files(self.skiff.folder(self.project))["app.ini"]
 
     def known_difference(self, key, ours, theirs):
         name, _, path = key.partition(":/")
-        if path == SCRATCH and ours is None and name in self.stopped:
-            return "stop discards the container"
         if path == SCRATCH and theirs is None and self.last_edit in ("port", "mount", "unmount"):
             return "an edit keeps the container"
         if f"/{path}" in FOLDER_TARGETS and (ours, theirs) == ("drwxrwxrwx 0:0 ", "drwxr-xr-x 0:0 "):
@@ -439,9 +425,6 @@ class Sequence:
 
         if f"/{path}" == FILE_TARGET and ours and ours == self.copies.get(name) and name not in self.refreshed:
             return "a copy is stale"
-        has_new_copy = self.is_up and self.copies_at_up.get(name) not in (None, self.original())
-        if path == SCRATCH and ours is None and has_new_copy:
-            return "a new copy discards the container"
         return None
 
 

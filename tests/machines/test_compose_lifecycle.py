@@ -245,6 +245,73 @@ def test_a_restarted_container_keeps_its_files_and_image(bench):
     assert "kept the volumes data" in project("down", "-v").stderr
 
 
+@pytest.mark.long
+def test_files_outside_volumes_last_until_docker_would_replace_the_container(bench):
+    cluster = Cluster(bench, agents=0, server_flags=PATIENT)
+    machine = cluster["s1"]
+    app = service(f"echo -n x >>/starts; {IDLE}", env_file="env", volumes=["./app.ini:/app.ini:ro"])
+    project = Project(cluster, "shop", {"app": app})
+    project.write("env", "A=1")
+    project.write("app.ini", "1")
+
+    def wait_for_starts(count):
+        wait_until(f"start number {count}", lambda: project.sh("app", "cat /starts") == "x" * count)
+
+    def reboot():
+        machine.power_off()
+        machine.boot()
+        machine.start()
+
+    project("up")
+    steps = [
+        lambda: (project("stop"), project("start")),
+        lambda: (project("stop"), project("up")),
+        lambda: (project.write("app.ini", "2"), project("up")),
+        lambda: cluster.kubectl("delete", "pods", "--all", "-n", "shop"),
+        reboot,
+        lambda: (machine.skiff("node-shutdown"), reboot()),
+    ]
+    for count, step in enumerate(steps, 2):
+        step()
+        wait_for_starts(count)
+
+    for step in (lambda: project.write("env", "A=2"), lambda: project("down"), lambda: app.update(tty=True)):
+        project.sh("app", "echo old >/starts")
+        step()
+        project("up")
+        wait_for_starts(1)
+
+    layers = "ls /var/lib/skiff/agent/run/kept-layers"
+    project("stop")
+    wait_until("only the current files remain", lambda: len(machine.sh(layers).stdout.split()) == 1, 120, pause=2)
+    project("start")
+    wait_for_starts(2)
+
+
+@pytest.mark.long
+def test_services_start_again_on_the_node_that_has_their_files(bench):
+    cluster = Cluster(bench, agents=1, server_flags=PATIENT)
+    counting = "echo -n x >>/starts; cat /starts; echo"
+    services = {"web": service(f"{counting}; {IDLE}", scale=2), "job": service(counting, restart="no")}
+    project = Project(cluster, "shop", services)
+
+    def wait_for_starts(count):
+        wait_until("all have started", lambda: project("logs", "--no-log-prefix").stdout.split() == ["x" * count] * 3)
+
+    cluster.kubectl("cordon", "a1")
+    project("up")
+    wait_for_starts(1)
+    cluster.kubectl("uncordon", "a1")
+    for count, command in enumerate(["start", "up"], 2):
+        project("stop")
+        project("stop")
+        project(command)
+        wait_for_starts(count)
+
+    project("up", "--scale", "web=3", "web")
+    assert sorted(row["node"] for row in project.rows("web")) == ["a1", "s1", "s1"]
+
+
 @contextlib.contextmanager
 def registry(bench):
     """Serves one image with a VOLUME on the bench's network. Yields a function that puts a release under its tag."""

@@ -99,6 +99,7 @@ impl PodManager {
         watchers.spawn("limit-events", |(ctx, pods)| limit_events::run(ctx, pods));
 
         let moves = Arc::new(VolumeMoves::new(ctx.clone()));
+        tasks.spawn("kept-layers", crate::storage::kept_layers::run);
         tasks.spawn("volume-trash", trash::run);
         tasks.spawn("volume-restore-expiry", crate::storage::restores::run);
         tasks.with(moves.clone()).spawn("abandoned-moves", async |moves| {

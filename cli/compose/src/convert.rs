@@ -7,7 +7,7 @@ use crate::output::{Context, Conversion, Draft, Settings};
 use crate::select::select;
 use crate::{
     colocation, container, devices, files, network, ports, security, shared_pods, traefik, unsupported, volumes,
-    workload,
+    volumes_from, workload,
 };
 use anyhow::ensure;
 use skiff_json::json;
@@ -63,7 +63,7 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
     network::name_services(&mut context, &mut drafts)?;
     let mut pods: Vec<Draft> = Vec::new();
     for (_, mut draft) in drafts {
-        convert_service(&mut context, &mut draft)?;
+        convert_service(&mut context, &mut draft, &pods)?;
         match pods.iter_mut().find(|pod| Some(&pod.service.name) == draft.host.as_ref()) {
             Some(host) => {
                 workload::convert_guest(&mut context, &mut draft)?;
@@ -96,14 +96,16 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
     Ok(context.result)
 }
 
-fn convert_service(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+fn convert_service(context: &mut Context<'_>, draft: &mut Draft, earlier: &[Draft]) -> anyhow::Result<()> {
     container::convert(context, draft)?;
+    files::read_labels(context, draft)?;
     traefik::convert(context, draft)?;
     workload::count_pods(context, draft)?;
     security::convert(context, draft)?;
     volumes::convert(context, draft)?;
     devices::convert(context, draft)?;
     files::convert(context, draft)?;
+    volumes_from::convert(context, draft, earlier)?;
     volumes::add_image_volumes(context, draft)?;
     network::convert(context, draft)?;
     ports::convert(context, draft)

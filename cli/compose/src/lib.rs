@@ -17,6 +17,7 @@ mod convert;
 mod devices;
 mod fields;
 mod files;
+mod kept_files;
 mod load;
 mod merge;
 mod names;
@@ -33,6 +34,7 @@ mod traefik;
 mod unsupported;
 mod variables;
 mod volumes;
+mod volumes_from;
 mod workload;
 
 pub use binds::is_system_path;

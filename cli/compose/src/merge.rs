@@ -36,6 +36,10 @@ pub fn normalize(service: &mut Map, dir: &Path) -> anyhow::Result<()> {
             "env_file" => {
                 each(value, |item| long_form(item, "path").map(|()| make_absolute(dir, item.get_mut("path"))))
             }
+            "label_file" => each(value, |item| {
+                make_absolute(dir, Some(item));
+                Ok(())
+            }),
             "dns" | "dns_search" | "tmpfs" => each(value, |_| Ok(())),
             _ => Ok(()),
         };

@@ -4,7 +4,7 @@ use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
 
 pub const PROJECT_LABEL: &str = "compose.skiff.dev/project";
-pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";
+pub const SERVICE_LABEL: &str = skiff_types::compose::SERVICE_LABEL;
 /// On a pod template: changes with the files that the pod uses. On an object: changes with its content.
 pub const HASH_ANNOTATION: &str = "compose.skiff.dev/hash";
 /// On a workload: its dependencies and their conditions, as JSON.

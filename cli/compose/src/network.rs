@@ -13,6 +13,8 @@ use std::net::IpAddr;
 
 /// Followed by a network's name, on the pods that are attached to it.
 const NETWORK_LABEL: &str = "network.compose.skiff.dev/";
+/// The driver option with the default address of published ports.
+const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 /// Creates a Service for each name of each service. `drafts` have their names in the file.
 pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) -> anyhow::Result<()> {
@@ -174,6 +176,14 @@ fn attach(context: &mut Context<'_>, draft: &mut Draft, name: &str) -> anyhow::R
     if let Some(driver) = network.text("driver")?.filter(|driver| driver != "bridge" && driver != "overlay") {
         context.warn(format!("{}: {driver:?} is not supported, so the pod network is used", network.at("driver")));
     }
+
+    let mut options = network.mapping("driver_opts")?;
+    let host_ip = options.parsed(HOST_BINDING, "an IP address", |text| text.parse::<IpAddr>().ok())?;
+    draft.host_ip = draft.host_ip.or(host_ip);
+    for key in options.rest.keys() {
+        context.warn(format!("{} is not supported and has no effect", options.at(key)));
+    }
+
     let is_internal = network.is_set("internal")?;
     unsupported::report(context, network)?;
     Ok((peer, is_internal))

@@ -33,7 +33,7 @@ impl OneOff {
         // It must receive none of the service's traffic.
         keys.retain(|key, _| match key.as_str() {
             "ports" => self.has_service_ports,
-            key => !matches!(key, "container_name" | "hostname" | "labels" | "scale" | "healthcheck"),
+            key => !matches!(key, "container_name" | "hostname" | "labels" | "label_file" | "scale" | "healthcheck"),
         });
         if let Some(Value::Object(networks)) = keys.get_mut("networks") {
             networks.values_mut().for_each(|settings| *settings = Value::Null);

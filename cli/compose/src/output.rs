@@ -40,6 +40,8 @@ pub struct Settings {
     pub copies: Vec<String>,
     /// The project's workloads in the cluster.
     pub deployed: Vec<Value>,
+    /// A random number for this deployment. Without one, the manifests are the same each time.
+    pub nonce: Option<u32>,
     /// The addresses of the nodes, including those from which they connect to pods.
     pub node_addresses: BTreeMap<IpAddr, String>,
 }
@@ -136,6 +138,8 @@ pub struct Draft {
     /// Where it has to run because of the services that share its volumes.
     pub shared_node: Option<String>,
     pub volume_group: Option<String>,
+    /// The address for published ports that name none.
+    pub host_ip: Option<IpAddr>,
     /// Ingress rules for its pod's NetworkPolicy.
     pub admitted: Vec<Value>,
 }

@@ -37,6 +37,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         let published = port.parsed("published", "a port or a range", range)?.filter(|ports| *ports.start() > 0);
         let address =
             port.parsed("host_ip", "an IP address", |text| text.trim_matches(['[', ']']).parse::<IpAddr>().ok())?;
+        let address = address.or(draft.host_ip);
         let is_protocol = |text: &String| matches!(text.as_str(), "TCP" | "UDP" | "SCTP");
         let protocol =
             port.parsed("protocol", "tcp, udp or sctp", |text| Some(text.to_uppercase()).filter(is_protocol))?;

@@ -118,6 +118,13 @@ impl Order<'_> {
             self.visit(context, other)?;
             draft.service.depends_on.push((dns_label(host_of(self.all, other)?), Condition::Started));
         }
+        for (other, _) in crate::volumes_from::sources(&mut draft.fields.clone())? {
+            let other_host = host_of(self.all, &other)?;
+            if other_host != host {
+                self.visit(context, &other)?;
+                draft.service.depends_on.push((dns_label(other_host), Condition::Started));
+            }
+        }
         Ok(draft)
     }
 }

@@ -76,7 +76,7 @@ pub fn claim_of(volume: &Value) -> Option<&str> {
 }
 
 /// Mounts a volume. All mounts of a PVC share one volume of the pod.
-fn add(draft: &mut Draft, source: Value, mount: Value, is_copied_up: bool) {
+pub fn add(draft: &mut Draft, source: Value, mount: Value, is_copied_up: bool) {
     let claim = claim_of(&source).map(str::to_owned);
     let is_shared = source.get("hostPath").or(source.get("nfs")).is_some();
     draft.is_exclusive |= claim.is_some() || (is_shared && mount["readOnly"] != true);

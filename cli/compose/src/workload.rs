@@ -4,7 +4,7 @@ use crate::container::pairs;
 use crate::fields::Fields;
 use crate::names::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label, hash, selector};
 use crate::output::{Context, Draft};
-use crate::{colocation, unsupported};
+use crate::{colocation, kept_files, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 
@@ -28,6 +28,7 @@ fn container(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(Op
     placement(context, draft, deploy.mapping("placement")?)?;
     annotations(context, draft)?;
     deploy.take("replicas");
+    update_order(context, draft, &mut deploy)?;
     let mode = deploy.text("mode")?;
 
     let mut policy = deploy.mapping("restart_policy")?;
@@ -45,6 +46,22 @@ fn container(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(Op
     unsupported::report(context, policy)?;
     unsupported::report(context, deploy)?;
     Ok((mode, restart))
+}
+
+/// A service that has data stops first in any case.
+fn update_order(context: &mut Context<'_>, draft: &mut Draft, deploy: &mut Fields) -> anyhow::Result<()> {
+    let mut update = deploy.mapping("update_config")?;
+    match update.text("order")?.as_deref() {
+        Some("stop-first") if draft.replicas == 1 => draft.is_exclusive = true,
+        Some("start-first") if !draft.is_exclusive => {}
+        Some(_) => drop(update.rest.insert("order".into(), Value::Null)),
+        None => {}
+    }
+
+    for key in update.rest.keys() {
+        context.warn(format!("{} is not supported and has no effect", update.at(key)));
+    }
+    Ok(())
 }
 
 /// The limit of an `on-failure` policy, where 0 is none.
@@ -101,7 +118,6 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         }
     };
     if kind != "Job" {
-        draft.annotate(skiff_types::compose::KEEP_FILES, "true");
         set_restart_policy(draft, restart.as_deref());
     }
 
@@ -118,6 +134,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         draft.guests.insert(0, own);
     }
     draft.pod["containers"] = json!(draft.guests);
+    kept_files::annotate(context, draft);
     let own_hash = colocation::apply(context, draft)?;
     spec["template"] = json!({"metadata": draft.metadata.take(), "spec": draft.pod.take()});
 

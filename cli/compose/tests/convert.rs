@@ -104,7 +104,7 @@ fn errors_name_the_key() {
         assert!(error.contains(expect), "{keys}: {error}");
     };
     check("read_onyl: true", "services.a.read_onyl is not a Compose key; did you mean read_only?");
-    check("volumes_from: [b]", "services.a.volumes_from is not supported");
+    check("volumes_from: ['container:b']", "name a service of this project");
     check("network_mode: 'service:vpn'", "services.a.network_mode");
     check("security_opt: ['seccomp:p.json']", "services.a.security_opt");
     check("volumes: ['data:/d']", "\"data\" is not defined");
@@ -314,4 +314,45 @@ fn a_mount_point_that_loses_its_source_keeps_its_data() {
         let second = with_settings(&[("compose.yaml", b"services: {a: {image: i, volumes: [/data]}}")], settings);
         assert_eq!(pod(&second.unwrap(), "a"), pod(&first, "a"));
     }
+}
+
+#[test]
+fn volumes_from_shares_volumes_and_folders() {
+    let file = b"services:
+      backup: {image: i, volumes_from: ['db:ro'], volumes: ['other:/own']}
+      db: {image: i, volumes: ['data:/data', /anonymous, './files:/files', 'data:/own'], tmpfs: /tmp}
+volumes: {data: , other: }";
+    let conversion = project(&[("compose.yaml", file)], Some("n1")).unwrap();
+    let source = |service, target: &str| {
+        let pod = pod(&conversion, service);
+        let mount =
+            pod["containers"][0]["volumeMounts"].as_array()?.iter().find(|mount| mount["mountPath"] == target)?;
+        let volume = pod["volumes"].as_array()?.iter().find(|volume| volume["name"] == mount["name"])?;
+        Some((volume.get("hostPath").unwrap_or(volume), mount["readOnly"] == true))
+    };
+
+    for target in ["/data", "/anonymous", "/files"] {
+        assert_eq!(source("backup", target), Some((source("db", target).unwrap().0, true)), "{target}");
+    }
+    assert_eq!(source("backup", "/own").unwrap().0["name"], "other");
+    assert_eq!(source("backup", "/tmp"), None);
+    assert_eq!(pod(&conversion, "backup")["nodeSelector"], pod(&conversion, "db")["nodeSelector"]);
+}
+
+#[test]
+fn settings_that_restrict_a_service_apply() {
+    let file = b"services:
+      a: {image: i, ports: ['81:80'], label_file: labels, deploy: {update_config: {order: stop-first}}}
+networks: {default: {driver_opts: {com.docker.network.bridge.host_binding_ipv4: 127.0.0.1}}}";
+    let labels = b"traefik.http.routers.a.rule=Host(`a.test`)
+traefik.http.services.a.loadbalancer.server.port=80
+traefik.http.routers.a.middlewares=lan
+traefik.http.middlewares.lan.ipallowlist.sourcerange=192.0.2.0/24";
+    let settings = Settings { record: Record { has_ingresses: true, ..Record::default() }, ..Settings::default() };
+    let conversion = with_settings(&[("compose.yaml", file), ("labels", labels)], settings).unwrap();
+
+    assert_eq!(object(&conversion, "Deployment", "a")["spec"]["strategy"]["type"], "Recreate");
+    assert!(conversion.objects().all(|object| object["spec"]["type"] != "LoadBalancer"));
+    let ingress = conversion.objects().find(|object| object["kind"] == "Ingress").unwrap();
+    assert!(ingress["metadata"]["annotations"].to_string().contains("192.0.2.0/24"));
 }

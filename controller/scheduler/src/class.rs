@@ -4,10 +4,14 @@
 use crate::amounts::Amounts;
 use crate::images::Images;
 use crate::storage::{Storage, Unmet};
-use k8s_openapi::api::core::v1::{NodeAffinity, PodAffinityTerm, Taint, Toleration, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{
+    NodeAffinity, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, Taint, Toleration,
+    TopologySpreadConstraint,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
 use skiff_api::taints::tolerates;
+use skiff_types::compose;
 use skiff_view::{Key, Pod, PodSpec, View};
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -220,7 +224,8 @@ impl PodClass {
         let weighted = [(1, wanted_near), (-1, wanted_apart)].into_iter().flat_map(|(sign, list)| {
             list.into_iter().flatten().map(move |w| (sign * i64::from(w.weight), &w.pod_affinity_term))
         });
-        let (selection, preferred) = node_affinity(spec, affinity.and_then(|a| a.node_affinity.as_ref()));
+        let (selection, mut preferred) = node_affinity(spec, affinity.and_then(|a| a.node_affinity.as_ref()));
+        preferred.extend(previous_nodes(pod, view).map(|term| (1, term)));
         let tolerations = Tolerations::of(spec);
         let spread = |hard: bool| {
             let constraints = spec.topology_spread_constraints.iter();
@@ -254,6 +259,17 @@ impl PodClass {
             labels,
         }
     }
+}
+
+/// The nodes that have the files of a Compose service's previous containers.
+fn previous_nodes(pod: &Pod, view: &View) -> Option<NodeTerm> {
+    let name = pod.labels.get(compose::SERVICE_LABEL)?;
+    let service = view.services.get(&Key::new(&pod.identity.key.namespace, name))?;
+    let nodes = service.metadata.annotations.as_ref()?.get(compose::PREVIOUS_NODES)?;
+
+    let values = Some(nodes.split(',').map(String::from).collect());
+    let named = NodeSelectorRequirement { key: "metadata.name".into(), operator: "In".into(), values };
+    Some(NodeTerm::of(&NodeSelectorTerm { match_fields: Some(vec![named]), match_expressions: None }))
 }
 
 fn node_affinity(spec: &PodSpec, affinity: Option<&NodeAffinity>) -> (NodeSelection, Vec<(i64, NodeTerm)>) {

@@ -5,8 +5,13 @@
 pub const RESTART: &str = "skiff.dev/restart";
 /// Pod annotation with `CONTAINER=COUNT:GRACE-SECONDS` pairs. A container restarts if `COUNT` is its next restart.
 pub const RESTART_REQUESTS: &str = "skiff.dev/restart-requests";
-/// Pod annotation that, if `true`, keeps each container's writable layer and image when it restarts.
+/// Pod annotation that, if `true`, keeps each container's writable layer and image when it restarts. With a
+/// hexadecimal key, they also pass to the node's next pod with that key, for as long as a Service has the same annotation.
 pub const KEEP_FILES: &str = "skiff.dev/keep-files";
+/// The label with the name of the Compose service that an object belongs to. A Service has that name.
+pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";
+/// Annotation of that Service with the comma-separated nodes that the scheduler prefers for the service's pods.
+pub const PREVIOUS_NODES: &str = "compose.skiff.dev/previous-nodes";
 /// Pod annotation with `CONTAINER=IMAGE-ID` pairs. A node that has another image under the tag checks for a newer one.
 pub const IMAGE_IDS: &str = "skiff.dev/image-ids";
 /// Pod annotation with `CONTAINER=USER[:GROUP]` pairs, which take precedence over [`crate::keys::IMAGE_USER`].

@@ -109,6 +109,11 @@ impl Runtime {
         self.inner.config.state_dir.join("pods").join(id)
     }
 
+    /// Where the caller may store writable layers that outlive their pods. overlayfs needs them on the pods' mount.
+    pub fn kept_layers_dir(&self) -> PathBuf {
+        self.inner.config.state_dir.join("kept-layers")
+    }
+
     /// Creates a pod's helper, namespaces and cgroup. A failure leaves nothing behind.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<Pod> {
         check_name("pod id", &spec.id)?;

@@ -33,7 +33,7 @@ use crate::life::fit::{Footprint, Occupant};
 use crate::life::from_status::recover_from_status;
 use crate::life::lease;
 use crate::life::observed::{ContainerObserved, ObservedPod, PodOutcome, Sandbox, Stage, Volumes, container_id};
-use crate::life::plan::{Action, DesiredPod, plan};
+use crate::life::plan::{Action, DesiredPod, EVICTED, plan};
 use crate::life::record::PodRecord;
 use crate::life::resize::{POD, is_allocated, with_allocated};
 use crate::logging::{self, spawn_blocking_step, spawn_step};
@@ -46,6 +46,7 @@ use crate::spec::translate::{PodPaths, identity, stop_signal};
 use crate::steps::kill::{ContainerStop, MIN_GRACE_AFTER_HOOK};
 use crate::steps::start::{ContainerStarter, StartError, target};
 use crate::steps::{mounts, preconditions, prepare};
+use crate::storage::kept_layers;
 use crate::storage::local_storage::StorageLimits;
 use crate::streams::directory::PodDirectory;
 use state::{ContainerTasks, Event};
@@ -443,6 +444,8 @@ impl PodActor {
         (self.states, self.fencing, self.storage) = (None, Default::default(), None);
         // A terminal pod's volumes are no longer read and may have filled the disk.
         let unused = self.observed.end.is_some().then(|| self.paths.volumes());
+        let lacks_space = self.pressure_state.borrow().pressure.disk;
+        let is_evicted_for_storage = lacks_space && self.observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
         let (ctx, pod, sandbox, sender) =
             (self.ctx.clone(), self.pod().clone(), self.sandbox.take(), self.sender.clone());
         spawn_step(async move {
@@ -454,6 +457,7 @@ impl PodActor {
                 ctx.log_failure(&pod, None, "FailedKillPod", &format!("cannot tear the pod down: {error}"));
                 tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
             }
+            kept_layers::release(&ctx, &pod, is_evicted_for_storage);
             if let Some(dir) = unused {
                 let discarded =
                     spawn_blocking_step(move || dir.exists().then(|| ctx.deps.runtime.trash().discard(&dir))).await;

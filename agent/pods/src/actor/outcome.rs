@@ -19,7 +19,6 @@ use crate::probes::probe::{ProbeKind, ProbeUpdate};
 use crate::spec::docker::{keeps_files, stays_exited};
 use crate::spec::resources::containers;
 use crate::spec::translate::identity;
-use crate::steps::kept_files;
 use crate::steps::preconditions::Blocked;
 use crate::steps::start::{StartError, Started};
 use crate::streams::logs::termination_message;
@@ -80,7 +79,6 @@ impl PodActor {
                 }
                 self.ended(&name, exit).await;
                 if !state.gone {
-                    kept_files::keep(self.pod(), &sandbox, &name, attempt);
                     // Persist the exit code before the helper discards it.
                     self.save(self.reported.clone());
                     spawn_step(remove_container(sandbox.clone(), id));

@@ -24,7 +24,7 @@ pub fn has_docker_network(pod: &Pod) -> bool {
 }
 
 pub fn keeps_files(pod: &Pod) -> bool {
-    annotation(pod, compose::KEEP_FILES) == "true"
+    !matches!(annotation(pod, compose::KEEP_FILES), "" | "false")
 }
 
 /// The grace period in seconds, if the container's next restart was requested.

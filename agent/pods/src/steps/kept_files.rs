@@ -1,60 +1,60 @@
-//! Hands a container's writable layer to its next instance in the same sandbox, as Docker does on a restart. The layer
-//! belongs to one image, so that instance also runs the same image.
+//! Gives every instance of a container the same writable layer, as Docker does on a restart. The layer belongs to one
+//! image, so each instance also runs that image.
 
-use std::path::PathBuf;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::Container;
 use skiff_runtime::Pod as RuntimePod;
 
 use crate::life::observed::container_id;
-use crate::spec::docker::keeps_files;
 
-/// Where the layer is between two instances. No instance has such an ID.
-pub fn dir(sandbox: &RuntimePod, name: &str) -> PathBuf {
-    sandbox.upper_dir(&format!("{name}.kept"))
+/// Holds `IMAGE-ID IMAGE-NAME`.
+const IMAGE_FILE: &str = "image";
+
+/// The directory with a pod's layers. It is a link if they [outlive the pod](crate::storage::kept_layers).
+pub fn root(sandbox: &RuntimePod) -> PathBuf {
+    sandbox.dir().join("own-layers")
 }
 
-fn image_file(sandbox: &RuntimePod, name: &str) -> PathBuf {
-    dir(sandbox, name).with_file_name("image")
+/// The ID and the name of the image of the container that has this directory.
+pub fn image_of(dir: &Path) -> Option<(String, String)> {
+    let text = fs::read_to_string(dir.join(IMAGE_FILE)).ok()?;
+    let (id, name) = text.split_once(' ')?;
+    Some((id.to_owned(), name.to_owned()))
 }
 
 /// The image ID of the previous instance, unless the spec now names another image.
 pub fn image_id(sandbox: &RuntimePod, container: &Container) -> Option<String> {
-    let text = fs::read_to_string(image_file(sandbox, &container.name)).ok()?;
-    let (id, name) = text.split_once(' ')?;
-    (container.image.as_deref() == Some(name)).then(|| id.to_owned())
+    let (id, name) = image_of(&root(sandbox).join(&container.name))?;
+    (container.image == Some(name)).then_some(id)
 }
 
-/// Takes the layer of an instance that has ended, before it is removed.
-pub fn keep(pod: &Pod, sandbox: &RuntimePod, name: &str, attempt: u32) {
-    if keeps_files(pod)
-        && let Err(error) = fs::rename(sandbox.upper_dir(&container_id(name, attempt)), dir(sandbox, name))
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::warn!(container = name, "cannot keep the container's files for its restart: {error}");
-    }
-}
-
-/// Gives the kept layer to a new instance of the same image, or else deletes it.
-pub async fn restore(sandbox: &RuntimePod, container: &Container, attempt: u32, image: &str) -> io::Result<()> {
+/// Links the container's layer to a new instance. The layer of another image is deleted.
+pub async fn attach(sandbox: &RuntimePod, container: &Container, attempt: u32, image: &str) -> io::Result<()> {
     let name = &container.name;
-    let kept = dir(sandbox, name);
-    let upper = sandbox.upper_dir(&container_id(name, attempt));
-    [&kept, &upper].into_iter().filter_map(|path| path.parent()).try_for_each(fs::create_dir_all)?;
+    let dir = root(sandbox).join(name);
 
-    if kept.exists() && image_id(sandbox, container).as_deref() == Some(image) {
-        // Two overlays must not share it. The previous instance is usually gone already.
-        if let Some(previous) = attempt.checked_sub(1)
-            && let Err(error) = sandbox.remove_container(&container_id(name, previous)).await
-        {
-            tracing::debug!(container = name, "cannot remove the previous instance: {error}");
-        }
-        return fs::rename(kept, upper);
+    // Two overlays must not share it. The previous instance is usually gone already.
+    if let Some(previous) = attempt.checked_sub(1)
+        && let Err(error) = sandbox.remove_container(&container_id(name, previous)).await
+    {
+        tracing::debug!(container = name, "cannot remove the previous instance: {error}");
     }
 
-    if kept.exists() {
-        tokio::task::spawn_blocking(move || fs::remove_dir_all(kept)).await??;
+    // A power cut may have emptied the image file, which is no reason to delete the layer.
+    if image_of(&dir).is_some_and(|(id, _)| id != image) {
+        tracing::info!(container = name, "deleting the container's files: it runs another image now");
+        let dir = dir.clone();
+        tokio::task::spawn_blocking(move || fs::remove_dir_all(dir)).await??;
     }
-    fs::write(image_file(sandbox, name), format!("{image} {}", container.image.as_deref().unwrap_or_default()))
+    fs::create_dir_all(dir.join("upper"))?;
+    if image_id(sandbox, container).is_none() {
+        fs::write(dir.join(IMAGE_FILE), format!("{image} {}", container.image.as_deref().unwrap_or_default()))?;
+    }
+
+    let link = sandbox.upper_dir(&container_id(name, attempt));
+    link.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if link.is_symlink() { Ok(()) } else { symlink(dir.join("upper"), link) }
 }

@@ -24,11 +24,13 @@ use crate::spec::docker;
 use crate::spec::fields::DownwardContext;
 use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
+use crate::steps::kept_files;
 use crate::steps::{linger, mounts, sizes, volume_files};
 use crate::storage::atomic;
 use crate::storage::etc_files;
 use crate::storage::exposed;
 use crate::storage::fs_group::apply_fs_group_to_dir;
+use crate::storage::kept_layers;
 use crate::storage::projection::{self, Sources, fs_group};
 use crate::storage::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
 
@@ -59,9 +61,17 @@ pub async fn sandbox(
     spec.user_ranges = admit::has_user_namespace(pod).then(|| ctx.config.user_ranges.clone());
     spec.resources.huge_pages = huge_pages::limits(pod, None, ctx.deps.runtime.huge_pages());
     let host_network = spec.host_network;
+
+    let unrestored = |error: std::io::Error| fail(format!("restore the containers' files: {error}"));
+    let layers = log_if_slow("the previous pod's files", kept_layers::claim(ctx, pod)).await.map_err(unrestored)?;
     let runtime_pod = metrics::runtime("run_podsandbox", ctx.deps.runtime.create_pod(spec))
         .await
         .map_err(|error| fail(error.to_string()))?;
+    if let Some(Err(error)) = layers.map(|dir| std::os::unix::fs::symlink(dir, kept_files::root(&runtime_pod))) {
+        runtime_pod.delete().await.map_err(|error| fail(error.to_string()))?;
+        return Err(unrestored(error));
+    }
+
     if host_network {
         return Ok((runtime_pod, None));
     }

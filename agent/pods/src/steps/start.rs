@@ -234,12 +234,11 @@ impl ContainerStarter {
         let id = spec.id.clone();
         self.wait_for_lease().await?;
         if docker::keeps_files(&self.pod) {
-            let restored = kept_files::restore(&self.sandbox, container, attempt, &image.id).await;
+            let restored = kept_files::attach(&self.sandbox, container, attempt, &image.id).await;
             restored.map_err(|error| failed(format!("restore the container's files: {error}")))?;
         }
         let starting = log_if_slow("the container's mounts and process", self.sandbox.start_container(spec));
         if let Err(error) = metrics::runtime("start_container", starting).await {
-            kept_files::keep(&self.pod, &self.sandbox, &container.name, attempt);
             let _ = self.sandbox.remove_container(&id).await;
             return Err(match error {
                 // The image was removed after the check, so it is pulled again.

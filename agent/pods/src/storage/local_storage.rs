@@ -55,7 +55,7 @@ impl StorageUsage {
         }
         usage.logs = usage.containers.clone();
         for (name, used) in &mut usage.containers {
-            *used += disk_usage(&crate::steps::kept_files::dir(sandbox, name));
+            *used += disk_usage(&crate::steps::kept_files::root(sandbox).join(name));
         }
         for container in sandbox.state().containers.iter().filter(|container| container.phase != Phase::Exited) {
             let name = container.id.rsplit_once('-').map_or("", |(name, _)| name);

@@ -5,6 +5,7 @@ pub mod disk_usage;
 pub mod etc_files;
 pub mod exposed;
 pub mod fs_group;
+pub mod kept_layers;
 pub mod local_storage;
 pub mod local_volumes;
 pub mod mount_options;

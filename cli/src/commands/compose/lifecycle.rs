@@ -1,9 +1,9 @@
 //! `skiff compose stop`, `start` and `restart`, which change whether services run, but not their settings.
 
 use super::containers::{self, Container, specs};
-use super::in_place;
 use super::objects::{Objects, WORKLOADS, is_one_off, kind, service, template};
 use super::state::{POLL_INTERVAL, WaitArgs, is_finished};
+use super::{in_place, previous_nodes};
 use anyhow::ensure;
 use futures_util::future::try_join_all;
 use skiff_compose::{Condition, DEPENDS_ON_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label};
@@ -86,6 +86,11 @@ pub fn is_stopped(workload: &Value) -> bool {
 
 pub async fn stop(objects: &Objects, args: &StopArgs) -> anyhow::Result<()> {
     let workloads = select(&deployed(objects).await?, &args.services);
+    let pods = objects.list(&["Pod"]).await?;
+    for workload in workloads.iter().filter(|workload| !is_finished(workload)) {
+        previous_nodes::record(objects, workload, &pods).await?;
+    }
+
     halt(objects, &workloads, args.timeout, args.waiting).await
 }
 
@@ -112,7 +117,7 @@ pub async fn restart(objects: &Objects, args: &StopArgs) -> anyhow::Result<()> {
         )
         .await?;
     }
-    Ok(())
+    previous_nodes::clear(objects).await
 }
 
 /// Restarts containers of a live workload in place, or else stops and starts the whole workload.
@@ -132,6 +137,7 @@ pub async fn restart_containers(
         return Ok(());
     }
 
+    previous_nodes::record(objects, workload, pods).await?;
     halt(objects, std::slice::from_ref(workload), timeout, waiting).await?;
     resume_all(objects, std::slice::from_ref(workload), Condition::Started, waiting).await
 }
@@ -151,7 +157,9 @@ pub async fn start(objects: &Objects, args: &StartArgs) -> anyhow::Result<()> {
             workloads.push(other);
         }
     }
-    resume_all(objects, &workloads, if args.wait { Condition::Healthy } else { Condition::Started }, args.waiting).await
+    resume_all(objects, &workloads, if args.wait { Condition::Healthy } else { Condition::Started }, args.waiting)
+        .await?;
+    previous_nodes::clear(objects).await
 }
 
 /// The merge patch that stops a workload, or with `false` reverts that.
@@ -228,12 +236,14 @@ async fn resume_all(objects: &Objects, workloads: &[Value], until: Condition, wa
         }
 
         let Some(live) = objects.get(workload).await? else { continue };
+        let pods = objects.list(&["Pod"]).await?;
         if is_finished(&live) {
+            previous_nodes::record(objects, &live, &pods).await?;
             waiting.remove(objects, std::slice::from_ref(&live)).await?;
             objects.apply(&new_job(&live), false).await?;
         } else {
             resume(objects, &live).await?;
-            replace_exited(objects, &live, &objects.list(&["Pod"]).await?).await?;
+            replace_exited(objects, &live, &pods).await?;
         }
     }
 

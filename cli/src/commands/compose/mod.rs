@@ -16,6 +16,7 @@ mod ls;
 mod objects;
 mod plan;
 mod ports;
+mod previous_nodes;
 mod project;
 mod ps;
 mod record;

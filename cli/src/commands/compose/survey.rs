@@ -85,6 +85,7 @@ impl Survey {
     pub fn complete(&self, settings: &mut Settings) -> anyhow::Result<()> {
         let flags = std::mem::replace(&mut settings.record, self.stored.record.clone());
         settings.record.storage_class = flags.storage_class.or(settings.record.storage_class.take());
+        settings.nonce = Some(rand::random());
         settings.own_node = self.own_node().filter(|_| self.allows_host_access).map(hostname);
         if let Some(name) = settings.node.as_mut().filter(|_| !self.nodes.is_empty()) {
             let node = self.nodes.iter().find(|node| meta::name(node) == name || hostname(node) == *name);

@@ -2,18 +2,19 @@
 
 use super::attached::AttachArgs;
 use super::images::ImageArgs;
-use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_workload, kind, service};
+use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_workload, kind, service, template};
 use super::plan::Plan;
 use super::project::{ConvertArgs, ProjectArgs};
 use super::state::{self, WaitArgs};
 use super::survey::Survey;
-use super::{fill, lifecycle, ports, ps, writers};
+use super::{fill, lifecycle, ports, previous_nodes, ps, writers};
 use crate::commands::shared::deploy::{Journal, SETTLE_TIME};
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skiff_compose::{Condition, Conversion, OneOff, Project, Service, Settings, dns_label};
+use skiff_compose::{Condition, Conversion, HASH_ANNOTATION, OneOff, Project, Service, Settings, dns_label};
 use skiff_json::{Value, json};
-use skiff_types::{compose::IMAGE_IDS, meta};
+use skiff_types::compose::{IMAGE_IDS, KEEP_FILES};
+use skiff_types::meta;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -88,6 +89,7 @@ pub struct ChangeArgs {
 pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode> {
     let objects = &project.connect()?;
     let deployment = Deployment::prepare(objects, project, &args.convert, &args.common, &args.changes, None).await?;
+    let deployment = Deployment { is_atomic: args.atomic, ..deployment };
     if let Some(name) = &args.attach.exit_code_from {
         let is_started = deployment.conversion.images.iter().any(|image| image.service == dns_label(name));
         ensure!(is_started, "--exit-code-from: {name} is not among the services to start");
@@ -104,6 +106,8 @@ pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode
             deployment.wait_for_all(BRIEF_SETTLE_TIME).await?;
         }
     }
+    previous_nodes::clear(objects).await?;
+
     if args.attach.is_set() {
         let workloads: Vec<_> = deployment.workloads().cloned().collect();
         return args.attach.run(objects, &workloads, args.common.waiting).await;
@@ -122,6 +126,7 @@ pub struct Deployment<'a> {
     survey: Survey,
     pub conversion: Conversion,
     plan: Plan,
+    is_atomic: bool,
 }
 
 impl ChangeArgs {
@@ -147,6 +152,16 @@ impl ChangeArgs {
         settings.renews_anonymous = self.renew_anon_volumes;
         Ok(())
     }
+}
+
+/// Whether the new pods of a workload continue with the files of the old ones, which then have to stop first.
+fn inherits_files(workload: &Value, live: &Value, is_atomic: bool) -> bool {
+    let is_same = |key| meta::annotation(template(workload), key) == meta::annotation(template(live), key);
+    let spec = &workload["spec"];
+    let may_stop = !is_atomic || spec["strategy"]["type"] == "Recreate";
+    // Docker would not replace the container for a change of a mounted file.
+    let has_new_copy = !is_same(HASH_ANNOTATION) && spec["replicas"] == 1 && live["spec"]["replicas"] == 1;
+    is_same(KEEP_FILES) && (kind(workload) == "Job" || (has_new_copy && may_stop))
 }
 
 /// Converts the services that the command may change.
@@ -216,7 +231,7 @@ impl<'a> Deployment<'a> {
             objects.apply(claim, false).await?;
         }
         fill::from_folders(objects, &mut survey, &conversion, progress).await.context("no service was changed")?;
-        Ok(Deployment { objects, waiting: common.waiting, changes, survey, conversion, plan })
+        Ok(Deployment { objects, waiting: common.waiting, changes, survey, conversion, plan, is_atomic: false })
     }
 
     fn workloads(&self) -> impl Iterator<Item = &Value> {
@@ -339,6 +354,11 @@ impl<'a> Deployment<'a> {
             let before = self.survey.find(object);
             let live = match before {
                 Some(live) if !self.plan.changes(object) => live.clone(),
+                Some(live) if inherits_files(object, live, self.is_atomic) => {
+                    previous_nodes::record(objects, live, pods).await?;
+                    lifecycle::halt(objects, std::slice::from_ref(live), None, self.waiting).await?;
+                    self.replace(object, before).await?
+                }
                 _ => self.replace(object, before).await?,
             };
 
