@@ -15,6 +15,9 @@ use skiff_types::meta;
 use std::collections::BTreeMap;
 
 pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Conversion> {
+    let labelled = settings.record.has_ingresses.then(|| traefik::with_label_files(project)).transpose()?;
+    let project = labelled.as_ref().unwrap_or(project);
+
     let mut conversion = convert_selected(project, settings)?;
     if !settings.services.is_empty() {
         copy_placement(project, settings, &mut conversion);
@@ -98,7 +101,6 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
 
 fn convert_service(context: &mut Context<'_>, draft: &mut Draft, earlier: &[Draft]) -> anyhow::Result<()> {
     container::convert(context, draft)?;
-    files::read_labels(context, draft)?;
     traefik::convert(context, draft)?;
     workload::count_pods(context, draft)?;
     security::convert(context, draft)?;

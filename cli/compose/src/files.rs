@@ -31,27 +31,6 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     Ok(())
 }
 
-/// Adds the labels of `label_file`, where Traefik's restrictions may be. Nothing else reads labels.
-pub fn read_labels(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
-    let paths = draft.fields.texts("label_file")?;
-    if paths.is_empty() {
-        return Ok(());
-    }
-    if !context.result.record.has_ingresses {
-        context.warn(format!("{} has no effect without --traefik", draft.fields.at("label_file")));
-        return Ok(());
-    }
-
-    let mut labels = Map::new();
-    for path in paths {
-        let pairs = context.project.variables.read_file(Path::new(&path), false)?;
-        labels.extend(pairs.into_iter().map(|(key, value)| (key, value.into())));
-    }
-    labels.extend(draft.fields.entries("labels")?);
-    draft.fields.rest.insert("labels".into(), labels.into());
-    Ok(())
-}
-
 fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let name = dns_label(&format!("{}-env", draft.service.name));
     let (mut values, mut is_complete, mut variables) = (Map::new(), true, context.project.variables.clone());

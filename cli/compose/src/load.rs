@@ -26,7 +26,7 @@ pub struct Source {
 }
 
 /// A project's merged document, with its variables replaced.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Project {
     /// Valid as a namespace and as a label value.
     pub name: String,

@@ -19,7 +19,7 @@ const IGNORED: &str = "additional_contexts attach attachable blkio_config cache_
     cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpuset delay develop \
     device_cgroup_rules devices dns domainname driver_opts enable_ipv4 enable_ipv6 endpoint_mode entitlements \
     external_links extra_hosts generic_resources gid gpus gw_priority interface_name ipam ipv4_address ipv6_address \
-    isolation labels link_local_ips logging mac_address max_attempts max_replicas_per_node \
+    isolation label_file labels link_local_ips logging mac_address max_attempts max_replicas_per_node \
     mem_swappiness memswap_limit models network oom_kill_disable oom_score_adj pids pids_limit platforms preferences \
     priority privileged provenance pull_refresh_after recursive rollback_config sbom shm_size ssh storage_opt tags \
     uid ulimits use_api_socket uts window";

@@ -91,7 +91,7 @@ fn keys_without_effect_are_named() {
         assert!(warnings.len() == 1 && warnings[0].contains(expect), "{keys}: {warnings:?}");
     };
     check("ulimits: {nofile: 1}", "services.a.ulimits is not supported");
-    check("deploy: {update_config: {}}", "services.a.deploy.update_config");
+    check("deploy: {update_config: {delay: 1s}}", "services.a.deploy.update_config.delay");
     check("command: a && b", "ends at `&`");
     check("working_dir: /$NOPE", "NOPE is not set");
     check("container_name: a.example", "use a-example");

@@ -3,6 +3,7 @@
 mod middlewares;
 mod rule;
 
+use crate::load::Project;
 use crate::names::{dns_label, hash, selector};
 use crate::output::{Context, Draft, push};
 use anyhow::{Context as _, ensure};
@@ -28,6 +29,24 @@ struct Route {
 
 fn is_traefik(image: &str) -> bool {
     image.rsplit('/').next().is_some_and(|name| name.split([':', '@']).next() == Some("traefik"))
+}
+
+/// The project with each `label_file` read into `labels`, since it may have a router's restrictions.
+pub fn with_label_files(project: &Project) -> anyhow::Result<Project> {
+    let mut labelled = project.clone();
+    let services = labelled.document.get_mut("services").and_then(Value::as_object_mut);
+    for service in services.into_iter().flatten().filter_map(|(_, service)| service.as_object_mut()) {
+        let Some(Value::Array(paths)) = service.shift_remove("label_file") else { continue };
+
+        let mut merged = skiff_json::Map::new();
+        for path in paths.iter().filter_map(Value::as_str) {
+            let pairs = project.variables.read_file(path.as_ref(), false)?;
+            merged.extend(pairs.into_iter().map(|(key, value)| (key, value.into())));
+        }
+        merged.extend(service.get("labels").and_then(Value::as_object).cloned().unwrap_or_default());
+        service.insert("labels".into(), merged.into());
+    }
+    Ok(labelled)
 }
 
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
