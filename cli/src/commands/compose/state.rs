@@ -4,7 +4,7 @@ use super::objects::{Objects, describe, kind, service};
 use crate::commands::shared::deploy::{Target, Waiter};
 use crate::progress::ProgressArgs;
 use anyhow::ensure;
-use skiff_compose::{Condition, PROJECT_LABEL};
+use skiff_compose::{Condition, PROJECT_LABEL, SERVICE_LABEL};
 use skiff_json::Value;
 use skiff_reconcile::deploy::Goal;
 use skiff_types::meta;
@@ -61,6 +61,7 @@ impl WaitArgs {
         Waiter {
             api: &objects.api,
             selector: format!("{PROJECT_LABEL}={}", objects.project),
+            name_label: Some(SERVICE_LABEL),
             timeout: Duration::from_secs(self.wait_timeout),
             settle_time,
             is_quiet: self.progress.quiet,

@@ -54,6 +54,7 @@ impl WaitFlags {
         let goals: Vec<_> = workloads.map(|object| (object.target.clone(), Goal::Complete)).collect();
 
         let waiter = Waiter {
+            name_label: None,
             api,
             selector: String::new(),
             timeout: self.wait_timeout,

@@ -33,7 +33,7 @@ fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSu
     let subsets = groups.into_iter().map(|(ports, (ready, not_ready))| EndpointSubset {
         addresses: list(ready),
         not_ready_addresses: list(not_ready),
-        ports: Some(ports.into_iter().map(port).collect()),
+        ports: (!ports.is_empty()).then(|| ports.into_iter().map(port).collect()),
     });
     Some(subsets.collect::<Vec<_>>()).filter(|subsets| !subsets.is_empty())
 }

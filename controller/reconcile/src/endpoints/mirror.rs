@@ -114,7 +114,7 @@ fn of_subset(subset: &EndpointSubset) -> Vec<SliceContent> {
     let ports: Vec<_> = ports.collect();
     let content = |(address_type, endpoints): (&'static str, Vec<Endpoint>)| SliceContent {
         address_type,
-        ports: Some(ports.clone()),
+        ports: (!ports.is_empty()).then(|| ports.clone()),
         endpoints: Some(endpoints),
     };
     [("IPv4", four), ("IPv6", six)].into_iter().filter(|(_, all)| !all.is_empty()).map(content).collect()

@@ -61,9 +61,11 @@ fn contents(service: &Service, backends: &[Backend], address_type: &'static str)
                 app_protocol: app,
             })
             .collect();
+        // An empty list is not stored, so it would differ from the slice for ever.
+        let ports = (!ports.is_empty()).then_some(ports);
         for part in members.chunks(SLICE_MAX) {
             let endpoints = Some(part.iter().map(|one| endpoint(service, one, address_type)).collect());
-            wanted.push(SliceContent { address_type, ports: Some(ports.clone()), endpoints });
+            wanted.push(SliceContent { address_type, ports: ports.clone(), endpoints });
         }
     }
     if wanted.is_empty() {

@@ -271,6 +271,15 @@ fn endpoints_of_a_headless_service_are_labelled() {
 }
 
 #[test]
+fn a_service_without_ports_gets_no_empty_lists_which_the_store_would_drop() {
+    let headless = service(json!({"spec": {"clusterIP": "None", "ports": null}}));
+    let plan = cluster(vec![headless, pod(1, "n", true, json!({}))]).plan(&ServiceEndpoints, "d/web");
+    let lacks_ports =
+        |action: &Action| matches!(action, Action::Create { object, .. } if !object.to_string().contains("ports"));
+    assert_eq!(plan.actions.iter().map(lacks_ports).collect::<Vec<_>>(), [true, true]);
+}
+
+#[test]
 fn service_over_a_limit_gets_an_event() {
     let check = |ports: u16, ips: usize, endpoints: usize, expect: bool| {
         let ports: Vec<_> = (1..=ports).map(|n| json!({"name": format!("p{n}"), "port": n})).collect();

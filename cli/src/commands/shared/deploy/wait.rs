@@ -10,12 +10,15 @@ use skiff_reconcile::deploy::{Goal, Monitor, Problem, Rollout, cause, revision_r
 use skiff_types::meta;
 use std::collections::BTreeMap;
 use std::io::Write as _;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Long enough to see a container without a probe crash at its start, or a changed ConfigMap start a rollout.
 pub const SETTLE_TIME: Duration = Duration::from_secs(3);
 const POLL_MIN: Duration = Duration::from_millis(30);
 const POLL_MAX: Duration = Duration::from_millis(500);
+/// Keeps a request line short.
+const SELECTED_NAMES_MAX: usize = 50;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
@@ -23,6 +26,8 @@ pub struct Waiter<'a> {
     pub api: &'a Api,
     /// A label selector that matches all the workloads and their pods. It may be empty.
     pub selector: String,
+    /// A label of those objects whose value is their workload's name, if they have one.
+    pub name_label: Option<&'static str>,
     pub timeout: Duration,
     /// How long all workloads must stay at their goals.
     pub settle_time: Duration,
@@ -38,30 +43,34 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 #[derive(Default)]
 struct Lists {
     connection: Option<ApiConnection>,
-    round: BTreeMap<String, Value>,
+    round: BTreeMap<String, Arc<[Value]>>,
+    /// Selects the objects of this round.
+    query: String,
     /// Events are numerous, and a quick deploy does not need them.
     reads_events: bool,
 }
 
 impl Lists {
-    async fn get(&mut self, api: &Api, path: String) -> anyhow::Result<Vec<Value>> {
+    async fn get(&mut self, api: &Api, path: String) -> anyhow::Result<Arc<[Value]>> {
         if !self.round.contains_key(&path) {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
                 None => api.open_connection().await?,
             };
             let call = connection.call("GET", &path, "", bytes::Bytes::new());
-            let list = tokio::time::timeout(REQUEST_TIMEOUT, call).await.context("the server does not respond")??;
+            let mut list =
+                tokio::time::timeout(REQUEST_TIMEOUT, call).await.context("the server does not respond")??;
             self.connection = Some(connection);
-            self.round.insert(path.clone(), list);
+            let items = list["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
+            self.round.insert(path.clone(), items.into());
         }
-        Ok(meta::list_at(&self.round[&path], &["items"]).to_vec())
+        Ok(self.round[&path].clone())
     }
 
     /// For lists that only improve the diagnosis.
-    async fn get_if_permitted(&mut self, api: &Api, path: String) -> anyhow::Result<Vec<Value>> {
+    async fn get_if_permitted(&mut self, api: &Api, path: String) -> anyhow::Result<Arc<[Value]>> {
         match self.get(api, path).await {
-            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => Ok(Vec::new()),
+            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => Ok(Arc::default()),
             result => result,
         }
     }
@@ -92,8 +101,13 @@ impl Waiter<'_> {
         loop {
             lists.round.clear();
             lists.reads_events = begun.elapsed() >= SETTLE_TIME;
+            // What has started stays started.
+            let all = goals.iter().zip(&mut states);
+            let pending: Vec<_> = all.filter(|((_, goal), state)| !state.is_done || *goal != Goal::Started).collect();
+            lists.query = self.query(pending.iter().map(|((target, _), _)| target.name.as_str()).collect());
+
             let round = async {
-                for ((target, goal), state) in goals.iter().zip(&mut states) {
+                for ((target, goal), state) in pending {
                     self.refresh(&mut lists, target, *goal, state).await?;
                 }
                 anyhow::Ok(())
@@ -116,6 +130,12 @@ impl Waiter<'_> {
         }
     }
 
+    fn query(&self, names: Vec<&str>) -> String {
+        let label = self.name_label.filter(|_| names.len() <= SELECTED_NAMES_MAX);
+        let named = label.map(|label| format!(",{label} in ({})", names.join(","))).unwrap_or_default();
+        query(&[("labelSelector", &format!("{}{named}", self.selector))])
+    }
+
     /// A closed stderr must not stop a rollback.
     pub(super) fn show(&self, line: &str) {
         if !self.is_quiet {
@@ -130,9 +150,9 @@ impl Waiter<'_> {
         goal: Goal,
         state: &mut Progress,
     ) -> anyhow::Result<()> {
-        let selected = query(&[("labelSelector", &self.selector)]);
+        let selected = lists.query.clone();
         let workloads = lists.get(self.api, format!("{}{selected}", target.collection())).await?;
-        let Some(mut workload) = workloads.into_iter().find(|found| meta::name(found) == target.name) else {
+        let Some(mut workload) = workloads.iter().find(|found| meta::name(found) == target.name).cloned() else {
             // A Job may be deleted as soon as it is complete.
             state.aborted = (target.kind != "Job" || !state.is_done).then(|| "deleted".into());
             return Ok(());
@@ -142,13 +162,13 @@ impl Waiter<'_> {
         let scope = format!("v1/namespaces/{}", encode(&target.namespace));
         let revisions = match revision_resource(&target.kind) {
             Some(plural) => lists.get_if_permitted(self.api, format!("/apis/apps/{scope}/{plural}{selected}")).await?,
-            None => Vec::new(),
+            None => Arc::default(),
         };
         let pods = lists.get(self.api, format!("/api/{scope}/pods{selected}")).await?;
         let events_path = format!("/api/{scope}/events{}", query(&[("fieldSelector", "involvedObject.kind=Pod")]));
         let events = match state.straggler {
             Some(_) if lists.reads_events => lists.get_if_permitted(self.api, events_path).await?,
-            _ => Vec::new(),
+            _ => Arc::default(),
         };
         let rollout = Rollout { workload: &workload, revisions: &revisions, pods: &pods, events: &events };
 
