@@ -72,7 +72,7 @@ pub struct StartRequest {
     pub dir: String,
     /// cgroup directories, already created and with limits set.
     pub cgroup: crate::cgroup::Cgroup,
-    /// The image's `VOLUME` paths. Helpers up to 0.3.0 leave them in the writable layer.
+    /// The image's `VOLUME` paths. Older helpers leave them in the writable layer.
     #[serde(default)]
     pub image_volumes: Vec<String>,
 }

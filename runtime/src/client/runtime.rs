@@ -202,7 +202,7 @@ impl Runtime {
         let alive = crate::wire::connect(&dir).is_ok();
         // Ends a pause. Fencing freezes the containers' own cgroups, which this leaves alone.
         let _ = config.cgroup.freeze(false);
-        // Releases up to 0.3.0 set it on the pod.
+        // Earlier versions set it on the pod.
         if let Err(error) = config.cgroup.set_oom_group(false) {
             tracing::warn!(pod = %config.spec.name, "an OOM kill may stop all of the pod's containers: {error}");
         }
