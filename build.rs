@@ -1,8 +1,4 @@
-//! Sets `SKIFF_VERSION` (the version and the commit) and links the binary at a fixed address
-//! (`docs/decisions/0033-node-host-integration.md`).
-//!
-//! Every pod's helper is this binary. At a random address each would relocate its pointer tables at start and keep a
-//! private copy of those megabytes.
+//! Sets `SKIFF_VERSION`: the version and the commit.
 
 use std::process::Command;
 
@@ -10,14 +6,6 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     let commit = commit().unwrap_or_else(|| "unknown".into());
     println!("cargo:rustc-env=SKIFF_VERSION={}+{commit}", env!("CARGO_PKG_VERSION"));
-    // A static link has its own start-up code, with or without PIE.
-    if !std::env::var("CARGO_CFG_TARGET_FEATURE").is_ok_and(|features| features.contains("crt-static")) {
-        println!("cargo:rustc-link-arg-bins=-no-pie");
-    }
-    // See src/empty_memcmp.rs.
-    if std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64") {
-        println!("cargo:rustc-link-arg-bins=-Wl,--wrap=memcmp,--wrap=bcmp");
-    }
 }
 
 /// The abbreviated commit, or `None` for a source archive.
