@@ -8,6 +8,7 @@ pub mod clock;
 pub mod debug;
 pub mod limiter;
 pub mod log;
+pub mod memory;
 pub mod metrics;
 pub mod process;
 pub mod recorded;

@@ -18,6 +18,7 @@ fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
         .event_interval(EVENT_INTERVAL)
         .max_blocking_threads(16)
         .thread_stack_size(2 << 20)
+        .on_thread_park(crate::memory::release_if_due)
         .enable_all()
         .build()
 }
@@ -32,7 +33,11 @@ pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>
 
 /// Like [`block_on`], on the calling thread only. For very small tasks, waking another thread costs more than the task.
 pub fn block_on_this_thread<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(16).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(16)
+        .on_thread_park(crate::memory::release_if_due)
+        .enable_all()
+        .build()?;
     let result = runtime.block_on(work);
     runtime.shutdown_background();
     result

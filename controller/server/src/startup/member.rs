@@ -18,6 +18,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// As in kube-apiserver. Without it, a quiet server would hold the history of its last busy time for ever.
+const HISTORY_AGE: std::time::Duration = std::time::Duration::from_secs(300);
+
 /// Loads or obtains this server's identity, joining a cluster if configured, and starts its store member.
 pub(super) async fn start(
     options: &Options,
@@ -42,6 +45,7 @@ pub(super) async fn start(
         tls: Some(peer_tls.clone()),
         join: peers,
         learner: true,
+        limits: skiff_store::Limits { history_age: Some(HISTORY_AGE), ..Default::default() },
         contact_host: identity::contact_host(options),
         ..Default::default()
     })

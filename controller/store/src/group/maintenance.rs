@@ -15,6 +15,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const COMPACT_EVERY: Duration = Duration::from_secs(5);
+/// The longest time between compactions by age, each of which is a write.
+const SAMPLE_EVERY_MS: u64 = 60_000;
 /// Attempts of a deletion that races with other writers raising the space alarm again.
 const DELETION_ATTEMPTS: usize = 16;
 /// Maximum lease revocations proposed at once.
@@ -200,7 +202,10 @@ impl RevisionSamples {
     /// Records the current revision, and returns the newest one that is older than `age`.
     fn record(&mut self, now_ms: u64, revision: Revision, age: Option<Duration>) -> Option<Revision> {
         let age_ms = age?.as_millis() as u64;
-        self.seen.push_back((now_ms, revision));
+        if self.seen.back().is_none_or(|(at, _)| now_ms.saturating_sub(*at) >= SAMPLE_EVERY_MS.min(age_ms / 5)) {
+            self.seen.push_back((now_ms, revision));
+        }
+
         let mut aged = None;
         while self.seen.front().is_some_and(|(at, _)| now_ms.saturating_sub(*at) >= age_ms) {
             aged = self.seen.pop_front().map(|(_, revision)| revision);
@@ -339,5 +344,13 @@ mod tests {
         assert_eq!(history.record(5_000, 9, age), None);
         assert_eq!(history.record(10_000, 20, age), Some(5));
         assert_eq!(history.record(20_000, 30, age), Some(20));
+    }
+
+    #[test]
+    fn a_steady_writer_causes_one_compaction_a_minute() {
+        let mut history = RevisionSamples::default();
+        let age = Some(Duration::from_secs(300));
+        let due = (0..450).step_by(5).filter_map(|second| history.record(second * 1000, second, age));
+        assert_eq!(due.collect::<Vec<_>>(), [0, 60, 120]);
     }
 }
