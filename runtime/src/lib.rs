@@ -43,9 +43,12 @@ pub mod text;
 mod trash;
 mod wire;
 
-pub use client::{AttachSession, ExecIo, ExecSession, Pod, PodGuard, RecoveredPod, Runtime, RuntimeConfig, Terminal};
+pub use client::{
+    AttachSession, BINARY_CACHE, ExecIo, ExecSession, Pod, PodGuard, RecoveredPod, Runtime, RuntimeConfig, Terminal,
+    executable_memfd,
+};
 pub use error::{Error, Result};
-pub use helper::maybe_run_helper;
+pub use helper::{maybe_run_helper, restricted_calls};
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 pub use profile::{InvalidProfile, SeccompProfile};
 pub use signal::signal_number;

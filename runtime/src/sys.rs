@@ -322,20 +322,26 @@ pub unsafe fn close_all_but(first: u32, keep: RawFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies the running executable into a sealed, immutable memfd.
-pub fn sealed_self() -> io::Result<OwnedFd> {
-    let mut source = fs::File::open("/proc/self/exe")?;
-    // SAFETY: the name is a C string; the result is checked.
-    let fd =
-        check(unsafe { libc::memfd_create(c"skiff".as_ptr(), libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING) }
-            as libc::c_long)?;
-    // SAFETY: the descriptor is new and ours.
-    let mut file = unsafe { fs::File::from_raw_fd(fd as RawFd) };
-    io::copy(&mut source, &mut file)?;
-    let seals = libc::F_SEAL_SEAL | libc::F_SEAL_SHRINK | libc::F_SEAL_GROW | libc::F_SEAL_WRITE;
-    // SAFETY: plain fcntl on our own descriptor.
-    check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_ADD_SEALS, seals) } as libc::c_long)?;
-    Ok(file.into())
+/// Creates a detached overlay mount of `layers`, which are separated by colons. Nothing can make it writable.
+pub fn read_only_overlay(layers: &str) -> io::Result<OwnedFd> {
+    const CLOEXEC: libc::c_uint = 1;
+    const SET_STRING: libc::c_uint = 1;
+    const CREATE: libc::c_uint = 6;
+    let layers = cstring(layers)?;
+    let null = std::ptr::null::<libc::c_char>();
+    let attributes = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID;
+
+    // SAFETY: the strings live for the calls, and each returned descriptor is new and ours.
+    unsafe {
+        let context = check(libc::syscall(libc::SYS_fsopen, c"overlay".as_ptr(), CLOEXEC))?;
+        let context = OwnedFd::from_raw_fd(context as RawFd);
+        let fd = context.as_raw_fd();
+        check(libc::syscall(libc::SYS_fsconfig, fd, SET_STRING, c"lowerdir".as_ptr(), layers.as_ptr(), 0))?;
+        check(libc::syscall(libc::SYS_fsconfig, fd, CREATE, null, null, 0))?;
+
+        let mount = check(libc::syscall(libc::SYS_fsmount, fd, CLOEXEC, attributes))?;
+        Ok(OwnedFd::from_raw_fd(mount as RawFd))
+    }
 }
 
 /// Sets `O_NONBLOCK` on a descriptor.

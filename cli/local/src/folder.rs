@@ -22,6 +22,8 @@ pub const SOCKET: &str = "supervisor.sock";
 pub const SPEC: &str = "supervisor.json";
 /// The supervisor's output.
 pub const LOG: &str = "supervisor.log";
+/// Holds the one copy of the binary that the pod helpers of all nodes run.
+pub const BINARY_CACHE: &str = ".skiff-cache";
 const MANIFEST: &str = "skiff-cluster.json";
 const UNFINISHED: &str = ".skiff-cluster.tmp";
 /// The cluster's files apart from those of its nodes. The two that identify it come last, so that an interrupted
@@ -177,6 +179,8 @@ impl Folder {
             let log = self.dir.join(format!("{node}.log"));
             absent_is_ok(fs::remove_file(&log), &log)?;
         }
+        let cache = self.dir.join(BINARY_CACHE);
+        absent_is_ok(fs::remove_dir_all(&cache), &cache)?;
         for file in FILES.map(|name| self.dir.join(name)) {
             absent_is_ok(fs::remove_file(&file), &file)?;
         }

@@ -16,7 +16,7 @@ use skiff_netlink::{Cidr, netns};
 
 use crate::cgroups;
 use crate::client::send_request;
-use crate::folder::{LOG, SOCKET, SPEC};
+use crate::folder::{BINARY_CACHE, LOG, SOCKET, SPEC};
 use crate::launch::{self, Launched};
 use crate::plan;
 use crate::publish::PublishedPort;
@@ -102,7 +102,7 @@ impl Host {
         cgroups::prepare(&groups, &config.instance)?;
         let mut argv = config.supervisor_args.clone();
         argv.push(spec_path.display().to_string());
-        let Launched { pid, lifeline, ready } = launch::launch(&argv, &dir.join(LOG))?;
+        let Launched { pid, lifeline, ready } = launch::launch(&argv, &dir.join(LOG), &dir.join(BINARY_CACHE))?;
         let started = registry::started(pid.as_raw()).unwrap_or_default();
         let record = Record {
             instance: config.instance,

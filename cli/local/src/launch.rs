@@ -1,5 +1,6 @@
 //! Launches a local cluster's supervisor process by re-executing this program as PID 1 of new PID and mount namespaces.
 
+use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -25,14 +26,17 @@ pub struct Launched {
 }
 
 /// Starts the supervisor; `argv` are the arguments after the program's name. Its output goes to `log`.
-pub fn launch(argv: &[String], log: &Path) -> Result<Launched> {
+pub fn launch(argv: &[String], log: &Path, binary_cache: &Path) -> Result<Launched> {
     let text = |text: &str| CString::new(text).with_context(|| format!("the argument {text:?} contains a NUL byte"));
     let program = text("/proc/self/exe")?;
     let mut args = vec![text("skiff")?];
     for arg in argv {
         args.push(text(arg)?);
     }
-    let environment: Vec<CString> = std::env::vars_os()
+    let mut variables: BTreeMap<_, _> = std::env::vars_os().collect();
+    variables.entry(skiff_runtime::BINARY_CACHE.into()).or_insert_with(|| binary_cache.into());
+    let environment: Vec<CString> = variables
+        .iter()
         .filter_map(|(key, value)| CString::new([key.as_bytes(), b"=", value.as_bytes()].concat()).ok())
         .collect();
     let mut argv: Vec<*const libc::c_char> = args.iter().map(|arg| arg.as_ptr()).collect();

@@ -5,25 +5,28 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::program;
 use crate::error::{Context, Error, Result, on};
 use crate::helper::{HelperConfig, SPAWNER, SpawnRequest};
-use crate::{sys, wire};
+use crate::wire;
 
 /// Time limit for a new helper to create its namespaces.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// A pod id is a file name.
 const POD_ID_BYTES_MAX: usize = 255;
 
-#[derive(Default)]
-pub(super) struct Launcher(Mutex<Option<Spawner>>);
+pub(super) struct Launcher {
+    state_dir: PathBuf,
+    spawner: Mutex<Option<Spawner>>,
+}
 
 /// A spawner process. Dropping it kills and reaps it.
 struct Spawner {
@@ -35,6 +38,10 @@ struct Spawner {
 pub(super) struct HelperProcess(Pid);
 
 impl Launcher {
+    pub fn new(state_dir: PathBuf) -> Launcher {
+        Launcher { state_dir, spawner: Mutex::default() }
+    }
+
     /// Starts the helper of the pod in `dir` and waits until it is ready. `meanwhile` runs while the helper sets up.
     pub fn launch(
         &self,
@@ -63,7 +70,7 @@ impl Launcher {
     }
 
     fn spawner(&self) -> MutexGuard<'_, Option<Spawner>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spawner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request. Returns the spawner's PID and the helper's status channel, which closes if the request is lost.
@@ -73,7 +80,7 @@ impl Launcher {
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_read_timeout(Some(READY_TIMEOUT))?;
         let mut current = self.spawner();
-        let spawner = current.take().map_or_else(|| Spawner::start(dir, config), Ok)?;
+        let spawner = current.take().map_or_else(|| Spawner::start(&self.state_dir, dir, config), Ok)?;
         let pid = spawner.process.id();
         let sent = wire::send(spawner.socket.as_raw_fd(), &frame, &[theirs.as_raw_fd(), log.as_raw_fd()]);
         *current = sent.is_ok_and(|count| count == frame.len()).then_some(spawner);
@@ -91,10 +98,10 @@ impl Launcher {
 }
 
 impl Spawner {
-    fn start(pod_dir: &Path, config: &HelperConfig) -> io::Result<Spawner> {
+    fn start(state_dir: &Path, pod_dir: &Path, config: &HelperConfig) -> io::Result<Spawner> {
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_write_timeout(Some(READY_TIMEOUT))?;
-        let process = Command::new(sys::fd_path(program()?))
+        let process = Command::new(program::path(state_dir)?)
             .arg0(SPAWNER)
             .arg(serde_json::to_string(&config.helper_cgroup)?)
             .arg(" ".repeat(pod_dir.as_os_str().len() + POD_ID_BYTES_MAX))
@@ -125,16 +132,6 @@ impl HelperProcess {
         let _ = kill(self.0, Signal::SIGKILL);
         self.wait();
     }
-}
-
-/// The sealed copy of this program that helpers run; created once per process.
-pub(super) fn program() -> io::Result<&'static OwnedFd> {
-    static PROGRAM_FILE: OnceLock<OwnedFd> = OnceLock::new();
-    if let Some(file) = PROGRAM_FILE.get() {
-        return Ok(file);
-    }
-    let file = sys::sealed_self()?;
-    Ok(PROGRAM_FILE.get_or_init(|| file))
 }
 
 /// Waits for the helper to report `R` (ready) or an error.

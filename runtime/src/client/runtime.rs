@@ -8,9 +8,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::launcher::{HelperProcess, Launcher, program};
+use super::launcher::{HelperProcess, Launcher};
 use super::limiter::ConcurrencyLimiter;
 use super::pod::Pod;
+use super::program;
 use super::qos_classes::QosClasses;
 use super::shared::{Inner, RuntimeConfig, SPEC_FILE, kill_pod, read_json};
 use crate::cgroup::Cgroup;
@@ -19,7 +20,6 @@ use crate::helper::{CONFIG_FILE, HelperConfig};
 use crate::image::ImageStore;
 use crate::private;
 use crate::spec::{ContainerSpec, PodSpec};
-use crate::sys;
 use crate::trash::Trash;
 
 /// Records the runtime's cgroups for a later sweep.
@@ -64,7 +64,7 @@ impl Runtime {
         let inner = Inner {
             trash: Trash::new(config.state_dir.join("trash")),
             huge_pages: cgroup.huge_pages(),
-            launcher: Launcher::default(),
+            launcher: Launcher::new(config.state_dir.clone()),
             limiter: ConcurrencyLimiter::default(),
             classes: QosClasses::default(),
             config,
@@ -89,9 +89,9 @@ impl Runtime {
         self.inner.cgroup.child("helpers")
     }
 
-    /// Path of the in-memory copy of this program. A process that runs it does not keep the installed binary busy.
-    pub fn program_copy() -> Result<PathBuf> {
-        Ok(sys::fd_path(program().context(|| "copy this program for its helpers".into())?).into())
+    /// Path of the read-only copy of this program. A process that runs it does not keep the installed binary busy.
+    pub fn program_copy(&self) -> Result<PathBuf> {
+        program::path(&self.inner.config.state_dir).context(|| "copy this program for its helpers".into())
     }
 
     /// Deletes the files of removed pods and containers.

@@ -1,6 +1,6 @@
 //! The per-pod helper (shim) process: parent and subreaper of the pod's containers.
 //!
-//! Named `skiff-pod`, it is forked from this binary in a sealed memfd, so all helpers share their text pages and
+//! Named `skiff-pod`, it is forked from a read-only copy of this binary, so all helpers share their text pages and
 //! upgrading the file on disk affects none. It is single-threaded, so a child may do anything between `clone` and
 //! `exec`. It outlives its parent: it has a separate session and cgroup, and depends on no pipe.
 
@@ -37,6 +37,7 @@ use crate::spec::PodSpec;
 use crate::{sys, sysctl};
 pub use record::{HelperConfig, HelperRecord, RECORD_FILE};
 use record::{SHM_DIR, state_dir};
+pub use seccomp::restricted_calls;
 use spawner::Spawned;
 pub use spawner::{SPAWNER, SpawnRequest};
 

@@ -51,6 +51,11 @@ const DENIED_SOCKETS: &[u32] = &[libc::AF_ALG as u32, libc::AF_VSOCK as u32];
 /// `PER_LINUX` and `PER_LINUX32`, each also with `UNAME26`, and the query.
 const PERSONALITIES: &[u32] = &[0, 8, 0x2_0000, 0x2_0008, u32::MAX];
 
+/// The system calls that the default filter denies to a container with the default capabilities.
+pub fn restricted_calls() -> impl Iterator<Item = &'static str> {
+    RESTRICTED.iter().flat_map(|(_, names)| names.split_whitespace())
+}
+
 /// Permanently installs the filter in the calling thread, for a process that retains these capabilities. Needs
 /// no_new_privs or CAP_SYS_ADMIN (seccomp(2)).
 pub fn apply(capabilities: &CapsHashSet) -> Result<(), String> {

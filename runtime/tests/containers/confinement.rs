@@ -99,9 +99,14 @@ fn a_program_inherits_nothing() -> Result<(), Failed> {
         // Descriptor 4 belongs to the helper and must be closed before the program's path is resolved.
         let spec = ContainerSpec { args: vec!["/proc/self/fd/4".into()], ..fixture.container("by-fd", "") };
         rejected(&pod, spec, "no such file").await?;
+        // Not by a failed write, which any running program would give.
         let binary = fs::File::open(format!("/proc/{}/exe", pod.helper_pid()?))?;
-        let seals = nix::fcntl::fcntl(&binary, nix::fcntl::FcntlArg::F_GET_SEALS)?;
-        ensure_that("/proc/self/exe cannot be overwritten", seals & libc::F_SEAL_WRITE != 0)?;
+        let seals = nix::fcntl::fcntl(&binary, nix::fcntl::FcntlArg::F_GET_SEALS);
+        let is_sealed = seals.is_ok_and(|seals| seals & libc::F_SEAL_WRITE != 0);
+        let mount = nix::sys::statfs::fstatfs(&binary)?;
+        let is_read_only = mount.filesystem_type() == nix::sys::statfs::OVERLAYFS_SUPER_MAGIC
+            && mount.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY);
+        ensure_that("/proc/self/exe cannot be overwritten", is_sealed || is_read_only)?;
         Ok(pod.delete().await?)
     })
 }

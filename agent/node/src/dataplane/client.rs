@@ -32,8 +32,8 @@ impl Client {
     }
 
     /// Starts a process. After its first update it takes over from the running one, if there is one.
-    pub async fn spawn(dir: &Path, config: &str) -> anyhow::Result<Client> {
-        let program = tokio::task::spawn_blocking(skiff_runtime::Runtime::program_copy).await??;
+    pub async fn spawn(runtime: skiff_runtime::Runtime, dir: &Path, config: &str) -> anyhow::Result<Client> {
+        let program = tokio::task::spawn_blocking(move || runtime.program_copy()).await??;
         let _ = std::fs::remove_file(dir.join(protocol::LOG_FILE));
         let (stream, theirs) = UnixStream::pair()?;
         let mut command = tokio::process::Command::new(program);

@@ -57,6 +57,7 @@ pub struct DataPlane(Arc<Inner>);
 
 struct Inner {
     link: Link,
+    runtime: skiff_runtime::Runtime,
     started: Instant,
     /// The [`Config`] as JSON.
     config: String,
@@ -92,6 +93,7 @@ impl DataPlane {
         };
         Ok(DataPlane(Arc::new(Inner {
             link: link.clone(),
+            runtime: runtime.clone(),
             started: Instant::now(),
             config: skiff_json::to_string(&config)?,
             wanted: watch::Sender::default(),
@@ -186,7 +188,7 @@ impl Inner {
             Err(_) => {
                 // No process routes by an older state, so pod deletions need not wait for one.
                 self.applied.send_replace(wanted.borrow().0);
-                Client::spawn(dir, &self.config).await?
+                Client::spawn(self.runtime.clone(), dir, &self.config).await?
             }
         };
         loop {
@@ -203,7 +205,7 @@ impl Inner {
                 tracing::info!(
                     "replacing the data plane process (DNS and Ingress): the binary or its options have changed"
                 );
-                client = Client::spawn(dir, &self.config).await?;
+                client = Client::spawn(self.runtime.clone(), dir, &self.config).await?;
                 continue;
             }
 

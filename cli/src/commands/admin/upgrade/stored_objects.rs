@@ -9,7 +9,6 @@ use crate::commands::shared::discovery::{Discovery, Resource};
 use crate::commands::shared::encode;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
-use nix::sys::memfd::{MFdFlags, memfd_create};
 use skiff_client::Api;
 use skiff_types::meta;
 use std::collections::BTreeSet;
@@ -124,7 +123,7 @@ async fn run_new_binary(binaries: &[Binary], objects: &[u8]) -> anyhow::Result<O
 
 /// A read-only file that is on no disk.
 fn in_memory(content: &[u8]) -> std::io::Result<File> {
-    let mut file = File::from(memfd_create(c"skiff-upgrade", MFdFlags::MFD_CLOEXEC)?);
+    let mut file = skiff_runtime::executable_memfd()?;
     file.write_all(content)?;
     File::open(path_of(&file))
 }
