@@ -4,12 +4,13 @@
 //! As in the agent, a container's files are deleted in the background. The next measurement waits for that, and the
 //! rows "back to back" include it, with the kernel's own deferred work.
 //!
-//! The other runtimes do less work: they use an existing root directory instead of an overlay, and no seccomp filter.
+//! The other runtimes get a new overlay for each container, and a seccomp filter with the calls that Skiff's denies.
 
 use super::folder;
 use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, ensure};
-use skiff_json::Value;
+use nix::mount::{MsFlags, mount, umount};
+use skiff_json::{Value, json};
 use skiff_runtime::{ContainerSpec, ImageBuilder, ImageStore, Pod, PodSpec, Runtime, RuntimeConfig};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -54,7 +55,7 @@ pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -
         run(&own, &id).await?;
         anyhow::Ok(own.delete().await?)
     };
-    let by_other = |other: &Path, n: usize| call(other, &dir.0, &["run", &format!("{name}-{n}")]);
+    let by_other = |other: &Path, n: usize| run_on_overlay(other, &dir.0, &format!("{name}-{n}"));
     let (mut within, mut alone, mut theirs) =
         (Samples::default(), Samples::default(), vec![Samples::default(); others.len()]);
     for n in 0..runs {
@@ -125,13 +126,32 @@ async fn run(pod: &Pod, id: &str) -> anyhow::Result<()> {
 
 /// Creates that runtime's default bundle, running `true` without a terminal.
 fn bundle(other: &Path, dir: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(dir.join("rootfs/bin"))?;
-    std::fs::copy(BUSYBOX, dir.join("rootfs/bin/busybox"))?;
+    std::fs::create_dir(dir.join("rootfs"))?;
+    std::fs::create_dir_all(dir.join("layer/bin"))?;
+    std::fs::copy(BUSYBOX, dir.join("layer/bin/busybox"))?;
     call(other, dir, &["spec"])?;
     let mut config: Value = skiff_json::from_slice(&std::fs::read(dir.join("config.json"))?)?;
     config["process"]["terminal"] = false.into();
     config["process"]["args"] = [BUSYBOX, "true"].into();
+    let denied: Vec<&str> = skiff_runtime::restricted_calls().collect();
+    config["linux"]["seccomp"] =
+        json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": denied, "action": "SCMP_ACT_ERRNO"}]});
     Ok(std::fs::write(dir.join("config.json"), config.to_string())?)
+}
+
+fn run_on_overlay(other: &Path, dir: &Path, id: &str) -> anyhow::Result<()> {
+    let own = dir.join("own");
+    let root = dir.join("rootfs");
+    std::fs::create_dir_all(own.join("upper"))?;
+    std::fs::create_dir(own.join("work"))?;
+    let options = format!("lowerdir={0}/layer,upperdir={0}/own/upper,workdir={0}/own/work,volatile", dir.display());
+    mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))?;
+
+    let outcome = call(other, dir, &["run", id]);
+
+    umount(&root)?;
+    std::fs::remove_dir_all(own)?;
+    outcome
 }
 
 fn call(other: &Path, dir: &Path, args: &[&str]) -> anyhow::Result<()> {
