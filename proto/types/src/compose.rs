@@ -6,7 +6,7 @@ pub const RESTART: &str = "skiff.dev/restart";
 /// Pod annotation with `CONTAINER=COUNT:GRACE-SECONDS` pairs. A container restarts if `COUNT` is its next restart.
 pub const RESTART_REQUESTS: &str = "skiff.dev/restart-requests";
 /// Pod annotation that, if `true`, keeps each container's writable layer and image when it restarts. With a
-/// hexadecimal key, they also pass to the node's next pod with that key, for as long as a Service has the same annotation.
+/// hexadecimal key, they also pass to the node's next pod with that key, while a Service has the same annotation.
 pub const KEEP_FILES: &str = "skiff.dev/keep-files";
 /// The label with the name of the Compose service that an object belongs to. A Service has that name.
 pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";

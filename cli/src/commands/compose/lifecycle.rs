@@ -1,7 +1,7 @@
 //! `skiff compose stop`, `start` and `restart`, which change whether services run, but not their settings.
 
 use super::containers::{self, Container, specs};
-use super::objects::{Objects, WORKLOADS, is_one_off, kind, service, template};
+use super::objects::{Objects, STOPPED, WORKLOADS, is_one_off, is_stopped, kind, service, template};
 use super::state::{POLL_INTERVAL, WaitArgs, is_finished};
 use super::{in_place, previous_nodes};
 use anyhow::ensure;
@@ -10,9 +10,6 @@ use skiff_compose::{Condition, DEPENDS_ON_ANNOTATION, RESTARTS_WITH_ANNOTATION, 
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::time::Instant;
-
-/// A Deployment's annotation with the replicas to restore, and a node label that no node has, for a DaemonSet.
-const STOPPED: &str = "compose.skiff.dev/stopped";
 
 #[derive(clap::Args, Debug)]
 pub struct StopArgs {
@@ -78,10 +75,6 @@ pub fn select(workloads: &[Value], services: &[String]) -> Vec<Value> {
 /// The live workloads, without those of `run`.
 async fn deployed(objects: &Objects) -> anyhow::Result<Vec<Value>> {
     Ok(objects.list(&WORKLOADS).await?.into_iter().filter(|workload| !is_one_off(workload)).collect())
-}
-
-pub fn is_stopped(workload: &Value) -> bool {
-    meta::annotation(workload, STOPPED).is_some()
 }
 
 pub async fn stop(objects: &Objects, args: &StopArgs) -> anyhow::Result<()> {

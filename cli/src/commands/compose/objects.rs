@@ -46,6 +46,13 @@ pub fn is_workload(object: &Value) -> bool {
     WORKLOADS.contains(&kind(object))
 }
 
+/// A Deployment's annotation with the replicas to restore, and a node label that no node has, for a DaemonSet.
+pub const STOPPED: &str = "compose.skiff.dev/stopped";
+
+pub fn is_stopped(workload: &Value) -> bool {
+    meta::annotation(workload, STOPPED).is_some()
+}
+
 /// Whether `run` created the object.
 pub fn is_one_off(object: &Value) -> bool {
     meta::label(object, ONE_OFF_LABEL).is_some()

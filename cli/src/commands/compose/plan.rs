@@ -2,11 +2,12 @@
 
 use super::containers::specs;
 use super::objects::{
-    CLAIM, Objects, REQUESTS_MAX, claims_of, describe, if_permitted, is_one_off, is_workload, kind, service, template,
+    CLAIM, Objects, REQUESTS_MAX, claims_of, describe, if_permitted, is_one_off, is_stopped, is_workload, kind,
+    service, template,
 };
 use super::state::is_finished;
 use super::survey::Survey;
-use super::{lifecycle, ports, writers};
+use super::{ports, writers};
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
@@ -328,7 +329,7 @@ async fn differs(objects: &Objects, survey: &Survey, object: &Value) -> anyhow::
         // As in Compose, a service that has exited runs again.
         "Job" if is_finished(live) => return Ok(true),
         // Its annotation has a hash of what was applied, so no field has been dropped since.
-        _ if is_contained(object, live) => return Ok(lifecycle::is_stopped(live)),
+        _ if is_contained(object, live) => return Ok(is_stopped(live)),
         _ => objects.apply(&trial, true).await,
     };
     let applied = match result {
@@ -338,7 +339,5 @@ async fn differs(objects: &Objects, survey: &Survey, object: &Value) -> anyhow::
     };
 
     let fields = ["/spec", "/data", "/binaryData", "/metadata/labels", "/metadata/annotations"];
-    Ok(is_switched
-        || lifecycle::is_stopped(live)
-        || fields.iter().any(|field| applied.pointer(field) != live.pointer(field)))
+    Ok(is_switched || is_stopped(live) || fields.iter().any(|field| applied.pointer(field) != live.pointer(field)))
 }

@@ -1,7 +1,6 @@
 //! Sends a service's next pods to the nodes that have the files of its previous ones.
 
-use super::lifecycle::is_stopped;
-use super::objects::{Objects, WORKLOADS, service};
+use super::objects::{Objects, WORKLOADS, is_stopped, service};
 use crate::commands::shared::is_missing;
 use skiff_json::{Value, json};
 use skiff_types::compose::PREVIOUS_NODES;

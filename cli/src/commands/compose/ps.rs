@@ -1,8 +1,8 @@
 //! `skiff compose ps`: the project's pods, and the addresses of their published ports.
 
 use super::containers::{self, Container};
-use super::objects::{Objects, WORKLOADS, service, template};
-use super::{lifecycle, ports};
+use super::objects::{Objects, WORKLOADS, is_stopped, service, template};
+use super::ports;
 use crate::commands::shared::{JsonArgs, print_text};
 use serde::Serialize;
 use skiff_compose::dns_label;
@@ -137,7 +137,7 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
     let (containers, published) = tokio::try_join!(containers::list(objects, &[]), objects.list(&["Service"]))?;
     let mut rows: Vec<_> = containers.iter().map(|container| Row::of(container, &published)).collect();
     if args.all || !args.status.is_empty() {
-        for workload in objects.list(&WORKLOADS).await?.iter().filter(|workload| lifecycle::is_stopped(workload)) {
+        for workload in objects.list(&WORKLOADS).await?.iter().filter(|workload| is_stopped(workload)) {
             for Container { service, .. } in containers::of_pod(template(workload)) {
                 rows.push(Row {
                     name: meta::name(workload).into(),

@@ -2,7 +2,7 @@
 
 use super::attached::AttachArgs;
 use super::images::ImageArgs;
-use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_workload, kind, service, template};
+use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_stopped, is_workload, kind, service, template};
 use super::plan::Plan;
 use super::project::{ConvertArgs, ProjectArgs};
 use super::state::{self, WaitArgs};
@@ -218,7 +218,7 @@ impl<'a> Deployment<'a> {
             if changes.no_recreate && workload.is_some() {
                 service.objects = live.into_iter().rev().cloned().collect();
                 service.image_volumes.clear();
-            } else if changes.no_start && workload.is_none_or(|live| lifecycle::is_stopped(live)) {
+            } else if changes.no_start && workload.is_none_or(|live| is_stopped(live)) {
                 service.objects.last_mut().into_iter().for_each(lifecycle::mark_stopped);
             }
         }
@@ -270,7 +270,7 @@ impl<'a> Deployment<'a> {
 
         let mut journal = Journal::default();
         let is_written =
-            |object: &&Value| self.plan.changes(object) || self.survey.find(object).is_some_and(lifecycle::is_stopped);
+            |object: &&Value| self.plan.changes(object) || self.survey.find(object).is_some_and(is_stopped);
         for object in self.conversion.objects().filter(is_written).chain(&self.plan.stale) {
             journal.record(state::target(objects, object), objects.get(object).await?, true);
         }
