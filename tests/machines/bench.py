@@ -138,20 +138,21 @@ class Traffic:
         self._thread.join()
 
 
-def _cgroup_mounts():
+def _cgroup_mounts(with_cpuset=False):
     """(mount point, type, options, this process's cgroup) of each hierarchy."""
     own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
     for line in Path("/proc/self/mounts").read_text().splitlines():
         _, point, kind, options = line.split()[:4]
         if kind == "cgroup2" and point.startswith("/sys/fs/cgroup"):
             yield point, kind, options, "/"
-        elif kind == "cgroup" and "cpuset" not in options:
+        elif kind == "cgroup" and (with_cpuset or "cpuset" not in options):
             controllers = next(name for name in own if name and set(name.split(",")) <= set(options.split(",")))
             yield point, kind, controllers, own[controllers]
 
 
 class Machine:
     _launcher = ()
+    _has_cpuset = False
 
     def __init__(self, bench, name, octet):
         self.bench, self.name, self.octet = bench, name, octet
@@ -169,10 +170,14 @@ class Machine:
         self._children = []
 
     def boot(self):
-        mounts = list(_cgroup_mounts())
+        mounts = list(_cgroup_mounts(self._has_cpuset))
         self._cgroups = [Path(f"{point}{own}") / f"{self.bench.name}-{self.name}" for point, _, _, own in mounts]
         for cgroup in self._cgroups:
             cgroup.mkdir()
+            # A new cpuset of cgroup v1 is empty, and accepts no process.
+            if (cgroup / "cpuset.effective_cpus").exists():
+                for name in ("cpuset.cpus", "cpuset.mems"):
+                    (cgroup / name).write_text((cgroup.parent / name).read_text())
         (self.dir / "boot_id").write_text(Path("/proc/sys/kernel/random/uuid").read_text())
         unshare = "unshare --net --uts --ipc --mount --cgroup --pid --kill-child".split()
         command = self._in_cgroups(self._cgroups, *self._launcher, *unshare, "bash", "-ec", self._boot_script(mounts))
