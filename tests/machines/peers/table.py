@@ -35,5 +35,7 @@ def table(results: Results) -> str:
 
     versions = dict.fromkeys(run.version for run in results.runs if run.version)
     lines += ["", f"Versions: {'; '.join(versions)}."]
+    if results.medians("idle_writes"):
+        lines.append(f"The idle rows are from {results.idle_seconds} s.")
     lines += [f"{SYSTEMS[run.system]} stopped at {run.error}" for run in results.runs if run.error]
     return "\n".join(lines)
