@@ -267,7 +267,8 @@ def test_files_outside_volumes_last_until_docker_would_replace_the_container(ben
         lambda: (project("stop"), project("start")),
         lambda: (project("stop"), project("up")),
         lambda: (project.write("app.ini", "2"), project("up")),
-        lambda: cluster.kubectl("delete", "pods", "--all", "-n", "shop"),
+        # The successor can reach the node before the deletion does.
+        *[lambda: cluster.kubectl("delete", "pods", "--all", "-n", "shop")] * 10,
         reboot,
         lambda: (machine.skiff("node-shutdown"), reboot()),
     ]

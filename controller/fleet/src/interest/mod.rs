@@ -410,8 +410,9 @@ impl Interest {
         if !is_held || was_deleting && is_placeholder == Some(true) {
             self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), woken);
         } else if is_placeholder != Some(false) {
-            // The store may drop the version before the deletion, so this one is kept, without the deletion fields.
-            let deletion = ["deletionTimestamp", "deletionGracePeriodSeconds"];
+            // The store may drop the version before the deletion, so this one is kept, without its timestamp. The
+            // grace period tells the node that a new pod may be this one's successor.
+            let deletion = ["deletionTimestamp"];
             self.publish(&node, "pods", key, Some(encode::full_object("pods", &pod.identity, &json, &deletion)), woken);
         }
         self.pods.insert(key.clone(), BoundPod { node, uid, reads, row: pod.clone() });
