@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Task polls between I/O checks on a busy thread. Tokio's default of 61 suits short polls: beside a client that listed
 /// continuously, a request waited longer than it took to serve.
 const EVENT_INTERVAL: u32 = 5;
+/// Idle blocking threads take work in turn, so with Tokio's 10 s a few polls would keep them all, with their heaps.
+const BLOCKING_THREAD_IDLE: std::time::Duration = std::time::Duration::from_millis(1500);
 
 /// Builds a command's runtime with only the threads it needs, to save memory.
 fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
@@ -17,6 +19,7 @@ fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
         .worker_threads(threads)
         .event_interval(EVENT_INTERVAL)
         .max_blocking_threads(16)
+        .thread_keep_alive(BLOCKING_THREAD_IDLE)
         .thread_stack_size(2 << 20)
         .on_thread_park(crate::memory::release_if_due)
         .enable_all()
