@@ -15,7 +15,10 @@ impl Reads {
     pub fn matches(self, resource: &Resource) -> bool {
         match self {
             Reads::Everything => true,
-            Reads::Only(list) => list.contains(&(resource.group.as_str(), resource.plural.as_str())),
+            // The plural comes first: most groups are empty, and with AVX-512, glibc compares an empty `String` slowly.
+            Reads::Only(list) => {
+                list.iter().any(|(group, plural)| *plural == resource.plural && *group == resource.group)
+            }
         }
     }
 }

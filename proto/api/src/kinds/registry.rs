@@ -12,13 +12,33 @@ use std::sync::Arc;
 /// Group, version and either plural or kind.
 type Name = (String, String, String);
 
+/// Kinds by one of their names, which few of them share. A lookup allocates nothing.
+#[derive(Debug, Clone, Default)]
+struct NameIndex(HashMap<String, Vec<Arc<Kind>>>);
+
+impl NameIndex {
+    fn new(kinds: &[Arc<Kind>], name: fn(&Kind) -> &String) -> NameIndex {
+        let mut index = NameIndex::default();
+        for kind in kinds {
+            index.0.entry(name(kind).clone()).or_default().push(kind.clone());
+        }
+        index
+    }
+
+    fn get(&self, group: &str, version: &str, name: &str) -> Option<Arc<Kind>> {
+        // With AVX-512, glibc compares an empty `String` slowly.
+        let is_in_group = |kind: &Kind| if group.is_empty() { kind.group.is_empty() } else { kind.group == group };
+        self.0.get(name)?.iter().rfind(|kind| is_in_group(kind) && kind.version == version).cloned()
+    }
+}
+
 /// A server's kinds, indexed by each of their names.
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     served: Vec<Arc<Kind>>,
     for_subresource: Vec<Arc<Kind>>,
-    by_resource: HashMap<Name, Arc<Kind>>,
-    by_kind: HashMap<Name, Arc<Kind>>,
+    by_resource: NameIndex,
+    by_kind: NameIndex,
     by_store: HashMap<(String, String), Arc<Kind>>,
 }
 
@@ -53,9 +73,8 @@ impl Registry {
         }
         let (mut served, for_subresource): (Vec<_>, Vec<_>) = all.into_iter().partition(|kind| !kind.plural.is_empty());
         served.sort_by_cached_key(|k| (places.get(&(k.group.clone(), k.version.clone())).copied(), k.plural.clone()));
-        let name = |k: &Kind, name: &str| (k.group.clone(), k.version.clone(), name.to_string());
-        let by_resource = served.iter().map(|k| (name(k, &k.plural), k.clone())).collect();
-        let by_kind = served.iter().map(|k| (name(k, &k.kind), k.clone())).collect();
+        let by_resource = NameIndex::new(&served, |kind| &kind.plural);
+        let by_kind = NameIndex::new(&served, |kind| &kind.kind);
         // Reversed so that the first of several versions wins.
         let own = served.iter().rev().filter(|k| k.is_stored() && k.stored_as.is_none());
         let by_store = own.map(|k| ((k.group.clone(), k.plural.clone()), k.clone())).collect();
@@ -98,12 +117,12 @@ impl Registry {
 
     /// Looks up a kind by resource name.
     pub fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
-        self.by_resource.get(&(group.into(), version.into(), plural.into())).cloned()
+        self.by_resource.get(group, version, plural)
     }
 
     /// Looks up a kind by kind name.
     pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
-        self.by_kind.get(&(group.into(), version.into(), kind.into())).cloned()
+        self.by_kind.get(group, version, kind)
     }
 
     /// The kind stored under a group and plural. If several versions are served, returns the first.

@@ -258,7 +258,7 @@ const FAMILIES: [(&str, &str); 23] = [
 
 /// Whether a group is built in, with its types in the table.
 pub fn is_builtin_group(group: &str) -> bool {
-    FAMILIES.iter().any(|(known, _)| *known == group)
+    group.is_empty() || FAMILIES.iter().any(|(known, _)| *known == group)
 }
 
 /// The table name of a type (`core.v1.Pod`, `rbac.v1.Role`), or `None` if the group is not built in.
