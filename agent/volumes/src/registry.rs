@@ -112,7 +112,7 @@ impl DriverRegistry {
                     task
                 });
             }
-            sleep(POLL_INTERVAL).await;
+            skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         }
     }
 

@@ -90,7 +90,7 @@ pub async fn run(Leader { leading, .. }: Leader) -> TaskResult {
             }
         }
 
-        tokio::time::sleep(INTERVAL).await;
+        skiff_daemon::polling::next_round(INTERVAL).await;
         if tracked.is_empty() {
             revisions.changed().await?;
         }

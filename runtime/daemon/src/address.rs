@@ -40,7 +40,7 @@ pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<Ip
     };
     let mut missing_for = 0;
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        crate::polling::next_round(CHECK_EVERY).await;
         let now = assigned();
         if now.iter().any(|(_, ip)| *ip == current) {
             missing_for = 0;

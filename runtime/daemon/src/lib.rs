@@ -10,6 +10,7 @@ pub mod limiter;
 pub mod log;
 pub mod memory;
 pub mod metrics;
+pub mod polling;
 pub mod process;
 pub mod recorded;
 mod redact;

@@ -73,7 +73,7 @@ impl Link {
 
         loop {
             tokio::select! {
-                () = tokio::time::sleep(SURVEY_INTERVAL) => {}
+                () = skiff_daemon::polling::next_round(SURVEY_INTERVAL) => {}
                 () = self.inner.survey_now.notified() => {}
             }
 

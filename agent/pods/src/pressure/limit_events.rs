@@ -22,7 +22,7 @@ const LOG_SPAN_MIN: Duration = Duration::from_secs(60);
 pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
     let mut denied_forks = BTreeMap::new();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         let before = std::mem::take(&mut denied_forks);
         for (_, pod) in directory.all() {
             for (name, container) in &pod.containers {

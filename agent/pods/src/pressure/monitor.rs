@@ -64,7 +64,7 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
         collect_from_ms: 0,
     };
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         // The monitor keeps its state after a panic, or it would evict a second pod while the first terminates.
         tasks::report(catch_panic("pressure", "", watcher.poll()).await);
     }

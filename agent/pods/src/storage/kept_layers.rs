@@ -59,7 +59,8 @@ fn active_pods(state: &DesiredState) -> impl Iterator<Item = &Arc<Pod>> {
     state.pods.values().filter(|pod| {
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         // Until its endpoints are removed, a deleted pod has only the grace period.
-        let is_deleted = pod.metadata.deletion_timestamp.is_some() || pod.metadata.deletion_grace_period_seconds.is_some();
+        let is_deleted =
+            pod.metadata.deletion_timestamp.is_some() || pod.metadata.deletion_grace_period_seconds.is_some();
         !is_deleted && !matches!(phase, Some("Succeeded" | "Failed"))
     })
 }

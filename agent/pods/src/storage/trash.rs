@@ -159,7 +159,7 @@ pub async fn run(ctx: Arc<Context>) -> TaskResult {
     let started = Instant::now();
 
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         let is_clock_settled = started.elapsed() >= retention.min(CLOCK_SETTLES_AFTER);
         let expired_before = jiff::Timestamp::now().checked_sub(retention).ok().filter(|_| is_clock_settled);
         let expired_before_ms = expired_before.map_or(i64::MIN, jiff::Timestamp::as_millisecond);

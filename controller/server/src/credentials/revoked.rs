@@ -26,7 +26,7 @@ pub async fn watch_revocations(shared: Arc<ServerState>) -> TaskResult {
                 Err(broadcast::error::RecvError::Closed) => return Ok(()),
             },
             changed = bundles.changed() => changed.map(|()| true)?,
-            () = tokio::time::sleep(PERIOD) => {
+            () = skiff_daemon::polling::next_round(PERIOD) => {
                 let now = members();
                 std::mem::replace(&mut known, now) != known
             }

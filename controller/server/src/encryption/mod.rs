@@ -47,7 +47,7 @@ pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
 
             let changed = async {
                 loop {
-                    tokio::time::sleep(PERIOD).await;
+                    skiff_daemon::polling::next_round(PERIOD).await;
                     if task.members() != members || settled.is_none() {
                         return;
                     }

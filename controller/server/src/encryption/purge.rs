@@ -36,7 +36,7 @@ pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
             fulfilled = requested;
             tracing::info!(revision, "removed the values from before the re-encryption from the store's files");
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
     }
 }
 

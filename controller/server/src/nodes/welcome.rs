@@ -31,7 +31,7 @@ pub fn publish(server: &ServerState) {
 
 pub async fn publish_changes(server: Arc<ServerState>) -> TaskResult {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         publish(&server);
     }
 }

@@ -149,7 +149,7 @@ pub async fn follow(shared: Arc<ServerState>) -> TaskResult {
     let mut seen = None;
     loop {
         refresh(&shared, &mut seen).await.context("synchronizing the cluster's settings")?;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
     }
 }
 

@@ -33,6 +33,8 @@ const YIELDS_MAX: usize = 16;
 /// How often a leader renews its read lease, and how long it lasts from the request. A follower that responds grants no
 /// vote for at least 18 ticks of 25 ms (20, less one that was nearly over and one that a late thread catches up).
 const LEASE_EVERY: Duration = Duration::from_millis(100);
+/// The leader of a group of one has no heartbeat to send and no election to time.
+const WAIT_WITHOUT_PEERS: Duration = Duration::from_secs(1);
 pub const LEASE: Duration = Duration::from_millis(350);
 
 /// Starts the threads. They exit after `Wake::Stop`.
@@ -162,7 +164,11 @@ impl RaftThread {
         let mut next_tick = Instant::now() + tick;
         self.flush()?;
         loop {
-            let wait = next_tick.saturating_duration_since(Instant::now());
+            // Any input still ends the wait, and brings the tick that is due.
+            let wait = match self.replica.leads_without_peers() {
+                true => WAIT_WITHOUT_PEERS,
+                false => next_tick.saturating_duration_since(Instant::now()),
+            };
             let mut wake = match inbox.recv_timeout(wait) {
                 Ok(wake) => Some(wake),
                 Err(RecvTimeoutError::Timeout) => None,

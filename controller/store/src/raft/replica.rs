@@ -308,6 +308,11 @@ impl Replica {
         raft.leader_id == raft::INVALID_ID && (!self.is_vote_durable() || awaits_votes)
     }
 
+    /// Whether this member leads a group of one, and none of its timers is running.
+    pub fn leads_without_peers(&self) -> bool {
+        self.is_leader() && self.node.raft.prs().iter().len() == 1 && self.no_vote_ticks == 0 && self.waiting.is_empty()
+    }
+
     fn tick(&mut self) {
         self.no_vote_ticks = self.no_vote_ticks.saturating_sub(1);
         #[cfg(feature = "simulation")]

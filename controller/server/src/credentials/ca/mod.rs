@@ -40,7 +40,7 @@ async fn read(store: &ObjectStore, key: &str) -> anyhow::Result<Option<bytes::By
 pub async fn follow(server: Arc<ServerState>) -> TaskResult {
     loop {
         sync_once(&server).await.context("applying the CA rotation step")?;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
     }
 }
 

@@ -108,7 +108,7 @@ pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
     let mut applied = None;
     loop {
         sync_once(&server, &mut applied).await.context("syncing the service account keys")?;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        skiff_daemon::polling::next_round(POLL_INTERVAL).await;
     }
 }
 
