@@ -7,6 +7,7 @@ It installs the peers, prints a table, and writes the samples as JSON with an SV
 
 import argparse
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +17,8 @@ from peers.chart import chart
 from peers.results import SYSTEMS, Results
 from peers.runner import JOBS, install, measure
 from peers.table import table
+
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def positive(text: str) -> int:
@@ -50,6 +53,13 @@ def describe_host() -> str:
     return f"{os.cpu_count()} cores, {memory_gib:.0f} GiB and Linux {os.uname().release.split('-')[0]}"
 
 
+def stop(*_: object) -> None:
+    """Exits through the cleanup of the machines, which a second signal must not cut short."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    sys.exit("interrupted: the finished runs are saved, and --append adds more")
+
+
 def run_benchmark(arguments: argparse.Namespace) -> None:
     if os.geteuid() != 0:
         sys.exit("the benchmark creates namespaces and installs packages: run it as root")
@@ -67,6 +77,9 @@ def run_benchmark(arguments: argparse.Namespace) -> None:
         install()
     except subprocess.CalledProcessError:
         sys.exit("installing the peers failed: fix the error above, and run this again")
+
+    for stop_signal in STOP_SIGNALS:
+        signal.signal(stop_signal, stop)
 
     for number in range(arguments.runs):
         # The order rotates, so a drift in the host's speed favours no system.
