@@ -14,6 +14,7 @@
 //! | `task` | the async task that drives a worker |
 //! | `act`, `events` | executing actions through the API; recording events |
 //! | `follow` | building the process's view from the feed |
+//! | `pacing` | batching of changes in large clusters |
 //! | `term` | the context of one leader term |
 //! | [`leadership`] | the leader-only tasks |
 //! | [`supervise`] | panic handling |
@@ -31,6 +32,7 @@ mod failures;
 mod follow;
 pub mod leadership;
 mod metrics;
+mod pacing;
 mod queue;
 mod runner;
 mod task;

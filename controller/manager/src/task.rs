@@ -2,6 +2,7 @@
 //! concurrently.
 
 use crate::metrics::Reporter;
+use crate::pacing;
 use crate::runner::Outcome;
 use crate::term::LeaderContext;
 use crate::worker::{NeedsResync, WRITES_MAX, Worker};
@@ -26,6 +27,8 @@ struct Task {
     worker: Worker,
     writes: JoinSet<(Key, Outcome)>,
     resync: Instant,
+    /// The time spent on plans since the queue was last empty.
+    planning: Duration,
 }
 
 /// Runs one controller while this server is leader.
@@ -37,8 +40,10 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) ->
 
     let (reporter, counts) = Reporter::begin(controller.name());
     let environment = leading.api.outside().clone();
+    let view = leading.view.clone();
     let worker = Worker::new(controller, leading, WRITES_MAX, counts);
-    let mut task = Task { controller, worker, writes: JoinSet::new(), resync: Instant::now() };
+    let mut task =
+        Task { controller, worker, writes: JoinSet::new(), resync: Instant::now(), planning: Duration::ZERO };
     task.resync_all();
     loop {
         loop {
@@ -63,6 +68,13 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) ->
             tokio::task::yield_now().await;
             continue;
         }
+
+        let pause = pacing::after_planning(std::mem::take(&mut task.planning), pacing::cluster_size(&view.read()));
+        let is_drained = task.worker.load().0 == 0;
+        if let Some(pause) = pause.filter(|_| is_drained) {
+            tokio::time::sleep(pause).await;
+        }
+
         let due = task.worker.next_due().map(|at| {
             // A past deadline fires at once. The wait is capped at the resync interval.
             let wait = Duration::try_from(at.duration_since(environment.now())).unwrap_or(Duration::ZERO);
@@ -98,7 +110,10 @@ impl Task {
 
     /// Plans the next keys. Returns true if more may be ready.
     fn plan(&mut self) -> bool {
+        let begun = Instant::now();
         let (work, more) = self.worker.plan();
+        self.planning += begun.elapsed();
+
         for work in work {
             self.writes.spawn(tasks::inherit(async move {
                 let outcome = work.execute().await;

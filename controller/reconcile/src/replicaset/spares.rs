@@ -14,7 +14,6 @@ use k8s_openapi::api::core::v1::Node;
 use skiff_api::fencing::{SPARE_FOR, is_unreachable};
 use skiff_api::{bug, suspicion};
 use skiff_view::{Key, Pod};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Requeue interval during a failover, because node liveness changes produce no watch event.
@@ -26,16 +25,11 @@ const READY_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 pub(super) struct Replica(pub Vec<Arc<Pod>>);
 
 impl Replica {
-    pub fn group(active: Vec<Arc<Pod>>) -> Vec<Replica> {
-        let mut groups = BTreeMap::<String, Vec<Arc<Pod>>>::new();
-        for pod in active {
-            groups.entry(pod.replica_id().to_owned()).or_default().push(pod);
-        }
-        let replica = |mut pods: Vec<Arc<Pod>>| {
-            pods.sort_by_key(|pod| (pod.spare_for.is_some(), pod.created));
-            Replica(pods)
-        };
-        groups.into_values().map(replica).collect()
+    pub fn group(mut active: Vec<Arc<Pod>>) -> Vec<Replica> {
+        let age = |pod: &Pod| (pod.spare_for.is_some(), pod.created);
+        active.sort_by(|a, b| a.replica_id().cmp(b.replica_id()).then_with(|| age(a).cmp(&age(b))));
+
+        active.chunk_by(|a, b| a.replica_id() == b.replica_id()).map(|pods| Replica(pods.to_vec())).collect()
     }
 
     /// The pod that represents the replica in the set's status: the one that has been ready for longest.
