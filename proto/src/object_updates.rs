@@ -9,8 +9,9 @@ use prost::{DecodeError, Message as _};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A message is full when its objects reach this size. A single object may be larger.
-const CHUNK_BYTES: usize = 8 << 10;
+/// A message is full when its objects reach this size. A single object may be larger. With small objects, a message
+/// just fits an HTTP/2 frame and a TLS record of 16 KiB, and so takes one system call.
+const CHUNK_BYTES: usize = 15 << 10;
 
 /// An object and its wire encoding.
 #[derive(Clone, Debug, PartialEq)]

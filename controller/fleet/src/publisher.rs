@@ -102,6 +102,18 @@ impl BroadcastLimiter {
 pub struct Subscription {
     everyone: watch::Receiver<Mark>,
     own: watch::Receiver<Mark>,
+    publisher: Publisher,
+    node: String,
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut nodes = self.publisher.nodes();
+        // A node that has reconnected shares the channel with its new session.
+        if nodes.get(&self.node).is_some_and(|open| open.receiver_count() == 1) {
+            nodes.remove(&self.node);
+        }
+    }
 }
 
 impl Subscription {
@@ -140,9 +152,8 @@ impl Publisher {
     /// Subscribes to a node's changes.
     pub fn subscribe(&self, node: &str) -> Subscription {
         let mut nodes = self.nodes();
-        nodes.retain(|_, open| open.receiver_count() > 0);
         let own = nodes.entry(node.to_owned()).or_insert_with(|| watch::Sender::new(0)).subscribe();
-        Subscription { everyone: self.inner.everyone.subscribe(), own }
+        Subscription { everyone: self.inner.everyone.subscribe(), own, publisher: self.clone(), node: node.to_owned() }
     }
 
     /// The revision up to which all changes are published.
@@ -261,5 +272,19 @@ mod tests {
         check(40, false, true);
         check(100, false, false);
         check(101, true, true);
+    }
+
+    #[test]
+    fn a_node_is_subscribed_until_its_last_session_ends() {
+        let publisher = Publisher::new(Arc::new(|_| None));
+        let old_session = publisher.subscribe("n");
+        let new_session = publisher.subscribe("n");
+
+        drop(old_session);
+        publisher.wake(&[WakeSet { everyone: false, nodes: ["n".into()].into() }], &mut BroadcastLimiter::default());
+        assert!(new_session.own.has_changed().unwrap());
+
+        drop(new_session);
+        assert!(publisher.nodes().is_empty());
     }
 }

@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 /// How long a node waits for a lagging server to catch up before it tries the next one.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which an idle agent is sent the server's revision, if it advanced. Deletions on other servers may wait
-/// for its acknowledgement.
+/// for its acknowledgement. In a large cluster, this update also carries the nodes that have joined.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new node waits for its pod CIDR.
 const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(15);
@@ -168,11 +168,9 @@ async fn send_updates(
 /// Waits until the revision has advanced and the progress interval has passed. Returns false when the server stops.
 /// Cancel safe.
 async fn progress_due(reached: &mut watch::Receiver<u64>, sent_revision: u64, sent_at: Instant) -> bool {
-    if reached.wait_for(|now| *now > sent_revision).await.is_err() {
-        return false;
-    }
+    // Sleep first, so that the next revision of a busy cluster wakes no session.
     tokio::time::sleep_until((sent_at + PROGRESS_INTERVAL).into()).await;
-    true
+    reached.wait_for(|now| *now > sent_revision).await.is_ok()
 }
 
 /// Applies the agent's reports. Those of different pods that have arrived together are written concurrently, so that

@@ -42,6 +42,10 @@ pub use groups::WakeSet;
 /// Tombstones kept per node. There may be thousands of nodes, and one that falls further behind gets a full snapshot.
 const NODE_TOMBSTONES_MAX: usize = 128;
 
+/// With more nodes than this, a new one wakes no session of the others. They receive it with their next update, within
+/// a second, so that nodes which join together cost one message per session and not one each.
+const JOIN_BROADCAST_NODES_MAX: usize = 100;
+
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 const INGRESSES: &str = "ingresses";
@@ -226,27 +230,28 @@ impl Interest {
         // An existing node has its Node object in its own cache.
         let own = &self.own.get(node).ok_or(NoUpdate::Removed)?.cache;
         own.get(&cache_key("nodes", &Key::new("", node))).ok_or(NoUpdate::Removed)?;
-        let changed = mark.and_then(|mark| {
-            let groups = &self.policies.groups;
-            Some([self.everyone.since(mark)?, own.since(mark)?, groups.since(node, mark)?].concat())
-        });
-        let full = changed.is_none();
-        let mut objects = changed.unwrap_or_else(|| {
-            let groups = self.policies.groups.all(node);
-            self.everyone.all().chain(own.all()).chain(groups).cloned().collect()
-        });
-        // A node gets its full Node object, so drop the shared summary of it.
-        objects.retain(|object| !(object.resource == "nodes" && object.name == node && self.is_peer_summary(object)));
-        for pod in objects.iter_mut().filter(|object| encode::is_placeholder(object)) {
-            *pod = encode::resolve(pod, load).ok_or(NoUpdate::Outdated)?;
-        }
-        Ok(Update { revision: self.revision, objects, full, mark: self.mark })
-    }
 
-    fn is_peer_summary(&self, object: &Arc<Encoded>) -> bool {
-        let cache_key = ("nodes", String::new(), object.name.clone());
-        let own = self.own.get(&object.name).and_then(|own| own.cache.get(&cache_key));
-        own.is_some_and(|own| !Arc::ptr_eq(own, object))
+        let groups = &self.policies.groups;
+        let changed =
+            mark.and_then(|mark| Some((self.everyone.since(mark)?, own.since(mark)?, groups.since(node, mark)?)));
+        let full = changed.is_none();
+        let (mut objects, own_objects, group_objects) = changed.unwrap_or_else(|| {
+            (self.everyone.all().cloned().collect(), own.all().cloned().collect(), groups.all(node).cloned().collect())
+        });
+
+        // A node gets its full Node object, and neither the shared summary nor the deletion of an earlier one.
+        let is_own_node = |object: &Encoded| object.name == node && object.resource == "nodes";
+        objects.retain(|object| !is_own_node(object));
+        for object in own_objects {
+            if encode::is_placeholder(&object) {
+                objects.push(encode::resolve(&object, load).ok_or(NoUpdate::Outdated)?);
+            } else if !(is_own_node(&object) && object.json.is_empty()) {
+                objects.push(object);
+            }
+        }
+        objects.extend(group_objects);
+
+        Ok(Update { revision: self.revision, objects, full, mark: self.mark })
     }
 
     /// Syncs one object with the view.
@@ -294,7 +299,7 @@ impl Interest {
                 let Ok(own) = context.object(resource, key) else { return };
                 let identity = view.identity_at(&Resource::new("", "v1", resource), key);
                 let neighbour = view.nodes.get(key).zip(identity).and_then(|(node, it)| encode::peer_summary(it, node));
-                self.publish_to_all(resource, key, neighbour, woken);
+                self.publish_peer(key, neighbour, woken);
                 self.publish(&key.name, resource, key, own, woken);
                 let readers = self.ingresses.sync_node(view, &key.name);
                 self.set_readers(context, readers, woken);
@@ -482,6 +487,16 @@ impl Interest {
         let own = self.own(node);
         if own.reads.is_empty() && own.cache.all().next().is_none() {
             self.own.remove(node);
+        }
+    }
+
+    /// Publishes a node's summary. A change or a removal is always broadcast, because it may revoke a key.
+    fn publish_peer(&mut self, key: &Key, summary: Option<Arc<Encoded>>, woken: &mut WakeSet) {
+        let is_new = self.everyone.get(&cache_key("nodes", key)).is_none();
+        if is_new && self.own.len() > JOIN_BROADCAST_NODES_MAX {
+            self.publish_to_all("nodes", key, summary, &mut WakeSet::default());
+        } else {
+            self.publish_to_all("nodes", key, summary, woken);
         }
     }
 

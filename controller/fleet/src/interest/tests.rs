@@ -335,3 +335,21 @@ fn a_snapshot_never_omits_a_pod_that_cannot_be_read() {
     world.change("pods", "a", "p", pod("n1", "m", "s"));
     assert_eq!(world.interest.since("n1", None, &|_| None).err(), Some(NoUpdate::Outdated));
 }
+
+#[test]
+fn a_large_cluster_batches_new_nodes_but_not_changed_or_removed_ones() {
+    let node = |address: &str| json!({"status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+    let mut world = World::new();
+    for n in 0..=JOIN_BROADCAST_NODES_MAX {
+        assert!(world.change("nodes", "", &format!("n{n}"), node("192.0.2.1")).everyone);
+    }
+    let mut agent = Agent::default();
+    assert!(agent.ask(&world, "n0"));
+
+    assert!(!world.change("nodes", "", "new", node("192.0.2.2")).everyone);
+    assert!(agent.ask(&world, "n0"));
+    assert_eq!(agent.knows, world.expect("n0"));
+
+    assert!(world.change("nodes", "", "new", node("192.0.2.3")).everyone);
+    assert!(world.change("nodes", "", "new", Value::Null).everyone);
+}
