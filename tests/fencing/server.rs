@@ -7,7 +7,7 @@ use crate::timeline::{Clock, Event, NODES, Stored, Timeline};
 use jiff::Timestamp;
 use skiff_fleet::{Heartbeats, Renewals};
 use skiff_reconcile::Liveness;
-use skiff_server::NodeMonitor;
+use skiff_server::{MonitoredNode, NodeMonitor};
 use std::time::{Duration, Instant};
 
 pub struct Server {
@@ -66,8 +66,8 @@ impl Server {
         let at = Timestamp::from_second(time.rng.below(1 << 31) as i64).expect("a time");
         let (now, seen) = (self.now(time.now_ms), history[self.view_revision]);
         let Some(leading) = &mut self.leading else { return };
-        leading.liveness =
-            leading.judge.next(&self.beats, &NODES.map(|name| (name, None)).into(), &leading.liveness, (now, at));
+        let nodes = NODES.map(|name| MonitoredNode { name, ..Default::default() });
+        leading.liveness = leading.judge.next(&self.beats, &nodes, &leading.liveness, (now, at));
         for (node, name) in NODES.into_iter().enumerate() {
             self.renewals.set_liveness(name, leading.liveness.stage(name).is_some());
             let mut plan = plans.of(&leading.liveness, name, seen.marked[node]);

@@ -9,7 +9,7 @@ use skiff_daemon::metrics::{self, labels};
 
 use skiff_api::bug;
 use skiff_api::fencing::{LAPSED_MS, LEASE_MS};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -83,7 +83,7 @@ pub struct Heartbeats {
     /// What other nodes report about those whose heartbeats are overdue.
     pub probes: IndirectProbes,
     detector: FailureDetector,
-    nodes: Mutex<BTreeMap<String, Node>>,
+    nodes: Mutex<HashMap<String, Node>>,
     /// Nodes that were evaluated before their first heartbeat, with the time of the first evaluation.
     awaited: Mutex<BTreeMap<String, Instant>>,
     /// Gaps are measured from here: when this server became leader or resumed after a pause.
@@ -106,7 +106,7 @@ impl Heartbeats {
         }
     }
 
-    fn nodes(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Node>> {
+    fn nodes(&self) -> std::sync::MutexGuard<'_, HashMap<String, Node>> {
         self.nodes.lock().unwrap_or_else(|e| e.into_inner())
     }
 
@@ -165,38 +165,35 @@ impl Heartbeats {
         *self.listening_since.lock().unwrap_or_else(|e| e.into_inner()) = now;
     }
 
-    /// A node's timeout.
-    fn limit(&self, node: &Node) -> Duration {
-        self.detector.limit(node.intervals.iter().copied())
+    /// Whether a silence exceeds the node's timeout, which is only computed if it could.
+    fn is_past_limit(&self, node: &Node, silence: Duration) -> bool {
+        silence > self.detector.silence_min && silence > self.detector.limit(node.intervals.iter().copied())
     }
 
-    /// The status of each `known` node. For one without any heartbeat, the gap starts when this server began to listen.
-    pub fn evaluate<'a>(
-        &self,
-        known: impl Iterator<Item = &'a str>,
-        now: Instant,
-    ) -> BTreeMap<String, HeartbeatStatus> {
+    /// A node's status. For one without any heartbeat, the gap starts when this server began to listen.
+    pub fn evaluate(&self, name: &str, now: Instant) -> HeartbeatStatus {
         let since = *self.listening_since.lock().unwrap_or_else(|e| e.into_inner());
         let nodes = self.nodes();
-        let lapsed_ms = if bug!("no_margin_after_the_lease") { LEASE_MS } else { LAPSED_MS };
-        let mut awaited = self.awaited.lock().unwrap_or_else(|e| e.into_inner());
-        let mut evaluate = |name: &str| {
-            let node = nodes.get(name);
-            let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
-            let limit = node.map_or(self.detector.silence_max, |node| self.limit(node));
-            let is_restarting = match node {
-                Some(node) => node.stopping && now.duration_since(node.last) < RESTART_GRACE,
-                None => now.duration_since(*awaited.entry(name.to_owned()).or_insert(now)) < FIRST_BEAT_GRACE,
-            };
-            match silence {
-                _ if is_restarting => HeartbeatStatus::Live,
-                silence if silence > limit && silence.as_millis() > u128::from(lapsed_ms) => HeartbeatStatus::Lapsed,
-                silence if silence > limit => HeartbeatStatus::Lost,
-                silence if silence > self.detector.silence_min => HeartbeatStatus::Late,
-                _ => HeartbeatStatus::Live,
+        let node = nodes.get(name);
+
+        let is_restarting = match node {
+            Some(node) => node.stopping && now.duration_since(node.last) < RESTART_GRACE,
+            None => {
+                let mut awaited = self.awaited.lock().unwrap_or_else(|e| e.into_inner());
+                now.duration_since(*awaited.entry(name.to_owned()).or_insert(now)) < FIRST_BEAT_GRACE
             }
         };
-        known.map(|name| (name.to_owned(), evaluate(name))).collect()
+        let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
+        let is_lost = node.map_or(silence > self.detector.silence_max, |node| self.is_past_limit(node, silence));
+        let lapsed_ms = if bug!("no_margin_after_the_lease") { LEASE_MS } else { LAPSED_MS };
+
+        match silence {
+            _ if is_restarting => HeartbeatStatus::Live,
+            silence if is_lost && silence.as_millis() > u128::from(lapsed_ms) => HeartbeatStatus::Lapsed,
+            _ if is_lost => HeartbeatStatus::Lost,
+            silence if silence > self.detector.silence_min => HeartbeatStatus::Late,
+            _ => HeartbeatStatus::Live,
+        }
     }
 
     /// The lowest revision applied by a live node, or `u64::MAX` if there is none. Lost nodes are ignored, because they
@@ -205,7 +202,7 @@ impl Heartbeats {
         let uptime = now.duration_since(self.started);
         let nodes = self.nodes();
         let applied = known.filter_map(|name| match nodes.get(name) {
-            Some(node) => (now.duration_since(node.last) <= self.limit(node)).then_some(node.applied),
+            Some(node) => (!self.is_past_limit(node, now.duration_since(node.last))).then_some(node.applied),
             None => (uptime <= self.detector.silence_max).then_some(0),
         });
         applied.min().unwrap_or(u64::MAX)
@@ -219,6 +216,7 @@ impl Heartbeats {
     /// Per-node metrics in the Prometheus text format.
     pub fn metrics(&self, now: Instant) -> String {
         let nodes = self.nodes();
+        let nodes: BTreeMap<_, _> = nodes.iter().collect();
         let family = |name: &str, help: &str, value: &dyn Fn(&Node) -> f64| {
             metrics::family(name, help, nodes.iter().map(|(node, known)| (labels(&[("node", node)]), value(known))))
         };
@@ -266,8 +264,8 @@ mod tests {
             }
         }
         let check = |ms: u64, expect| {
-            let heard = heartbeats.evaluate(["regular", "irregular"].into_iter(), at(10_000 + ms));
-            assert_eq!((heard["regular"], heard["irregular"]), expect, "{ms} ms");
+            let status = |name| heartbeats.evaluate(name, at(10_000 + ms));
+            assert_eq!((status("regular"), status("irregular")), expect, "{ms} ms");
         };
         check(900, (HeartbeatStatus::Live, HeartbeatStatus::Live));
         check(1100, (HeartbeatStatus::Lost, HeartbeatStatus::Late));
@@ -284,7 +282,7 @@ mod tests {
         for i in 0..20 {
             heartbeats.record("n1", i, false, at(i * 250));
         }
-        let lost = |ms| heartbeats.evaluate(["n1"].into_iter(), at(ms))["n1"] == HeartbeatStatus::Lost;
+        let lost = |ms| heartbeats.evaluate("n1", at(ms)) == HeartbeatStatus::Lost;
         assert!(!lost(5000) && lost(6000));
         heartbeats.reset_baseline(at(6000));
         assert!(!lost(6500) && lost(7100));
@@ -300,8 +298,8 @@ mod tests {
         let heartbeats = Heartbeats::new(FailureDetector::default());
         let start = Instant::now();
         let check = |name: &str, seconds: u64, expect| {
-            let heard = heartbeats.evaluate([name].into_iter(), start + Duration::from_secs(seconds));
-            assert_eq!(heard[name], expect, "{name} after {seconds} s");
+            let status = heartbeats.evaluate(name, start + Duration::from_secs(seconds));
+            assert_eq!(status, expect, "{name} after {seconds} s");
         };
         heartbeats.record("stopped", 0, true, start);
         heartbeats.record("crashed", 0, false, start);

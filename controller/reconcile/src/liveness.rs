@@ -81,7 +81,8 @@ impl Liveness {
     /// returned, the others first get [`RECONNECT_TIME`].
     pub fn next(&self, observed: impl IntoIterator<Item = (String, NodeLiveness)>, now: Timestamp) -> Liveness {
         let state = |(name, state): (String, NodeLiveness)| {
-            let state = match (state, self.0.get(&name)) {
+            let before = matches!(state, NodeLiveness::Silent { .. }).then(|| self.0.get(&name)).flatten();
+            let state = match (state, before) {
                 (
                     NodeLiveness::Silent { stage, lapsed, .. },
                     Some(&NodeLiveness::Silent { stage: before, since, .. }),

@@ -38,7 +38,7 @@ pub use credentials::token_keys;
 pub use files::ServerFiles;
 pub use membership::identity;
 pub use membership::join_check::{JoinConflict, check_join};
-pub use nodes::failure_detector::{DETECT_INTERVAL, NodeMonitor, NodeTimeouts};
+pub use nodes::failure_detector::{DETECT_INTERVAL, MonitoredNode, NodeMonitor, NodeTimeouts};
 pub use options::{ClusterSettings, HostNetwork, Options, PeerAddresses, VirtualIpHost};
 pub use scheduling::placer::{Placement, PlacementOutcome, Placer};
 pub use startup::descriptors::raise as raise_descriptors;

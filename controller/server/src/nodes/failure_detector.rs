@@ -7,7 +7,7 @@ use skiff_api::bug;
 use skiff_api::suspicion::TIMEOUT_MIN;
 use skiff_fleet::{HeartbeatStatus, Heartbeats};
 use skiff_reconcile::{Liveness, NodeLiveness, Stage};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 /// Evaluation interval.
@@ -42,13 +42,23 @@ impl Default for NodeTimeouts {
     }
 }
 
+/// The facts of a Node object that the failure detector needs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MonitoredNode<'a> {
+    pub name: &'a str,
+    /// Its own suspicion timeout.
+    pub timeout: Option<Duration>,
+    /// Its agent has never reported a status, so it runs nothing that could fail over.
+    pub is_joining: bool,
+}
+
 /// The failure detector. Call [`NodeMonitor::next`] every [`DETECT_INTERVAL`].
 pub struct NodeMonitor {
     timeouts: NodeTimeouts,
     last: Instant,
     /// Scheduling delays of recent calls. A busy server also reads heartbeats late.
     delays: VecDeque<Duration>,
-    histories: BTreeMap<String, History>,
+    histories: HashMap<String, History>,
 }
 
 /// The recent silences of one node.
@@ -105,15 +115,15 @@ impl NodeMonitor {
         if !bug!("new_leader_counts_old_silence") {
             beats.reset_baseline(now);
         }
-        NodeMonitor { timeouts, last: now, delays: VecDeque::new(), histories: BTreeMap::new() }
+        NodeMonitor { timeouts, last: now, delays: VecDeque::new(), histories: HashMap::new() }
     }
 
-    /// Computes the liveness that follows `old`. `nodes` has each node's own suspicion timeout, if any. `now` is the
-    /// monotonic time, and `at` the same moment in wall-clock time.
+    /// Computes the liveness that follows `old`. `now` is the monotonic time, and `at` the same moment in wall-clock
+    /// time.
     pub fn next(
         &mut self,
         beats: &Heartbeats,
-        nodes: &BTreeMap<&str, Option<Duration>>,
+        nodes: &[MonitoredNode<'_>],
         old: &Liveness,
         (now, at): (Instant, Timestamp),
     ) -> Liveness {
@@ -123,32 +133,39 @@ impl NodeMonitor {
         }
         self.delays.push_front(period.saturating_sub(DETECT_INTERVAL).min(PAUSE));
         self.delays.truncate(DELAY_WINDOW);
-        self.histories.retain(|name, _| nodes.contains_key(name.as_str()));
+        let mut histories = std::mem::replace(&mut self.histories, HashMap::with_capacity(nodes.len()));
 
         // Heartbeats after this time may be unread. This allowance does not apply to nodes that are already silent.
         let read_until = now.checked_sub(self.delays.iter().sum::<Duration>() * DELAY_FACTOR).unwrap_or(now);
-        let (silent, others): (Vec<&str>, Vec<&str>) = nodes.keys().partition(|name| old.stage(name).is_some());
-        let mut statuses = beats.evaluate(silent.into_iter(), now);
-        statuses.append(&mut beats.evaluate(others.into_iter(), read_until));
+        let silent = old.0.iter().filter(|(_, state)| matches!(state, NodeLiveness::Silent { .. }));
+        let silent: BTreeSet<_> = silent.map(|(name, _)| name.as_str()).collect();
 
         // When most nodes are silent, the fault is not theirs, and they earn nothing.
         let is_partitioned = old.is_partitioned();
-        let mut observed = Vec::with_capacity(statuses.len());
-        for (name, status) in statuses {
-            let since_heartbeat = beats.silence(&name, now).unwrap_or(Duration::MAX);
-            let was_suspected = old.lost_since(&name).is_some() && !is_partitioned;
-            let history = self.histories.entry(name.clone()).or_default();
+        let mut observed = Vec::with_capacity(nodes.len());
+        for &MonitoredNode { name, timeout, is_joining } in nodes {
+            let since_heartbeat = beats.silence(name, now).unwrap_or(Duration::MAX);
+            let was_silent = silent.contains(name);
+            let was_suspected = was_silent && old.lost_since(name).is_some() && !is_partitioned;
+            let (key, history) = histories.remove_entry(name).unwrap_or_else(|| (name.to_owned(), History::default()));
+            let history = self.histories.entry(key).or_insert(history);
             history.advance(since_heartbeat, period.min(PAUSE), was_suspected, now);
+
+            // When thousands of nodes join at once, the last ones connect long after their Nodes were created.
+            let is_awaited =
+                is_joining && since_heartbeat == Duration::MAX && history.silent_for < self.timeouts.grace_period;
+            let evaluated_at = if was_silent { now } else { read_until };
+            let status = if is_awaited { HeartbeatStatus::Live } else { beats.evaluate(name, evaluated_at) };
 
             let state = match status {
                 HeartbeatStatus::Live if since_heartbeat <= TIMEOUT_MIN => NodeLiveness::Live,
                 HeartbeatStatus::Live => NodeLiveness::Awaited,
                 HeartbeatStatus::Late => NodeLiveness::Late,
                 HeartbeatStatus::Lost | HeartbeatStatus::Lapsed => {
-                    let configured = nodes[name.as_str()].unwrap_or(self.timeouts.suspicion);
+                    let configured = timeout.unwrap_or(self.timeouts.suspicion);
                     let timeouts =
                         NodeTimeouts { suspicion: configured.max(history.earned_timeout(now)), ..self.timeouts };
-                    let reached_at = beats.probes.reached_at(&name);
+                    let reached_at = beats.probes.reached_at(name);
                     let silence = Silence {
                         length: history.silent_for,
                         responds_to_peers: reached_at.is_some_and(|reached| read_until < reached + PROBE_VALID),
@@ -158,7 +175,7 @@ impl NodeMonitor {
                     silence.stage(timeouts).map_or(NodeLiveness::Late, silent)
                 }
             };
-            observed.push((name, state));
+            observed.push((name.to_owned(), state));
         }
 
         old.next(observed, at)

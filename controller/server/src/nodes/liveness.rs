@@ -1,13 +1,13 @@
 //! The leader's task that runs the failure detector, and publishes the nodes' liveness to the controllers.
 
-use super::failure_detector::{DETECT_INTERVAL, NodeMonitor, NodeTimeouts};
+use super::failure_detector::{DETECT_INTERVAL, MonitoredNode, NodeMonitor, NodeTimeouts};
 use crate::state::Leader;
 use jiff::Timestamp;
 use skiff_api::suspicion;
 use skiff_daemon::tasks::TaskResult;
 use skiff_fleet::Heartbeats;
 use skiff_reconcile::{Liveness, Stage};
-use skiff_view::{Change, Changes, Key, Resource};
+use skiff_view::{Change, Changes, Key, Resource, View};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -28,10 +28,7 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         period.tick().await;
         let view = leading.view.read();
         let old = liveness.borrow().clone();
-        // The node controller reports an invalid timeout.
-        let nodes =
-            view.nodes.iter().map(|(key, node)| (key.name.as_str(), suspicion::timeout_of(node).and_then(Result::ok)));
-        let new = monitor.next(beats, &nodes.collect(), &old, (Instant::now(), Timestamp::now()));
+        let new = monitor.next(beats, &monitored_nodes(&view), &old, (Instant::now(), Timestamp::now()));
 
         if tick.is_multiple_of(TICKS_PER_PROBE) {
             request_probes(beats, &new);
@@ -46,14 +43,25 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
             .filter(|(name, state)| old.0.get(*name) != Some(*state))
             .map(|(name, _)| Change::synthetic(Resource::new("", "v1", "nodes"), Key::new("", name)))
             .collect();
-        log_changes(&old, &new);
-        let changes = Changes::These(changed.into());
+        log_changes(&old, &new, &changed);
         let new = Arc::new(new);
         liveness.send_replace(new.clone());
-        new.0.keys().for_each(|name| server.renewals.set_liveness(name, new.stage(name).is_some()));
-        let _ = leading.changes.send(changes);
+        for Change { key, .. } in &changed {
+            server.renewals.set_liveness(&key.name, new.stage(&key.name).is_some());
+        }
+        let _ = leading.changes.send(Changes::These(changed.into()));
     }
     Ok(())
+}
+
+fn monitored_nodes(view: &View) -> Vec<MonitoredNode<'_>> {
+    let nodes = view.nodes.iter().map(|(key, node)| MonitoredNode {
+        name: &key.name,
+        // The node controller reports an invalid timeout.
+        timeout: suspicion::timeout_of(node).and_then(Result::ok),
+        is_joining: node.status.as_ref().is_none_or(|status| status.conditions.is_none()),
+    });
+    nodes.collect()
 }
 
 /// Starts probing a node at its first missed heartbeat, so that the results arrive before its timeout.
@@ -67,8 +75,8 @@ fn request_probes(beats: &Heartbeats, liveness: &Liveness) {
 }
 
 /// Logs each stage of a node's silence, and its return.
-fn log_changes(old: &Liveness, new: &Liveness) {
-    for node in new.0.keys().filter(|node| old.stage(node) != new.stage(node)) {
+fn log_changes(old: &Liveness, new: &Liveness, changed: &[Change]) {
+    for node in changed.iter().map(|change| &change.key.name).filter(|node| old.stage(node) != new.stage(node)) {
         match new.stage(node) {
             Some(Stage::Disconnected) => {
                 tracing::warn!(node, "node sends no heartbeats but may still serve; keeping its endpoints")

@@ -9,6 +9,7 @@ struct Cluster {
     liveness: Liveness,
     now: Instant,
     own_timeout: Option<Duration>,
+    is_joining: bool,
 }
 
 impl Cluster {
@@ -17,8 +18,16 @@ impl Cluster {
         let now = Instant::now();
         let monitor = NodeMonitor::begin(&beats, NodeTimeouts::default(), now);
 
-        let mut cluster = Cluster { beats, monitor, liveness: Liveness::default(), now, own_timeout: None };
+        let mut cluster =
+            Cluster { beats, monitor, liveness: Liveness::default(), now, own_timeout: None, is_joining: false };
         cluster.healthy_for(5000);
+        cluster
+    }
+
+    /// The Node `n` exists, and its agent has not connected yet.
+    fn joining() -> Cluster {
+        let cluster = Cluster { is_joining: true, ..Cluster::new() };
+        cluster.beats.forget("n");
         cluster
     }
 
@@ -29,7 +38,10 @@ impl Cluster {
             self.beats.record("n", 0, false, self.now);
         }
 
-        let nodes = [("n", self.own_timeout), ("other", None)].into();
+        let nodes = [
+            MonitoredNode { name: "n", timeout: self.own_timeout, is_joining: self.is_joining },
+            MonitoredNode { name: "other", ..Default::default() },
+        ];
         self.liveness = self.monitor.next(&self.beats, &nodes, &self.liveness, (self.now, Timestamp::UNIX_EPOCH));
         self.liveness.0["n"].clone()
     }
@@ -135,4 +147,22 @@ fn a_node_that_responds_to_peers_is_lost_only_after_the_grace_period() {
 
     assert_eq!(stage(49), Some(Stage::Disconnected));
     assert_eq!(stage(50), Some(Stage::Unreachable));
+}
+
+#[test]
+fn a_joining_node_has_a_minute_to_connect() {
+    let mut cluster = Cluster::joining();
+
+    assert_eq!(cluster.silent_for(59_000), None);
+    assert_eq!(cluster.silent_for(2000), Some(Stage::Unreachable));
+}
+
+#[test]
+fn the_wait_for_a_first_heartbeat_starts_with_the_first_status() {
+    let mut cluster = Cluster::joining();
+    cluster.silent_for(20_000);
+    cluster.is_joining = false;
+
+    assert_eq!(cluster.silent_for(9000), None);
+    assert_eq!(cluster.silent_for(2000), Some(Stage::Suspected));
 }
