@@ -118,8 +118,13 @@ impl ScaleRun {
     fn begin(size: ScaleParams, server: BenchServer) -> anyhow::Result<ScaleRun> {
         let (send, probes) = mpsc::unbounded_channel();
         let address = server.api.host().to_owned();
-        let common =
-            FakeNodeContext { server: address, beat: size.beat, counts: FakeNodeCounters::default(), probes: send };
+        let common = FakeNodeContext {
+            server: address,
+            nodes: size.nodes,
+            beat: size.beat,
+            counts: FakeNodeCounters::default(),
+            probes: send,
+        };
         let since = server.used()?;
         Ok(ScaleRun { size, server, common: Arc::new(common), probes, node_tasks: JoinSet::new(), since })
     }
@@ -181,15 +186,16 @@ impl ScaleRun {
             });
         }
         let counts = &self.common.counts;
-        self.until("all nodes have received a snapshot", || async {
-            Ok(counts.settled.load(Ordering::Relaxed) >= count as usize)
+        self.until("all nodes have received all others", || async {
+            Ok(counts.meshed.load(Ordering::Relaxed) >= count as usize)
         })
         .await?;
         let list = self.server.api.get("/api/v1/nodes").await?;
         let ready =
             skiff_cli::commands::cluster::items(&list).filter(|n| skiff_cli::commands::cluster::is_ready(n)).count();
         let received_mb = self.counts().bytes.load(Ordering::Relaxed) as f64 / 1e6;
-        let rates = format!(", {ready} Ready, received {received_mb:.0} MB");
+        let suspected = self.counts().suspected.load(Ordering::Relaxed);
+        let rates = format!(", {ready} Ready, {suspected} taken for lost, received {received_mb:.0} MB");
         self.note(table, &format!("{count} nodes connected"), begun.elapsed(), &rates)
     }
 
@@ -221,6 +227,7 @@ impl ScaleRun {
             "  pods whose node was considered lost meanwhile",
             counts.marked_lost.load(Ordering::Relaxed).to_string(),
         );
+        table.once("  nodes taken for lost so far", counts.suspected.load(Ordering::Relaxed).to_string());
         self.note(table, "  until their Deployments report all Ready", ready, &format!(", {:.0}/s", rate(ready)))
     }
 

@@ -15,6 +15,7 @@ use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::fleet::to_agent::Message as Down;
 use skiff_proto::object_updates::{ObjectUpdate, Reassembler};
 use skiff_types::keys::NODE_KEY_HASH;
+use skiff_types::suspicion::SUSPECTED;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -29,8 +30,10 @@ const STATUS_EVERY: Duration = Duration::from_secs(60);
 /// Counters shared by all fake nodes.
 #[derive(Default)]
 pub struct FakeNodeCounters {
-    /// Nodes that have received their first snapshot.
-    pub settled: AtomicUsize,
+    /// Nodes that have received the addresses of all others.
+    pub meshed: AtomicUsize,
+    /// Nodes that the server has taken for lost at some time.
+    pub suspected: AtomicUsize,
     /// Pods currently on nodes.
     pub pods: AtomicUsize,
     /// How often a pod was marked not ready because its node's heartbeats were late.
@@ -46,6 +49,7 @@ pub struct FakeNodeCounters {
 /// State shared by all fake nodes.
 pub struct FakeNodeContext {
     pub server: String,
+    pub nodes: usize,
     pub beat: Duration,
     pub counts: FakeNodeCounters,
     /// Values of the probe label, with their arrival times.
@@ -158,6 +162,7 @@ async fn session(
     send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
     let mut incoming = grpc::client(channel).session(ReceiverStream::new(outgoing)).await?.into_inner();
     let mut pods = FakePods::default();
+    let mut known = KnownNodes::new(common.nodes);
     let mut decoder = Reassembler::default();
     let mut again = tokio::time::interval(STATUS_EVERY);
     again.reset();
@@ -175,6 +180,9 @@ async fn session(
             Some(Down::Objects(part)) => {
                 let Some(update) = decoder.push(part)? else { continue };
                 drop(permit.take());
+                for node in update.objects.iter().filter(|object| object.resource == "nodes") {
+                    known.record(node, identity, &common.counts)?;
+                }
                 for report in apply_update(&mut pods, &update, common)? {
                     send.send(pb::FromAgent { message: Some(report) }).await?;
                 }
@@ -185,12 +193,44 @@ async fn session(
     }
 }
 
+/// The Nodes that one fake node has received.
+struct KnownNodes {
+    /// By the node's number.
+    received: Vec<bool>,
+    missing: usize,
+    was_suspected: bool,
+}
+
+impl KnownNodes {
+    fn new(nodes: usize) -> KnownNodes {
+        KnownNodes { received: vec![false; nodes], missing: nodes, was_suspected: false }
+    }
+
+    fn record(&mut self, node: &pb::Object, own: &FakeNodeIdentity, counts: &FakeNodeCounters) -> anyhow::Result<()> {
+        let number: usize = node.name.trim_start_matches('n').parse()?;
+        let received = self.received.get_mut(number).context("the server sent an unknown node")?;
+        if !std::mem::replace(received, true) {
+            self.missing -= 1;
+            if self.missing == 0 {
+                counts.meshed.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+
+        // The condition stays, as False, after the node has returned.
+        if number == own.number as usize && !self.was_suspected && str::from_utf8(&node.json)?.contains(SUSPECTED) {
+            self.was_suspected = true;
+            counts.suspected.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
 /// Applies an update and returns the reports to send.
 fn apply_update(pods: &mut FakePods, update: &ObjectUpdate, common: &FakeNodeContext) -> anyhow::Result<Vec<Up>> {
     let (counts, at, now) = (&common.counts, Instant::now(), Timestamp::now());
     let mut reports = Vec::new();
+    counts.bytes.fetch_add(update.objects.iter().map(|object| object.json.len() as u64).sum(), Ordering::Relaxed);
     for object in &update.objects {
-        counts.bytes.fetch_add(object.json.len() as u64, Ordering::Relaxed);
         if object.resource == "endpointslices" {
             counts.slices.send_modify(|count| *count += 1);
         }
@@ -201,14 +241,13 @@ fn apply_update(pods: &mut FakePods, update: &ObjectUpdate, common: &FakeNodeCon
         if outcome.removed {
             counts.pods.fetch_sub(1, Ordering::Relaxed);
         }
-        counts.marked_lost.fetch_add(outcome.marked_lost.into(), Ordering::Relaxed);
+        if outcome.marked_lost {
+            counts.marked_lost.fetch_add(1, Ordering::Relaxed);
+        }
         if let Some(probe) = outcome.probe {
             let _ = common.probes.send((probe, at));
         }
         reports.extend(outcome.report);
-    }
-    if update.complete {
-        counts.settled.fetch_add(1, Ordering::Relaxed);
     }
     Ok(reports)
 }
