@@ -14,10 +14,11 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The heartbeat interval. It doubles at [`LARGE_CLUSTER_NODES`] nodes.
+/// The heartbeat interval. It doubles at [`LARGE_CLUSTER_NODES`] nodes, and triples at [`HUGE_CLUSTER_NODES`].
 pub const INTERVAL: Duration = Duration::from_millis(250);
 /// The cluster size at which heartbeats would use too much server CPU. Failures are then detected slightly later.
 const LARGE_CLUSTER_NODES: usize = 2000;
+const HUGE_CLUSTER_NODES: usize = 3000;
 /// The number of past intervals remembered per node, which covers several seconds.
 const SAMPLES: usize = 40;
 
@@ -26,6 +27,14 @@ pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 /// How long a server waits for its first heartbeat from a node, which may be joining, or restarting together with the
 /// server.
 const FIRST_BEAT_GRACE: Duration = Duration::from_secs(10);
+
+fn interval_at(nodes: usize) -> Duration {
+    match nodes {
+        ..LARGE_CLUSTER_NODES => INTERVAL,
+        LARGE_CLUSTER_NODES..HUGE_CLUSTER_NODES => INTERVAL * 2,
+        _ => INTERVAL * 3,
+    }
+}
 
 /// The timeout bounds of the failure detector.
 #[derive(Clone, Copy, Debug)]
@@ -74,6 +83,7 @@ struct Node {
     intervals: VecDeque<Duration>,
     applied: u64,
     stopping: bool,
+    needs_lease: bool,
     /// The CAs that it trusts, and the issuer of its certificate.
     trust_state: String,
 }
@@ -116,7 +126,14 @@ impl Heartbeats {
         let mut new = false;
         let node = nodes.entry(name.to_owned()).or_insert_with(|| {
             new = true;
-            Node { last: now, intervals: VecDeque::new(), applied: 0, stopping: false, trust_state: String::new() }
+            Node {
+                last: now,
+                intervals: VecDeque::new(),
+                applied: 0,
+                stopping: false,
+                needs_lease: false,
+                trust_state: String::new(),
+            }
         });
         let interval = now.duration_since(node.last);
         // An outage is not a sample of the normal interval.
@@ -136,7 +153,20 @@ impl Heartbeats {
 
     /// The current heartbeat interval.
     pub fn interval(&self) -> Duration {
-        if self.nodes().len() < LARGE_CLUSTER_NODES { INTERVAL } else { INTERVAL * 2 }
+        interval_at(self.nodes().len())
+    }
+
+    /// Records whether a node requests a fencing lease.
+    pub(crate) fn set_needs_lease(&self, name: &str, needs_lease: bool) {
+        if let Some(node) = self.nodes().get_mut(name) {
+            node.needs_lease = needs_lease;
+        }
+    }
+
+    /// Whether to send this node fewer progress updates. A new leader's fencing lease is only valid after one.
+    pub(crate) fn allows_slow_progress(&self, name: &str) -> bool {
+        let nodes = self.nodes();
+        nodes.len() >= LARGE_CLUSTER_NODES && nodes.get(name).is_some_and(|node| !node.needs_lease)
     }
 
     /// Records a node's self-reported trusted CAs and certificate issuer.
@@ -166,8 +196,10 @@ impl Heartbeats {
     }
 
     /// Whether a silence exceeds the node's timeout, which is only computed if it could.
-    fn is_past_limit(&self, node: &Node, silence: Duration) -> bool {
-        silence > self.detector.silence_min && silence > self.detector.limit(node.intervals.iter().copied())
+    fn is_past_limit(&self, node: &Node, silence: Duration, nodes: usize) -> bool {
+        // The samples may predate a growth of the interval.
+        let limit_min = self.detector.silence_min.max(interval_at(nodes) * 2);
+        silence > limit_min && silence > self.detector.limit(node.intervals.iter().copied())
     }
 
     /// A node's status. For one without any heartbeat, the gap starts when this server began to listen.
@@ -184,7 +216,8 @@ impl Heartbeats {
             }
         };
         let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
-        let is_lost = node.map_or(silence > self.detector.silence_max, |node| self.is_past_limit(node, silence));
+        let is_lost =
+            node.map_or(silence > self.detector.silence_max, |node| self.is_past_limit(node, silence, nodes.len()));
         let lapsed_ms = if bug!("no_margin_after_the_lease") { LEASE_MS } else { LAPSED_MS };
 
         match silence {
@@ -202,7 +235,9 @@ impl Heartbeats {
         let uptime = now.duration_since(self.started);
         let nodes = self.nodes();
         let applied = known.filter_map(|name| match nodes.get(name) {
-            Some(node) => (!self.is_past_limit(node, now.duration_since(node.last))).then_some(node.applied),
+            Some(node) => {
+                (!self.is_past_limit(node, now.duration_since(node.last), nodes.len())).then_some(node.applied)
+            }
             None => (uptime <= self.detector.silence_max).then_some(0),
         });
         applied.min().unwrap_or(u64::MAX)
@@ -314,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn many_nodes_beat_half_as_often() {
+    fn many_nodes_beat_less_often() {
         let heartbeats = Heartbeats::new(FailureDetector::default());
         let check = |nodes: usize, expect_ms: u128| {
             for n in 0..nodes {
@@ -325,5 +360,27 @@ mod tests {
         check(1, 250);
         check(LARGE_CLUSTER_NODES - 1, 250);
         check(LARGE_CLUSTER_NODES, 500);
+        check(HUGE_CLUSTER_NODES, 750);
+    }
+
+    #[test]
+    fn a_growing_cluster_relaxes_timeouts_but_not_the_progress_of_fenced_nodes() {
+        let heartbeats = Heartbeats::new(FailureDetector::default());
+        let start = Instant::now();
+        for beat in 0..=20 {
+            heartbeats.record("n", 0, false, start + INTERVAL * beat);
+        }
+        let status = |missed: u32| heartbeats.evaluate("n", start + INTERVAL * (20 + missed));
+        assert_eq!(status(5), HeartbeatStatus::Lost);
+        assert!(!heartbeats.allows_slow_progress("n"));
+
+        for n in 0..HUGE_CLUSTER_NODES {
+            heartbeats.record(&n.to_string(), 0, false, start);
+        }
+        assert_eq!([status(5), status(7)], [HeartbeatStatus::Late, HeartbeatStatus::Lost]);
+        assert!(heartbeats.allows_slow_progress("n"));
+
+        heartbeats.set_needs_lease("n", true);
+        assert!(!heartbeats.allows_slow_progress("n"));
     }
 }

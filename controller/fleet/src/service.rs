@@ -96,7 +96,9 @@ impl Fleet for FleetService {
         let service = self.clone();
         let from_agent = request.into_inner();
         tokio::spawn(async move {
-            if let Err(status) = session::run(service.sessions, node.clone(), from_agent, send.clone()).await {
+            if let Err(status) =
+                session::run(service.sessions, &service.beats, node.clone(), from_agent, send.clone()).await
+            {
                 tracing::debug!(node, "session ended: {}", status.message());
                 let _ = send.send(Err(status)).await;
             }
@@ -127,6 +129,7 @@ impl Fleet for FleetService {
                 }
                 beat.reached.iter().for_each(|target| beats.probes.record(target, Instant::now()));
                 beats.set_trust_state(&node, beat.stance);
+                beats.set_needs_lease(&node, beat.holds);
                 api.record_instance(&node, &beat.instance);
                 if let Some(usage) = beat.usage {
                     usage_reports.record(&node, usage, Timestamp::now());

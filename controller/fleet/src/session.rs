@@ -1,5 +1,6 @@
 //! One agent's session: streams its node's objects down, and applies its status reports.
 
+use crate::heartbeats::Heartbeats;
 use crate::interest::NoUpdate;
 use crate::node_api::{NodeApi, NodeApiError, Welcome};
 use crate::publisher::Publisher;
@@ -18,8 +19,10 @@ use tonic::{Status, Streaming};
 /// How long a node waits for a lagging server to catch up before it tries the next one.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which an idle agent is sent the server's revision, if it advanced. Deletions on other servers may wait
-/// for its acknowledgement. In a large cluster, this update also carries the nodes that have joined.
+/// for its acknowledgement. In a large cluster, this update also carries the changes that wake no session.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for thousands of nodes, whose updates and acknowledgements would take most of a CPU.
+const SLOW_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a new node waits for its pod CIDR.
 const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most reports of one node that are applied concurrently.
@@ -51,6 +54,7 @@ pub struct Sessions {
 /// Runs a session until the agent disconnects or is rejected.
 pub async fn run(
     sessions: Sessions,
+    heartbeats: &Heartbeats,
     node: String,
     mut from_agent: Streaming<pb::FromAgent>,
     to_agent: ToAgent,
@@ -67,7 +71,15 @@ pub async fn run(
     let (pod_cidr, seen_at) = subnet(&sessions.view, &node).await?;
     catch_up(&sessions.fleet_publisher, register.revision.max(seen_at)).await?;
     let chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
-    let down = send_updates(&sessions.fleet_publisher, sessions.welcome.clone(), &node, &pod_cidr, chunked, &to_agent);
+    let down = send_updates(
+        &sessions.fleet_publisher,
+        heartbeats,
+        sessions.welcome.clone(),
+        &node,
+        &pod_cidr,
+        chunked,
+        &to_agent,
+    );
     let up = receive_reports(&*sessions.api, &node, from_agent, &to_agent);
     tokio::select! { result = down => result, result = up => result }
 }
@@ -119,6 +131,7 @@ fn welcome(pod_cidr: &str, welcome: &Welcome) -> pb::Welcome {
 /// Sends the node's objects: a full snapshot first, then each change.
 async fn send_updates(
     fleet_publisher: &Publisher,
+    heartbeats: &Heartbeats,
     mut welcomes: watch::Receiver<Welcome>,
     node: &str,
     pod_cidr: &str,
@@ -139,9 +152,11 @@ async fn send_updates(
         let update = match fleet_publisher.since(node, mark) {
             Ok(update) => update,
             Err(NoUpdate::Removed) => return Err(Status::unauthenticated(removed(node))),
-            // The pod's next version wakes this session.
-            Err(NoUpdate::Outdated) if subscription.changed().await => continue,
-            Err(NoUpdate::Outdated) => return Err(stopping(())),
+            // The pod's next version follows, but may wake no session.
+            Err(NoUpdate::Outdated) => match tokio::time::timeout(PROGRESS_INTERVAL, subscription.changed()).await {
+                Ok(false) => return Err(stopping(())),
+                Ok(true) | Err(_) => continue,
+            },
         };
         mark = Some(update.mark);
         if update.full
@@ -153,9 +168,11 @@ async fn send_updates(
                 send(to_agent, pb::to_agent::Message::Objects(message)).await?;
             }
         }
+
+        let progress = progress_due(&mut reached, sent_revision, sent_at, || heartbeats.allows_slow_progress(node));
         tokio::select! {
             is_open = subscription.changed() => if !is_open { return Err(stopping(())) },
-            further = progress_due(&mut reached, sent_revision, sent_at) => if !further { return Err(stopping(())) },
+            further = progress => if !further { return Err(stopping(())) },
             changed = welcomes.changed() => {
                 changed.map_err(stopping)?;
                 // Not sent yet.
@@ -167,9 +184,18 @@ async fn send_updates(
 
 /// Waits until the revision has advanced and the progress interval has passed. Returns false when the server stops.
 /// Cancel safe.
-async fn progress_due(reached: &mut watch::Receiver<u64>, sent_revision: u64, sent_at: Instant) -> bool {
+async fn progress_due(
+    reached: &mut watch::Receiver<u64>,
+    sent_revision: u64,
+    sent_at: Instant,
+    is_slow: impl FnOnce() -> bool,
+) -> bool {
     // Sleep first, so that the next revision of a busy cluster wakes no session.
     tokio::time::sleep_until((sent_at + PROGRESS_INTERVAL).into()).await;
+    if is_slow() {
+        tokio::time::sleep_until((sent_at + SLOW_PROGRESS_INTERVAL).into()).await;
+    }
+
     reached.wait_for(|now| *now > sent_revision).await.is_ok()
 }
 
@@ -247,7 +273,7 @@ async fn send(to_agent: &ToAgent, message: pb::to_agent::Message) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::heartbeats::{FailureDetector, Heartbeats};
+    use crate::heartbeats::FailureDetector;
     use skiff_api::object::FeedEvent;
     use skiff_view::{Key, Resource};
 
@@ -283,10 +309,18 @@ mod tests {
         catch_up(&fleet_publisher, 4).await.unwrap();
         let (send, mut heard) = mpsc::channel(8);
         let (_welcome, welcomes) = watch::channel(Welcome::default());
-        let telling =
-            tokio::spawn(
-                async move { send_updates(&fleet_publisher, welcomes, "n1", "10.42.0.0/24", true, &send).await },
-            );
+        let telling = tokio::spawn(async move {
+            send_updates(
+                &fleet_publisher,
+                &Heartbeats::new(FailureDetector::default()),
+                welcomes,
+                "n1",
+                "10.42.0.0/24",
+                true,
+                &send,
+            )
+            .await
+        });
         let mut next = async || {
             let message = tokio::time::timeout(PROGRESS_INTERVAL * 10, heard.recv()).await.unwrap().unwrap().unwrap();
             match message.message.unwrap() {

@@ -89,7 +89,10 @@ pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     if let Some(key) = key.filter(|key| key.len() <= WIREGUARD_KEY_BYTES) {
         part["metadata"]["annotations"][WIREGUARD_KEY] = json!(key);
     }
-    Some(encoded("nodes", identity, part.to_string().into()))
+
+    // Peers do not read the UID, which would be a tenth of the node table.
+    let identity = Identity { uid: String::new(), ..identity.clone() };
+    Some(encoded("nodes", &identity, part.to_string().into()))
 }
 
 /// The parts of an Ingress that are needed to serve it. Its status is omitted, because it changes with the nodes.

@@ -42,9 +42,9 @@ pub use groups::WakeSet;
 /// Tombstones kept per node. There may be thousands of nodes, and one that falls further behind gets a full snapshot.
 const NODE_TOMBSTONES_MAX: usize = 128;
 
-/// With more nodes than this, a new one wakes no session of the others. They receive it with their next update, within
-/// a second, so that nodes which join together cost one message per session and not one each.
-const JOIN_BROADCAST_NODES_MAX: usize = 100;
+/// With more nodes than this, two frequent changes wake no session and travel with its next update: a new peer, and a
+/// pod's readiness, which its node reported itself.
+const SMALL_CLUSTER_NODES: usize = 100;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
@@ -391,6 +391,7 @@ impl Interest {
         let (Some(pod), Some(node)) = (pod, node) else { return };
         let known = before.filter(|before| before.uid == uid && before.node == node);
         let was_deleting = known.as_ref().is_some_and(|known| known.row.is_deleting());
+        let is_echo = known.as_ref().is_some_and(|known| has_only_become_ready(&known.row, pod));
         let reads = match known {
             Some(known) if is_same(&known, pod) => known.reads,
             known => {
@@ -411,8 +412,10 @@ impl Interest {
         let is_held = deleted && self.drains.holds(key, pod, context.now, context.acknowledged);
         let is_placeholder =
             self.own(&node).cache.get(&cache_key("pods", key)).map(|sent| encode::is_placeholder(sent));
-        // A deletion that the node was told of is not taken back.
-        if !is_held || was_deleting && is_placeholder == Some(true) {
+        if is_echo && self.own.len() > SMALL_CLUSTER_NODES {
+            self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), &mut WakeSet::default());
+        } else if !is_held || was_deleting && is_placeholder == Some(true) {
+            // A deletion that the node was told of is not taken back.
             self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), woken);
         } else if is_placeholder != Some(false) {
             // The store may drop the version before the deletion, so this one is kept, without its timestamp. The
@@ -493,7 +496,7 @@ impl Interest {
     /// Publishes a node's summary. A change or a removal is always broadcast, because it may revoke a key.
     fn publish_peer(&mut self, key: &Key, summary: Option<Arc<Encoded>>, woken: &mut WakeSet) {
         let is_new = self.everyone.get(&cache_key("nodes", key)).is_none();
-        if is_new && self.own.len() > JOIN_BROADCAST_NODES_MAX {
+        if is_new && self.own.len() > SMALL_CLUSTER_NODES {
             self.publish_to_all("nodes", key, summary, &mut WakeSet::default());
         } else {
             self.publish_to_all("nodes", key, summary, woken);
@@ -513,6 +516,12 @@ impl Interest {
             woken.everyone = true;
         }
     }
+}
+
+/// Whether a pod has become Ready, with no change that its node must act on at once.
+fn has_only_become_ready(before: &Pod, after: &Pod) -> bool {
+    let is_same = before.generation == after.generation && before.labels == after.labels && before.lease == after.lease;
+    is_same && !before.is_ready() && after.is_ready() && !after.is_deleting() && !after.is_suspected
 }
 
 /// The resource name that agents use for a change, or `None` if they do not need it.

@@ -340,7 +340,7 @@ fn a_snapshot_never_omits_a_pod_that_cannot_be_read() {
 fn a_large_cluster_batches_new_nodes_but_not_changed_or_removed_ones() {
     let node = |address: &str| json!({"status": {"addresses": [{"type": "InternalIP", "address": address}]}});
     let mut world = World::new();
-    for n in 0..=JOIN_BROADCAST_NODES_MAX {
+    for n in 0..=SMALL_CLUSTER_NODES {
         assert!(world.change("nodes", "", &format!("n{n}"), node("192.0.2.1")).everyone);
     }
     let mut agent = Agent::default();
@@ -352,4 +352,24 @@ fn a_large_cluster_batches_new_nodes_but_not_changed_or_removed_ones() {
 
     assert!(world.change("nodes", "", "new", node("192.0.2.3")).everyone);
     assert!(world.change("nodes", "", "new", Value::Null).everyone);
+}
+
+#[test]
+fn a_large_cluster_does_not_wake_a_node_for_the_readiness_that_it_reported() {
+    let mut world = World::new();
+    for n in 0..=SMALL_CLUSTER_NODES {
+        world.change("nodes", "", &format!("n{n}"), json!({}));
+    }
+    let mut agent = Agent::default();
+
+    for (ready, label, wakes) in [("False", "a", true), ("True", "a", false), ("False", "a", true), ("True", "b", true)]
+    {
+        let mut pod = pod("n0", "m", "s");
+        pod["metadata"] = json!({"labels": {"app": label}});
+        pod["status"] = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]});
+
+        assert_eq!(world.change("pods", "a", "p", pod).nodes.contains("n0"), wakes, "{ready} {label}");
+        assert!(agent.ask(&world, "n0"));
+        assert_eq!(agent.knows, world.expect("n0"));
+    }
 }
