@@ -79,6 +79,7 @@ pub struct Reassembler {
 impl Reassembler {
     /// Adds a message and returns the update after its last chunk.
     pub fn push(&mut self, message: Objects) -> Result<Option<ObjectUpdate>, DecodeError> {
+        self.objects.reserve(message.objects.len());
         for object in message.objects {
             self.objects.push(Object::decode(object)?);
         }

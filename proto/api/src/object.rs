@@ -2,10 +2,11 @@
 //! of its change stream.
 
 use crate::kinds::Registry;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// Namespace (empty if cluster-scoped) and name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Key {
     pub namespace: String,
     pub name: String,
@@ -14,6 +15,23 @@ pub struct Key {
 impl Key {
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Key {
         Key { namespace: namespace.into(), name: name.into() }
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Key) -> Ordering {
+        // glibc's `memcmp` is slow on the dangling pointer of an empty string.
+        if self.namespace.is_empty() && other.namespace.is_empty() {
+            return self.name.cmp(&other.name);
+        }
+
+        self.namespace.cmp(&other.namespace).then_with(|| self.name.cmp(&other.name))
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -114,8 +114,9 @@ impl ReplicaSetState<'_> {
         let waits: Vec<_> = ended.iter().filter_map(|pod| backoff::waits_until(pod, c.now)).collect();
         waits.iter().for_each(|until| plan.requeue_at(*until));
         let mut failures = backoff::open(ended, active, c.now).into_iter();
+        let blueprint = self.parent.pod(template);
         for _ in 0..missing.saturating_sub(waits.len()).min(create_burst(template)) {
-            let mut pod = self.parent.pod(template);
+            let mut pod = blueprint.clone();
             backoff::annotate(&mut pod, failures.next().unwrap_or(0));
             self.parent.create(pod, plan);
         }

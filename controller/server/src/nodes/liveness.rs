@@ -28,7 +28,8 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         period.tick().await;
         let view = leading.view.read();
         let old = liveness.borrow().clone();
-        let new = monitor.next(beats, &monitored_nodes(&view), &old, (Instant::now(), Timestamp::now()));
+        let now = Instant::now();
+        let new = monitor.next(beats, &monitored_nodes(&view, beats, now), &old, (now, Timestamp::now()));
 
         if tick.is_multiple_of(TICKS_PER_PROBE) {
             request_probes(beats, &new);
@@ -54,12 +55,19 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
     Ok(())
 }
 
-fn monitored_nodes(view: &View) -> Vec<MonitoredNode<'_>> {
-    let nodes = view.nodes.iter().map(|(key, node)| MonitoredNode {
-        name: &key.name,
-        // The node controller reports an invalid timeout.
-        timeout: suspicion::timeout_of(node).and_then(Result::ok),
-        is_joining: node.status.as_ref().is_none_or(|status| status.conditions.is_none()),
+fn monitored_nodes<'v>(view: &'v View, beats: &Heartbeats, now: Instant) -> Vec<MonitoredNode<'v>> {
+    let nodes = view.nodes.iter().map(|(Key { name, .. }, node)| {
+        // Only a silent node's object matters, and reading thousands at each tick is costly.
+        if beats.silence(name, now).is_some_and(|silence| silence < suspicion::TIMEOUT_MIN) {
+            return MonitoredNode { name, ..Default::default() };
+        }
+
+        MonitoredNode {
+            name,
+            // The node controller reports an invalid timeout.
+            timeout: suspicion::timeout_of(node).and_then(Result::ok),
+            is_joining: node.status.as_ref().is_none_or(|status| status.conditions.is_none()),
+        }
     });
     nodes.collect()
 }
