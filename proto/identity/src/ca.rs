@@ -1,6 +1,7 @@
 //! The cluster CA: one key that every server holds, and the certificates that it issues.
 
 use crate::Error;
+use crate::names::Names;
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -276,9 +277,7 @@ pub fn common_name(der: &[u8]) -> Option<String> {
 
 /// The organization (the group) in a certificate (DER).
 pub fn organization(der: &[u8]) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let name = certificate.subject().iter_organization().next()?.as_str().ok()?;
-    Some(name.to_owned())
+    Names::of(der)?.organization.clone()
 }
 
 /// The user and the groups of a client certificate (DER). Of several common names the last is used, as in Go.

@@ -5,6 +5,7 @@
 
 use crate::Error;
 use crate::crypto::{certificates, provider, roots};
+use crate::names::Names;
 use crate::openssl_style::{self, Side};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -52,8 +53,7 @@ impl TrustedCas {
     }
 
     fn is_trusted_issuer(&self, der: &[u8]) -> bool {
-        let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return false };
-        self.names.iter().any(|name| name == certificate.issuer().as_raw())
+        Names::of(der).is_some_and(|names| self.names.contains(&names.issuer))
     }
 }
 

@@ -12,6 +12,12 @@ use std::sync::Arc;
 /// Group, version and either plural or kind.
 type Name = (String, String, String);
 
+fn is_in(kind: &Kind, group: &str, version: &str) -> bool {
+    // With AVX-512, glibc compares an empty `String` slowly.
+    let is_in_group = if group.is_empty() { kind.group.is_empty() } else { kind.group == group };
+    is_in_group && kind.version == version
+}
+
 /// Kinds by one of their names, which few of them share. A lookup allocates nothing.
 #[derive(Debug, Clone, Default)]
 struct NameIndex(HashMap<String, Vec<Arc<Kind>>>);
@@ -26,9 +32,7 @@ impl NameIndex {
     }
 
     fn get(&self, group: &str, version: &str, name: &str) -> Option<Arc<Kind>> {
-        // With AVX-512, glibc compares an empty `String` slowly.
-        let is_in_group = |kind: &Kind| if group.is_empty() { kind.group.is_empty() } else { kind.group == group };
-        self.0.get(name)?.iter().rfind(|kind| is_in_group(kind) && kind.version == version).cloned()
+        self.0.get(name)?.iter().rfind(|kind| is_in(kind, group, version)).cloned()
     }
 }
 
@@ -112,7 +116,7 @@ impl Registry {
 
     /// Whether any kind is served in this group version.
     pub fn has_group(&self, group: &str, version: &str) -> bool {
-        self.served.iter().any(|kind| kind.group == group && kind.version == version)
+        self.served.iter().any(|kind| is_in(kind, group, version))
     }
 
     /// Looks up a kind by resource name.
