@@ -146,7 +146,9 @@ def test_failures_are_reported_early_and_undone(bench):
     agent.boot()
     wait_until("the agent is back after a reboot", lambda: agent.skiff("status"))
     # Without its data directory and its configuration, the node's remains are still found.
-    agent.sh("systemctl stop skiff-agent; rm -r /var/lib/skiff /etc/skiff")
+    agent.sh("systemctl stop skiff-agent")
+    # The data plane outlives the agent, and may create its log file during the removal.
+    wait_until("the directories are removed", lambda: agent.sh("rm -rf /var/lib/skiff /etc/skiff"))
     agent.skiff("uninstall", "--yes")
     assert state(agent) == before
 
