@@ -24,7 +24,14 @@ fn is_medium(size: usize) -> bool {
 // SAFETY: callers pass a block's size with every call, so each block returns to the allocator that it came from.
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        unsafe { if is_medium(layout.size()) { System.alloc(layout) } else { MiMalloc.alloc(layout) } }
+        if is_medium(layout.size()) {
+            unsafe { System.alloc(layout) }
+        } else if layout.align() <= align_of::<usize>() {
+            // Every block has this alignment, and mimalloc's aligned entry point is slower.
+            unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() }
+        } else {
+            unsafe { MiMalloc.alloc(layout) }
+        }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
@@ -54,8 +61,20 @@ unsafe impl GlobalAlloc for BySize {
     }
 }
 
+/// Call this before the process has a second thread.
+pub fn init() {
+    // glibc would give each thread an arena, and `malloc_trim` shrinks only the first.
+    #[cfg(target_env = "gnu")]
+    // SAFETY: no other thread is allocating.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+
+    skiff_daemon::memory::set_release(release);
+}
+
 /// Returns free pages to the kernel, except those that mimalloc has assigned to another thread.
-pub fn release() {
+fn release() {
     // SAFETY: any thread may call these at any time.
     unsafe {
         libmimalloc_sys::mi_collect(true);

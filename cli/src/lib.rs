@@ -24,7 +24,7 @@ use skiff_daemon::process;
 /// The entry point of the binary, which is also the pod helper and the data plane process.
 pub fn main(version: &'static str) -> std::process::ExitCode {
     process::set_version(version);
-    skiff_daemon::memory::set_release(allocator::release);
+    allocator::init();
     // These must run while the process has one thread. None returns if the process has that role.
     skiff_runtime::maybe_run_helper();
     skiff_node::dataplane::maybe_run();

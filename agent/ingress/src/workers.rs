@@ -11,6 +11,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 pub const THREADS: usize = 2;
+/// Task polls between I/O checks on a busy thread. A poll takes a few microseconds.
+const EVENT_INTERVAL: u32 = 256;
 
 thread_local! {
     static CURRENT: Cell<usize> = const { Cell::new(0) };
@@ -63,7 +65,13 @@ impl Worker {
             CURRENT.set(index);
             runtime.blocking_recv().map(|runtime| runtime.block_on(stopped))
         })?;
-        let runtime = Builder::new_current_thread().max_blocking_threads(64).enable_io().enable_time().build()?;
+        let runtime = Builder::new_current_thread()
+            .max_blocking_threads(64)
+            .event_interval(EVENT_INTERVAL)
+            .on_thread_park(skiff_daemon::memory::release_if_due)
+            .enable_io()
+            .enable_time()
+            .build()?;
         let handle = runtime.handle().clone();
         let _ = send_runtime.send(runtime).map_err(Runtime::shutdown_background);
         Ok(Worker { runtime: handle, load: Arc::default(), _stop })

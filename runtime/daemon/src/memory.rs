@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::sync::OnceLock;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(20);
@@ -25,5 +26,16 @@ pub fn release_if_due() {
     {
         release();
         RELEASED.set(Instant::now());
+    }
+}
+
+/// Waits for a message, and meanwhile releases the calling thread's free memory. `None` if all senders are gone.
+pub fn receive<T>(queue: &Receiver<T>) -> Option<T> {
+    loop {
+        match queue.recv_timeout(RELEASE_INTERVAL) {
+            Ok(message) => return Some(message),
+            Err(RecvTimeoutError::Timeout) => release_if_due(),
+            Err(RecvTimeoutError::Disconnected) => return None,
+        }
     }
 }

@@ -29,7 +29,14 @@ fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
 /// Runs a command to completion.
 pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = runtime(threads)?;
-    let result = runtime.block_on(work);
+
+    // The calling thread is not a worker, so `on_thread_park` does not cover it.
+    let mut work = Box::pin(work);
+    let result = runtime.block_on(std::future::poll_fn(move |cx| {
+        crate::memory::release_if_due();
+        work.as_mut().poll(cx)
+    }));
+
     runtime.shutdown_timeout(std::time::Duration::from_millis(200));
     result
 }

@@ -50,7 +50,7 @@ pub struct Applier {
 
 /// The apply thread: processes queued work in order.
 pub fn apply_thread(applier: &Mutex<Applier>, queue: &Receiver<ApplyTask>) -> Result<(), String> {
-    while let Ok(work) = queue.recv() {
+    while let Some(work) = skiff_daemon::memory::receive(queue) {
         if matches!(work, ApplyTask::Stop) {
             break;
         }

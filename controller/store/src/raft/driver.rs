@@ -171,7 +171,10 @@ impl RaftThread {
             };
             let mut wake = match inbox.recv_timeout(wait) {
                 Ok(wake) => Some(wake),
-                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Timeout) => {
+                    skiff_daemon::memory::release_if_due();
+                    None
+                }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
             let mut round = Round::default();

@@ -56,7 +56,7 @@ pub const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub fn disk_thread(mut writer: DiskWriter, queue: &Receiver<DiskTask>) -> Result<(), String> {
     loop {
         let first = match writer.is_waiting() {
-            false => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            false => skiff_daemon::memory::receive(queue).ok_or(RecvTimeoutError::Disconnected),
             true => queue.recv_timeout(DISK_FULL_POLL_INTERVAL),
         };
         match first {
