@@ -21,7 +21,9 @@ const RETRY_EVERY: SignedDuration = SignedDuration::from_millis(10);
 /// Burst allowance of the retry rate limit: 100 retries.
 const RETRY_BURST: SignedDuration = SignedDuration::from_secs(1);
 /// Superseded deadlines are purged when they exceed twice the number of keys by this much.
-const STALE_MAX: usize = 256;
+const STALE_MAX: usize = 32;
+/// The keys for which an idle queue keeps room.
+const CAPACITY_KEPT: usize = 32;
 
 /// The work queue of one controller.
 #[derive(Default)]
@@ -53,6 +55,10 @@ impl Queue {
         }
         self.due.insert(key.clone(), at);
         self.later.push(Reverse((at, key)));
+        self.purge_superseded();
+    }
+
+    fn purge_superseded(&mut self) {
         if self.later.len() > self.due.len().saturating_mul(2).saturating_add(STALE_MAX) {
             self.later = self.due.iter().map(|(key, at)| Reverse((*at, key.clone()))).collect();
         }
@@ -85,7 +91,22 @@ impl Queue {
         let (key, since) = self.ready.pop_front()?;
         self.queued.remove(&key);
         self.due.remove(&key);
+        if self.ready.is_empty() {
+            self.shrink();
+        }
         Some((key, since))
+    }
+
+    /// Frees what a burst of keys has left behind.
+    fn shrink(&mut self) {
+        self.purge_superseded();
+
+        self.ready.shrink_to(CAPACITY_KEPT);
+        self.queued.shrink_to(CAPACITY_KEPT);
+        self.due.shrink_to(CAPACITY_KEPT.max(2 * self.due.len()));
+        if self.later.capacity() > CAPACITY_KEPT.max(4 * self.later.len()) {
+            self.later.shrink_to(2 * self.later.len());
+        }
     }
 
     /// Requeues the key with backoff.
@@ -237,5 +258,22 @@ mod tests {
         }
         assert!(queue.later.len() <= STALE_MAX + 2, "{}", queue.later.len());
         assert_eq!(queue.next_due(), Some(at(900_001)));
+    }
+
+    #[test]
+    fn a_burst_leaves_no_memory_behind_an_earlier_deadline() {
+        let mut queue = Queue::default();
+        queue.add_at(Key::new("d", "stays"), at(1));
+        for number in 0..5000 {
+            let key = Key::new("d", &number.to_string());
+            queue.add_at(key.clone(), at(3_600_000));
+            queue.add(key, at(0));
+        }
+
+        assert_eq!(std::iter::from_fn(|| queue.pop()).count(), 5000);
+
+        let room = [queue.ready.capacity(), queue.queued.capacity(), queue.due.capacity(), queue.later.capacity()];
+        assert!(room.iter().all(|keys| *keys <= 2 * CAPACITY_KEPT), "{room:?}");
+        assert_eq!(queue.pop_due(at(1)), Some(Key::new("d", "stays")));
     }
 }

@@ -19,7 +19,8 @@ impl Controller for Events {
 
     fn keys(&self, _: &View, change: &Change) -> Vec<Key> {
         let is_event = change.resource.plural == "events" && change.resource.group.is_empty();
-        if is_event && !change.gone { vec![change.key.clone()] } else { Vec::new() }
+        // Planning a deleted event frees its timer.
+        if is_event { vec![change.key.clone()] } else { Vec::new() }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {

@@ -4,7 +4,8 @@
 //! event with a rising count. More than ten messages for one object and reason within ten minutes are combined. Each
 //! object gets a burst of 25 events, then one every five minutes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 
 /// Maximum tracked series, groups and objects. The least recently active are evicted first.
 const TRACKED_MAX: usize = 4096;
@@ -19,7 +20,7 @@ const REFILL_MS: u64 = 300_000;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The involved object and reason of an event.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct EventKey {
     pub uid: String,
     /// The prefix of event names.
@@ -43,14 +44,37 @@ pub struct Correlated {
     pub first_ms: u64,
 }
 
+/// A keyed hash that stands for text. Entries outlive their objects, and thousands of small strings would keep many
+/// times their size of the heap in memory. A collision would only share a counter.
+type Fingerprint = u64;
+
+/// The recent messages of one object and reason.
 #[derive(Default)]
 struct Group {
-    messages: BTreeSet<String>,
+    messages: [Fingerprint; MESSAGES_MAX],
+    length: usize,
     last_ms: u64,
 }
 
+impl Group {
+    /// Returns false if the group is full of other messages.
+    fn admit(&mut self, message: Fingerprint, now_ms: u64) -> bool {
+        if now_ms.saturating_sub(self.last_ms) > GROUP_MS {
+            self.length = 0;
+        }
+        self.last_ms = now_ms;
+
+        if !self.messages[..self.length].contains(&message) {
+            let Some(free) = self.messages.get_mut(self.length) else { return false };
+            *free = message;
+            self.length += 1;
+        }
+        true
+    }
+}
+
 struct Series {
-    name: String,
+    sequence: u16,
     count: u32,
     first_ms: u64,
     last_ms: u64,
@@ -66,50 +90,47 @@ struct Bucket {
 /// Tracks recent events.
 #[derive(Default)]
 pub struct Correlator {
-    groups: BTreeMap<EventKey, Group>,
-    series: BTreeMap<(EventKey, String), Series>,
+    groups: HashMap<Fingerprint, Group>,
+    series: HashMap<Fingerprint, Series>,
     /// Keyed by object UID.
-    buckets: BTreeMap<String, Bucket>,
+    buckets: HashMap<Fingerprint, Bucket>,
     /// A counter that makes names unique within one millisecond.
-    sequence: u64,
+    sequence: u16,
+    hasher: RandomState,
 }
 
 impl Correlator {
     /// Returns the event to write, or `None` if the object is rate-limited. `now_ms` is milliseconds since the epoch.
     pub fn take(&mut self, key: EventKey, mut message: String, now_ms: u64) -> Option<Correlated> {
         cut(&mut message, MESSAGE_BYTES_MAX);
-        let group = self.groups.entry(key.clone()).or_default();
-        if now_ms.saturating_sub(group.last_ms) > GROUP_MS {
-            group.messages.clear();
-        }
-        group.last_ms = now_ms;
-        let is_combined = group.messages.len() >= MESSAGES_MAX && !group.messages.contains(&message);
-        let distinct = if is_combined { String::new() } else { message.clone() };
-        if !is_combined {
-            group.messages.insert(message.clone());
-        }
-        let (uid, sequence) = (key.uid.clone(), &mut self.sequence);
-        let series = self.series.entry((key, distinct)).or_insert_with_key(|(key, _)| {
-            *sequence = sequence.wrapping_add(1);
-            let name = format!("{}.{now_ms:x}{:04x}", key.name, *sequence & 0xffff);
-            Series { name, count: 0, first_ms: now_ms, last_ms: now_ms }
-        });
-        series.count = series.count.saturating_add(1);
-        series.last_ms = now_ms;
-        if is_combined {
+        let group = self.hasher.hash_one(&key);
+        let text = self.hasher.hash_one(&message);
+
+        let is_distinct = self.groups.entry(group).or_default().admit(text, now_ms);
+        if !is_distinct {
             message.insert_str(0, "(combined from similar events): ");
             cut(&mut message, MESSAGE_BYTES_MAX);
         }
-        let correlated =
-            Correlated { name: series.name.clone(), message, count: series.count, first_ms: series.first_ms };
-        let passes = self.passes(&uid, now_ms);
+
+        let series = self.hasher.hash_one((group, is_distinct.then_some(text)));
+        let series = self.series.entry(series).or_insert_with(|| {
+            self.sequence = self.sequence.wrapping_add(1);
+            Series { sequence: self.sequence, count: 0, first_ms: now_ms, last_ms: now_ms }
+        });
+        series.count = series.count.saturating_add(1);
+        series.last_ms = now_ms;
+
+        let name = format!("{}.{:x}{:04x}", key.name, series.first_ms, series.sequence);
+        let correlated = Correlated { name, message, count: series.count, first_ms: series.first_ms };
+        let passes = self.passes(&key.uid, now_ms);
         self.evict();
         passes.then_some(correlated)
     }
 
     fn passes(&mut self, uid: &str, now_ms: u64) -> bool {
         let full_ms = BURST * REFILL_MS;
-        let bucket = self.buckets.entry(uid.to_owned()).or_insert(Bucket { level_ms: full_ms, last_ms: now_ms });
+        let bucket =
+            self.buckets.entry(self.hasher.hash_one(uid)).or_insert(Bucket { level_ms: full_ms, last_ms: now_ms });
         let gained_ms = now_ms.saturating_sub(bucket.last_ms);
         bucket.level_ms = bucket.level_ms.saturating_add(gained_ms).min(full_ms);
         bucket.last_ms = now_ms;
@@ -128,7 +149,7 @@ impl Correlator {
 }
 
 /// Evicts the least recently active eighth, so that a full table is not scanned for every event.
-fn trim<K: Ord + Clone, V>(table: &mut BTreeMap<K, V>, last_ms: impl Fn(&V) -> u64) {
+fn trim<V>(table: &mut HashMap<Fingerprint, V>, last_ms: impl Fn(&V) -> u64) {
     if table.len() <= TRACKED_MAX {
         return;
     }
@@ -150,6 +171,7 @@ fn cut(text: &mut String, bytes_max: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
 
     fn take(events: &mut Correlator, uid: &str, reason: &str, message: &str, now_ms: u64) -> Option<Correlated> {
         let key = EventKey {
@@ -201,10 +223,10 @@ mod tests {
     fn memory_is_bounded() {
         let mut events = Correlator::default();
         for n in 0..3 * TRACKED_MAX as u64 {
-            take(&mut events, &n.to_string(), "Pulled", &"x".repeat(5_000), n);
+            let event = take(&mut events, &n.to_string(), "Pulled", &"x".repeat(5_000), n).unwrap();
+            assert_eq!(event.message.len(), MESSAGE_BYTES_MAX);
         }
         assert!(events.series.len() <= TRACKED_MAX && events.buckets.len() <= TRACKED_MAX);
-        assert!(events.series.keys().all(|(_, message)| message.len() <= MESSAGE_BYTES_MAX));
         let mut text = "ä".repeat(3);
         cut(&mut text, 3);
         assert_eq!(text, "ä");
