@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use skiff_api::schema::{PROBLEMS_MAX, Step, Trail};
 use skiff_json::{Map, Value};
+use std::borrow::Cow;
 use std::fmt;
 
 /// A parsed body, before its kind is checked.
@@ -154,10 +155,9 @@ impl<'de> Visitor<'de> for Node<'_> {
         while let Some(Key(key)) = map.next_key()? {
             let here = Trail { parent: self.at, step: Step::Key(&key) };
             let value = map.next_value_seed(Node { at: Some(&here), duplicates: self.duplicates })?;
-            if out.contains_key(&key) && self.duplicates.len() < PROBLEMS_MAX {
+            if out.set(&*key, value).is_some() && self.duplicates.len() < PROBLEMS_MAX {
                 self.duplicates.push(format!("duplicate field {:?}", here.to_string()));
             }
-            out.insert(key, value);
         }
         Ok(Value::Object(out))
     }
@@ -197,43 +197,46 @@ impl<'de> Visitor<'de> for Node<'_> {
 }
 
 /// A map key. An unquoted YAML key may be a boolean or a number: kubectl converts `y: 1` to `{"true": 1}`.
-struct Key(String);
+struct Key<'de>(Cow<'de, str>);
 
-impl<'de> Deserialize<'de> for Key {
-    fn deserialize<D: Deserializer<'de>>(decoder: D) -> Result<Key, D::Error> {
+impl<'de> Deserialize<'de> for Key<'de> {
+    fn deserialize<D: Deserializer<'de>>(decoder: D) -> Result<Self, D::Error> {
         decoder.deserialize_any(KeyText)
     }
 }
 
 struct KeyText;
 
-impl Visitor<'_> for KeyText {
-    type Value = Key;
+impl<'de> Visitor<'de> for KeyText {
+    type Value = Key<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a key")
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Key, E> {
-        Ok(Key(value.to_string()))
+    fn visit_bool<E>(self, value: bool) -> Result<Key<'de>, E> {
+        Ok(Key(value.to_string().into()))
     }
-    fn visit_i64<E>(self, value: i64) -> Result<Key, E> {
-        Ok(Key(value.to_string()))
+    fn visit_i64<E>(self, value: i64) -> Result<Key<'de>, E> {
+        Ok(Key(value.to_string().into()))
     }
-    fn visit_u64<E>(self, value: u64) -> Result<Key, E> {
-        Ok(Key(value.to_string()))
+    fn visit_u64<E>(self, value: u64) -> Result<Key<'de>, E> {
+        Ok(Key(value.to_string().into()))
     }
-    fn visit_f64<E>(self, value: f64) -> Result<Key, E> {
-        Ok(Key(value.to_string()))
+    fn visit_f64<E>(self, value: f64) -> Result<Key<'de>, E> {
+        Ok(Key(value.to_string().into()))
     }
-    fn visit_unit<E>(self) -> Result<Key, E> {
+    fn visit_unit<E>(self) -> Result<Key<'de>, E> {
         Ok(Key("null".into()))
     }
-    fn visit_str<E>(self, value: &str) -> Result<Key, E> {
-        Ok(Key(value.to_string()))
+    fn visit_str<E>(self, value: &str) -> Result<Key<'de>, E> {
+        Ok(Key(value.to_string().into()))
     }
-    fn visit_string<E>(self, value: String) -> Result<Key, E> {
-        Ok(Key(value))
+    fn visit_string<E>(self, value: String) -> Result<Key<'de>, E> {
+        Ok(Key(value.into()))
+    }
+    fn visit_borrowed_str<E>(self, value: &'de str) -> Result<Key<'de>, E> {
+        Ok(Key(value.into()))
     }
 }
 
