@@ -46,8 +46,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 const RETRY: Duration = Duration::from_millis(100);
-/// Interval at which the node's conditions are resent.
-const STATUS_EVERY: Duration = Duration::from_secs(60);
+/// Interval at which the node's conditions are resent, as by the kubelet. Each time is a write to every server's disk.
+const STATUS_EVERY: Duration = Duration::from_secs(300);
 /// Interval at which the causes of a lasting outage are updated.
 const OUTAGE_REPORT_EVERY: Duration = Duration::from_secs(60);
 /// A stream that is blocked for this long is abandoned.
@@ -535,6 +535,7 @@ impl Link {
 
     /// Sends queued messages for the duration of the session.
     async fn send_loop(self, send: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
+        let mut resend_at = Instant::now() + STATUS_EVERY;
         loop {
             let messages = lock(&self.inner.outbox).take();
             for message in messages {
@@ -542,10 +543,10 @@ impl Link {
                 tokio::time::timeout(SEND_TIMEOUT, send.send(message)).await??;
             }
             let correct_at = lock(&self.inner.corrections).next;
-            let wait = correct_at.map_or(STATUS_EVERY, |at| at.saturating_duration_since(Instant::now()));
             tokio::select! {
                 () = self.inner.wake.notified() => {}
-                () = tokio::time::sleep(wait) => {
+                () = tokio::time::sleep_until(correct_at.unwrap_or(resend_at).into()) => {
+                    resend_at = Instant::now() + STATUS_EVERY;
                     lock(&self.inner.corrections).mark_sent(Instant::now());
                     lock(&self.inner.outbox).resend_overwritten();
                     self.send_status(&lock(&self.inner.state));
