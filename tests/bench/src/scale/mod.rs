@@ -195,6 +195,11 @@ impl ScaleRun {
             skiff_cli::commands::cluster::items(&list).filter(|n| skiff_cli::commands::cluster::is_ready(n)).count();
         let received_mb = self.counts().bytes.load(Ordering::Relaxed) as f64 / 1e6;
         let suspected = self.counts().suspected.load(Ordering::Relaxed);
+        table.figure("connect_s", begun.elapsed().as_secs_f64());
+        table.figure("suspected", suspected as f64);
+
+        let late_ms = self.counts().beat_late_ms.load(Ordering::Relaxed);
+        table.once("longest delay of a heartbeat in a fake node", format!("{late_ms} ms"));
         let rates = format!(", {ready} Ready, {suspected} taken for lost, received {received_mb:.0} MB");
         self.note(table, &format!("{count} nodes connected"), begun.elapsed(), &rates)
     }

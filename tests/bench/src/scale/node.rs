@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 /// The same interval as an agent's.
-const STATUS_EVERY: Duration = Duration::from_secs(60);
+const STATUS_EVERY: Duration = Duration::from_secs(300);
 
 /// Counters shared by all fake nodes.
 #[derive(Default)]
@@ -34,6 +34,8 @@ pub struct FakeNodeCounters {
     pub meshed: AtomicUsize,
     /// Nodes that the server has taken for lost at some time.
     pub suspected: AtomicUsize,
+    /// The longest time by which a node sent a heartbeat late, because this process was busy.
+    pub beat_late_ms: AtomicU64,
     /// Pods currently on nodes.
     pub pods: AtomicUsize,
     /// How often a pod was marked not ready because its node's heartbeats were late.
@@ -269,10 +271,13 @@ async fn beat(
             if send.send(beat).await.is_err() {
                 return;
             }
+
+            let due = Instant::now() + Duration::from_millis(every_ms.load(Ordering::Relaxed));
             tokio::select! {
                 _ = applied.changed() => {}
-                () = tokio::time::sleep(Duration::from_millis(every_ms.load(Ordering::Relaxed))) => {}
+                () = tokio::time::sleep_until(due.into()) => {}
             }
+            common.counts.beat_late_ms.fetch_max(due.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
     };
     let listen = async {
