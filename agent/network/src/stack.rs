@@ -9,7 +9,7 @@ use anyhow::Result;
 use skiff_netlink::conntrack::{self, FlowFilter};
 use skiff_netlink::nft::{Batch, Data, Family, Nft, Table};
 use skiff_netlink::route::{Address, Route, Rt};
-use skiff_netlink::socket::Socket;
+use skiff_netlink::socket::{self, Socket};
 use skiff_netlink::{Cidr, octets};
 
 use crate::change::change;
@@ -152,11 +152,23 @@ impl FamilyStack {
         self.admit_open_pods(desired)
     }
 
+    /// Adds the running pods to an inherited table.
     fn admit_open_pods(&mut self, desired: &DesiredNetwork) -> Result<()> {
         let open = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
         let mut batch = Batch::new(self.family, TABLE);
         open.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
-        self.commit_or_rebuild("admit the running pods", batch, desired)
+
+        let Dataplane::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
+        match nft.commit("admit the running pods", batch) {
+            Ok(()) => Ok(()),
+            // The table of version 0.1 lacks a set, and admits its pods without it. A rebuilt table would have no
+            // Services until a server responds.
+            Err(error) if error.is_not_found() && nft.has_table(self.family, TABLE)? => {
+                tracing::debug!("keeping the nftables table of an earlier version: {error}");
+                Ok(())
+            }
+            Err(error) => self.rebuild_after(&error, desired),
+        }
     }
 
     /// The routes to this node's pod range and to the Service range.
@@ -342,10 +354,14 @@ impl FamilyStack {
         if let Dataplane::Kernel { nft, .. } = &mut self.engine
             && let Err(error) = nft.commit(what, batch)
         {
-            tracing::warn!("rebuilding the nftables table {TABLE} after a rejected change: {error}");
-            self.rebuild(desired)?;
+            self.rebuild_after(&error, desired)?;
         }
         Ok(())
+    }
+
+    fn rebuild_after(&mut self, error: &socket::Error, desired: &DesiredNetwork) -> Result<()> {
+        tracing::warn!("rebuilding the nftables table {TABLE} after a rejected change: {error}");
+        self.rebuild(desired)
     }
 
     /// Replaces the table in one transaction, so that no packet sees an empty one.
