@@ -231,5 +231,5 @@ FROM scratch
 COPY --from=work /out /
 """.replace("\n", "\r\n")
     script = """mkdir context; cat >context/dockerfile; echo 1 >context/a; echo 2 >context/b
-        tar -C context -cz . | skiff build -q --network none --add-host db:192.0.2.1 -o out - >&2; cat out/*"""
+        tar -C context -cz . | skiff build -q --network none --add-host db:192.0.2.1 -o built - >&2; cat built/*"""
     assert docker(script, input=dockerfile) == "1\n2\ninherited 1 0\n"

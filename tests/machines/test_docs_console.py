@@ -29,6 +29,9 @@ CANNOT_RUN = [
     ("tasks/monitoring", "helm install", "needs the chart and images of kube-prometheus-stack"),
     ("tasks/replicated-storage", "skiff storage enable", "needs a Debian mirror; the WordPress tutorial runs it"),
     ("tasks/replicated-storage", "skiff storage add", "needs five machines and disks; see test_storage.py"),
+    ("tasks/backup-restore", "skiff storage disable", "needs replicated storage; see test_storage_data.py"),
+    ("tasks/volumes", "--class replicated", "needs replicated storage; see test_storage_data.py"),
+    ("tasks/compose", "--storage-class", "needs replicated storage; see test_compose_lifecycle.py"),
     ("tasks/networking", "firewall-cmd", "needs firewalld and D-Bus"),
 ]
 PROCEDURES = {}
@@ -251,6 +254,20 @@ def backup_restore(reader):
     reader.run(new_s2, "--volumes-only")
     reader.type(new_s2, f"skiff install server --join {new_s1.address} --token {reader.token(new_s1, '--server')}")
     wait_for_shop_data(new_s1)
+
+
+@procedure("tasks/compose")
+def compose(reader):
+    s1 = reader.server()
+    laptop = reader.machine("laptop")
+    save(laptop, ".kube/config", kubeconfig_of(s1))
+    for machine in (laptop, s1):
+        save(machine, "compose.yaml", "{name: notes, services: {app: {image: nginx, volumes: ['./data:/data']}}}")
+    reader.type(laptop, "skiff compose up; skiff compose exec -T app sh -c 'echo kept >/data/note'")
+
+    reader.run(s1, "--rebind")
+    reader.type(s1, "skiff compose exec -T app mv /data/note /data/moved")
+    assert s1.sh("cat /root/data/moved").stdout == "kept\n"
 
 
 @procedure("tasks/nodes")
