@@ -5,6 +5,7 @@ SKIFF_BINARY=$PWD/target/release/skiff $SKIFF_PYTHON tests/machines/benchmark_me
 
 import argparse
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -25,8 +26,8 @@ def anonymous_mb(pid: int) -> float:
     return int(kib[0]) * 1024 / 1e6
 
 
-def node_memory(machine: Machine) -> str:
-    """The memory of Skiff's processes, and the size of the binary's copies that they run."""
+def node_mb(machine: Machine) -> tuple[float, float]:
+    """The memory of Skiff's processes, and the size of the binary's copies on disk that they run."""
     pids = [pid for pid, words in machine.processes().items() if words and Path(words[0]).name.startswith("skiff")]
     in_memory: dict[int, int] = {}
     on_disk: dict[int, int] = {}
@@ -36,7 +37,7 @@ def node_memory(machine: Machine) -> str:
         copies[program.stat().st_ino] = program.stat().st_size
 
     memory = sum(map(anonymous_mb, pids)) + sum(in_memory.values()) / 1e6
-    return f"{memory:.1f} MB, and {sum(on_disk.values()) / 1e6:.0f} MB on disk"
+    return memory, sum(on_disk.values()) / 1e6
 
 
 def upgrade_with_pods(cluster: Cluster, agent: Machine) -> None:
@@ -82,34 +83,41 @@ def churn(cluster: Cluster, name: str) -> None:
     cluster.kubectl("delete", f"namespace/{name}", f"crd/items.{group}")
 
 
+def measure(cluster: Cluster, rounds: int, minutes: int) -> dict[str, float]:
+    server = cluster["s1"].service_pid()
+    node = cluster["a1"]
+    time.sleep(SETTLE_SECONDS)
+    figures = {"idle node": node_mb(node)[0], "idle server": anonymous_mb(server)}
+
+    for number in range(rounds):
+        churn(cluster, f"round{number}")
+    figures["server at the end of churn"] = anonymous_mb(server)
+
+    time.sleep(60 * minutes)
+    figures |= {"node after churn": node_mb(node)[0], "server after churn": anonymous_mb(server)}
+
+    upgrade_with_pods(cluster, node)
+    time.sleep(SETTLE_SECONDS)
+    figures["node after upgrades"], figures["copies on disk after upgrades"] = node_mb(node)
+    return figures
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=20, help="namespaces to fill and delete (default: 20)")
     parser.add_argument("--minutes", type=int, default=10, help="idle time after them (default: 10)")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to this file")
     options = parser.parse_args()
     ENVIRONMENT.pop("SKIFF_BINARY_CACHE", None)
 
-    def row(what: str, figure: str) -> None:
-        print(f"| {what} | {figure} |", flush=True)
+    with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
+        figures = measure(Cluster(bench, agents=1), options.rounds, options.minutes)
 
     print("| What | Memory |\n|---|---|")
-    with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
-        cluster = Cluster(bench, agents=1)
-        server = cluster["s1"].service_pid()
-        time.sleep(SETTLE_SECONDS)
-        row("Idle node", node_memory(cluster["a1"]))
-        row("Idle server process", f"{anonymous_mb(server):.1f} MB")
-
-        for number in range(options.rounds):
-            churn(cluster, f"round{number}")
-        row("Server process after churn", f"{anonymous_mb(server):.1f} MB")
-        time.sleep(60 * options.minutes)
-        row(f"Server process {options.minutes} minutes later", f"{anonymous_mb(server):.1f} MB")
-        row("Node then", node_memory(cluster["a1"]))
-
-        upgrade_with_pods(cluster, cluster["a1"])
-        time.sleep(SETTLE_SECONDS)
-        row(f"Node with a pod from each of {UPGRADES} earlier versions", node_memory(cluster["a1"]))
+    for what, megabytes in figures.items():
+        print(f"| {what.capitalize()} | {megabytes:.1f} MB |")
+    if options.json:
+        options.json.write_text(json.dumps(figures) + "\n")
 
 
 if __name__ == "__main__":

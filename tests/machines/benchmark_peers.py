@@ -32,7 +32,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--runs", type=positive, default=3, help="clusters of each system (default: 3)")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
     parser.add_argument("--jobs", nargs="+", choices=JOBS, default=JOBS, help="start always runs")
-    parser.add_argument("--idle-seconds", type=positive, default=120, help="length of the idle job (default: 120)")
+    parser.add_argument("--idle-seconds", type=positive, default=300, help="length of the idle job (default: 300)")
     parser.add_argument("--json", type=Path, default=ROOT / "target/peers.json", help="default: target/peers.json")
 
     mode = parser.add_mutually_exclusive_group()
@@ -84,9 +84,9 @@ def run_benchmark(arguments: argparse.Namespace) -> None:
     for number in range(arguments.runs):
         # The order rotates, so a drift in the host's speed favours no system.
         first = number % len(arguments.systems)
-        for system in arguments.systems[first:] + arguments.systems[:first]:
-            results.runs.append(measure(system, arguments.jobs, arguments.idle_seconds))
-            results.save(arguments.json)
+        systems = arguments.systems[first:] + arguments.systems[:first]
+        results.runs += measure(systems, arguments.jobs, arguments.idle_seconds)
+        results.save(arguments.json)
 
 
 def main() -> int:

@@ -79,7 +79,7 @@ def test_each_system_serves_and_leaves_the_hosts_sysctls(system, jobs):
     before = [sysctl.read_text() for sysctl in sysctls]
     install()
 
-    measured = measure(system, jobs, idle_seconds=2)
+    [measured] = measure([system], jobs, idle_seconds=2)
 
     assert measured.error is None
     assert measured.values["server_memory"] > measured.values["worker_memory"] > 1

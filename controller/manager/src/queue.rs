@@ -265,7 +265,7 @@ mod tests {
         let mut queue = Queue::default();
         queue.add_at(Key::new("d", "stays"), at(1));
         for number in 0..5000 {
-            let key = Key::new("d", &number.to_string());
+            let key = Key::new("d", number.to_string());
             queue.add_at(key.clone(), at(3_600_000));
             queue.add(key, at(0));
         }

@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import statistics
 import time
+from collections.abc import Callable
 
 from peers.client import Request, failures, full_service_at, traffic
 from peers.orchestrator import Orchestrator
@@ -71,22 +72,26 @@ def start(cluster: Orchestrator) -> Values:
     return {"start": min(served) - started_at}
 
 
-def idle(cluster: Orchestrator, seconds: float) -> Values:
-    # Work that follows the start is not idle cost.
-    time.sleep(seconds / 4)
+def _written_bytes(cluster: Orchestrator) -> int:
+    return sum(machine.written_bytes() for machine in cluster.machines)
 
-    written_before = sum(machine.written_bytes() for machine in cluster.machines)
+
+def idle_meter(cluster: Orchestrator) -> Callable[[Orchestrator], Values]:
+    """Returns a job that reports what the cluster has used since this call."""
+    written_before = _written_bytes(cluster)
     cpu_before = cluster.cpu_seconds()
-    time.sleep(seconds)
-    cpu_seconds = cluster.cpu_seconds() - cpu_before
-    written_bytes = sum(machine.written_bytes() for machine in cluster.machines) - written_before
+    started_at = time.monotonic()
 
-    return {
-        "server_memory": cluster.server.memory_bytes() / MEGABYTE,
-        "worker_memory": statistics.mean(worker.memory_bytes() for worker in cluster.workers) / MEGABYTE,
-        "idle_cpu": 100 * cpu_seconds / seconds,
-        "idle_writes": written_bytes / MEGABYTE * 3600 / seconds,
-    }
+    def read(cluster: Orchestrator) -> Values:
+        seconds = time.monotonic() - started_at
+        return {
+            "idle_cpu": 100 * (cluster.cpu_seconds() - cpu_before) / seconds,
+            "idle_writes": (_written_bytes(cluster) - written_before) / MEGABYTE * 3600 / seconds,
+            "server_memory": cluster.server.memory_bytes() / MEGABYTE,
+            "worker_memory": statistics.mean(worker.memory_bytes() for worker in cluster.workers) / MEGABYTE,
+        }
+
+    return read
 
 
 def replicas(cluster: Orchestrator) -> Values:

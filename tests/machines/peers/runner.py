@@ -1,13 +1,14 @@
-"""Runs jobs on a new cluster, and records their values or the reason why one stopped."""
+"""Runs jobs on new clusters, and records their values or the reason why one stopped."""
 
 import contextlib
+import dataclasses
 import http.client
 import os
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 from bench import BINARY, ROOT, Bench, CommandFailed
@@ -22,6 +23,9 @@ from peers.upstream import Upstream
 JOBS = ("start", "idle", "replicas", "update", "power-cut")
 
 _ORCHESTRATORS: dict[str, Callable[[Bench], Orchestrator]] = {"skiff": Skiff, "swarm": Swarm, "kubernetes": Upstream}
+_BUSY_JOBS = {"replicas": jobs.replicas, "update": jobs.update, "power-cut": jobs.power_cut}
+# Lets the previous cluster's start or removal finish.
+_PAUSE_SECONDS = 3
 _JOB_ERRORS = (AssertionError, CommandFailed, OSError, http.client.HTTPException, subprocess.TimeoutExpired)
 
 
@@ -46,35 +50,68 @@ def _other_work_cores() -> float:
     return round(user_seconds() - before, 2)
 
 
-def _run_jobs(run: Run, bench: Bench, selected: Collection[str], idle_seconds: int) -> None:
-    functions: dict[str, Callable[[Orchestrator], jobs.Values]] = {
-        "start": jobs.start,
-        "idle": lambda cluster: jobs.idle(cluster, idle_seconds),
-        "replicas": jobs.replicas,
-        "update": jobs.update,
-        "power-cut": jobs.power_cut,
-    }
+class _Contender:
+    """One system's cluster and its results. After an error, it skips the remaining jobs."""
 
-    step = "boot"
-    try:
-        cluster = _ORCHESTRATORS[run.system](bench)
-        run.version = cluster.version()
-        for step in (job for job in JOBS if job == "start" or job in selected):
-            values = {key: round(value, 3) for key, value in functions[step](cluster).items()}
-            run.values |= values
-            print(time.strftime("%T"), run.system, values, file=sys.stderr)
-    except _JOB_ERRORS as error:
-        run.error = f"{step}: {error}"
-        for machine in bench.machines.values():
-            print(f"== The log of {machine.name} ends:", *machine.log().splitlines()[-20:], sep="\n", file=sys.stderr)
+    def __init__(self, system: str, cleanup: contextlib.ExitStack) -> None:
+        self.run = Run(system)
+        self.cleanup = cleanup.enter_context(contextlib.ExitStack())
+        self.bench = self.cleanup.enter_context(contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))))
+
+        with self._recording_errors("boot"):
+            self.cluster = _ORCHESTRATORS[system](self.bench)
+            self.run.version = self.cluster.version()
+
+    @contextlib.contextmanager
+    def _recording_errors(self, step: str) -> Iterator[None]:
+        try:
+            yield
+        except _JOB_ERRORS as error:
+            self.run.error = f"{step}: {error}"
+            for machine in self.bench.machines.values():
+                end = machine.log().splitlines()[-20:]
+                print(f"== The log of {machine.name} ends:", *end, sep="\n", file=sys.stderr)
+
+    def do(self, name: str, job: Callable[[Orchestrator], jobs.Values]) -> None:
+        if self.run.error:
+            return
+
+        with self._recording_errors(name):
+            values = {key: round(value, 3) for key, value in job(self.cluster).items()}
+            self.run.values |= values
+            print(time.strftime("%T"), self.run.system, values, file=sys.stderr)
 
 
-def measure(system: str, selected: Collection[str], idle_seconds: int) -> Run:
+def _idle_together(contenders: list[_Contender], seconds: int) -> None:
+    running = [contender for contender in contenders if not contender.run.error]
+    # Work that follows the start is not idle cost.
+    time.sleep(seconds / 10)
+
+    meters = [jobs.idle_meter(contender.cluster) for contender in running]
+    time.sleep(seconds)
+    for contender, meter in zip(running, meters, strict=True):
+        contender.do("idle", meter)
+
+
+def measure(systems: list[str], selected: Collection[str], idle_seconds: int) -> list[Run]:
+    """The clusters idle together, and take turns at the other jobs."""
     _cache_programs()
-    run = Run(system, other_work_cores=_other_work_cores())
+    other_work_cores = _other_work_cores()
 
-    with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
-        _run_jobs(run, bench, selected, idle_seconds)
+    with contextlib.ExitStack() as cleanup:
+        contenders = [_Contender(system, cleanup) for system in systems]
+        for contender in contenders:
+            time.sleep(_PAUSE_SECONDS)
+            contender.do("start", jobs.start)
 
-    run.other_work_cores = max(run.other_work_cores, _other_work_cores())
-    return run
+        if "idle" in selected:
+            _idle_together(contenders, idle_seconds)
+
+        for contender in contenders:
+            time.sleep(_PAUSE_SECONDS)
+            for name in (name for name in _BUSY_JOBS if name in selected):
+                contender.do(name, _BUSY_JOBS[name])
+            contender.cleanup.close()
+
+    other_work_cores = max(other_work_cores, _other_work_cores())
+    return [dataclasses.replace(contender.run, other_work_cores=other_work_cores) for contender in contenders]
