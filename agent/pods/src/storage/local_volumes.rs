@@ -20,7 +20,7 @@ use crate::storage::volumes::set_group_and_mode;
 const DISK: &str = ".disk";
 /// The record of a directory that is on another mount than its parent. Other records hold an inode number.
 const MOUNT: &str = "mount";
-/// Pods start concurrently, and may share a volume.
+/// Pods start concurrently, and may share a volume, which a restore or a move may just be putting in place.
 static RECORDING: Mutex<()> = Mutex::new(());
 
 /// Why a volume cannot be used.
@@ -135,12 +135,14 @@ impl LocalVolumes {
 
     /// Accepts whatever is at a volume's path as the volume, and creates an empty directory if nothing is.
     pub fn accept_volume(&self, name: &str) -> io::Result<()> {
+        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
         self.create(name, None)?;
         self.record(name, &self.dir.join(name))
     }
 
     /// Accepts the present volume directory in place of the missing disk. Volumes that it lacks stay missing.
     pub fn accept_disk(&self) -> io::Result<()> {
+        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
         private::dir(&self.dir)?;
         self.record(DISK, &self.dir)
     }
@@ -282,5 +284,20 @@ mod tests {
         fs::rename(base.join("volumes/new"), base.join("moved")).unwrap();
         fs::create_dir(base.join("volumes/new")).unwrap();
         assert_eq!(volumes.missing().unwrap(), ["new", "older"]);
+    }
+
+    #[test]
+    fn a_volume_is_accepted_while_its_pod_starts() {
+        let temp = skiff_test_support::temp_dir("local-volumes");
+        let volumes = LocalVolumes::new(&temp.path().join("volumes"));
+
+        for name in (0..30).map(|number| format!("restored-{number}")) {
+            fs::create_dir_all(volumes.dir.join(&name).join("data")).unwrap();
+            std::thread::scope(|scope| {
+                scope.spawn(|| volumes.prepare(&name, true, None).unwrap());
+                scope.spawn(|| volumes.accept_volume(&name).unwrap());
+            });
+            assert_eq!(volumes.recorded(&name).unwrap(), observe(&volumes.dir.join(&name)).unwrap());
+        }
     }
 }
