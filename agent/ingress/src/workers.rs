@@ -11,8 +11,6 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 pub const THREADS: usize = 2;
-/// Task polls between I/O checks on a busy thread. A poll takes a few microseconds.
-const EVENT_INTERVAL: u32 = 256;
 
 thread_local! {
     static CURRENT: Cell<usize> = const { Cell::new(0) };
@@ -67,7 +65,6 @@ impl Worker {
         })?;
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(64)
-            .event_interval(EVENT_INTERVAL)
             .on_thread_park(skiff_daemon::memory::release_if_due)
             .enable_io()
             .enable_time()
