@@ -430,6 +430,9 @@ class Cluster:
             agent.start("agent", "--server", address, "--token", self.token(), *agent_flags, binary=binary)
         self.wait_for_nodes()
         first.skiff("image", "import", bench.image())
+        # A server is promoted only after its node is Ready. The oldest release lacks this command.
+        if servers > 1 and binary != os.environ.get("SKIFF_FORMAT_1"):
+            wait_until("all servers vote", lambda: "learner" not in first.skiff("member", "ls").stdout)
 
     def __getitem__(self, name):
         return self.bench.machines[name]

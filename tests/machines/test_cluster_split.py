@@ -12,9 +12,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def cluster(bench):
-    cluster = Cluster(bench, servers=3, agents=1)
-    wait_until("all vote", lambda: "learner" not in cluster["s1"].skiff("member", "ls").stdout)
-    return cluster
+    return Cluster(bench, servers=3, agents=1)
 
 
 def conflict(machine):

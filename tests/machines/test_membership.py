@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 
 import pytest
 
@@ -98,8 +99,10 @@ def test_servers_that_disagree_migrate_to_the_first_ranges(bench):
     s2 = bench.boot("s2")
     s3 = bench.boot("s3")
     for server, binary in [(s2, previous), (s3, BINARY)]:
-        server.start("server", "--no-agent", "--join", s1.address, "--token", cluster.token("--server"), binary=binary)
-        wait_until("it votes", lambda s=server: roles(s1).get(s.name) == "voter")
+        join = ["--join", f"{s1.address}:6443", "--token", cluster.token("--server")]
+        server.start("server", "--no-agent", *join, binary=binary)
+        # The previous release has no JSON output.
+        wait_until("it votes", lambda s=server: re.search(rf"\b{s.name}\b.* voter", s1.skiff("member", "ls").stdout))
     assert new_service_address(cluster, s3).startswith("10.53.")
 
     restart(cluster, s2, "--no-agent", "--cluster-cidr=10.42.0.0/16")

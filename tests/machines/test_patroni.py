@@ -95,14 +95,16 @@ def test_no_write_fails_while_the_server_is_down(bench):
     def results():
         return cluster.kubectl("logs", "writer").stdout.splitlines()
 
-    def failsafe_members():
-        annotations = cluster.get("/api/v1/namespaces/default/configmaps/pg-leader")["metadata"]["annotations"]
-        return json.loads(annotations.get("failsafe", "{}"))
+    def lock():
+        return cluster.get("/api/v1/namespaces/default/configmaps/pg-leader")["metadata"]["annotations"]
 
     def containers():
         return {name: pod["status"]["containerStatuses"][0]["containerID"] for name, pod in cluster.pods().items()}
 
-    wait_until("the primary knows all members", lambda: len(failsafe_members()) == 3, timeout=600)
+    wait_until("the primary lists all members", lambda: len(json.loads(lock().get("failsafe", "{}"))) == 3, timeout=600)
+    # Patroni uses the list only once it has read it back, in its next cycle.
+    listed_at = lock()["renewTime"]
+    wait_until("the primary renews its lock", lambda: lock()["renewTime"] != listed_at)
     cluster.wait_for_pods(4)
     wait_until("writes succeed", results)
     before = containers()
