@@ -73,9 +73,9 @@ def package(bench):
 
 
 def full_state(machine):
-    """`state`, and the files that were added to /usr. dpkg's own database is left out."""
+    """`state`, and the files that were added to /usr. dpkg's database and the client's cache are left out."""
     added = run("find", machine.dir / "usr/upper", "!", "-type", "d").stdout.splitlines()
-    return [line for line in state(machine) if not line.startswith("/var/lib/dpkg/")] + added
+    return [line for line in state(machine) if not line.startswith(("/var/lib/dpkg/", "/root/.cache"))] + added
 
 
 def join(machine, server, *token_flags):
