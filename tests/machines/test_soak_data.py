@@ -17,7 +17,7 @@ import time
 import pytest
 
 import postgres
-from bench import BINARY, SUBNET, conditions, is_ready, wait_until, web_pod, workload
+from bench import BINARY, KUBECTL, SUBNET, conditions, is_ready, wait_until, web_pod, workload
 from systemd_machine import SystemdMachine
 from test_install import fails, join_flags, status
 
@@ -360,3 +360,35 @@ def test_no_fault_or_mistake_loses_a_write(bench):
             site.check()
 
     print("acknowledged inserts:", {name: len(writer.acknowledged) for name, writer in site.writers.items()})
+
+
+def test_a_node_that_is_deleted_twice_gets_its_full_lease_again(bench):
+    site = Site(bench, seed=1)
+    kubectl = [
+        KUBECTL,
+        "--kubeconfig",
+        site.admin.data_dir / "server/admin.kubeconfig",
+        "--cache-dir",
+        bench.dir / "cache",
+    ]
+    kubectl.append(f"--server=https://{site.admin.address}:6443")
+
+    with contextlib.ExitStack() as stack:
+        for writer in site.writers.values():
+            stack.enter_context(writer)
+        site.check()
+
+        bench.run(*kubectl, "cordon", "s1", "s2", "s3")
+        site.admin.skiff("delete", "pod", "fenced-0")
+        site.check()
+        bench.run(*kubectl, "uncordon", "s1", "s2", "s3")
+
+        for _ in range(2):
+            # Longer than the grace period of a new pod, and than the wait for a lease.
+            time.sleep(11)
+            if site.get("pods")["fenced-0"]["spec"]["nodeName"] != "a1":
+                pytest.skip("the agent joined again too slowly to keep the pod")
+            site.admin.skiff("delete", "node", "a1")
+            site.agent.advice("token")
+            site.join(site.agent)
+            site.check()

@@ -57,6 +57,10 @@ impl Controller for OrphanedPods {
                 let there = view.pods_on(&change.key.name).map(|(k, _)| k.clone());
                 there.filter(|_| !forgotten).collect()
             }
+            "nodes" => {
+                let marked = view.pods_on(&change.key.name).filter(|(_, pod)| is_marked_orphaned(pod));
+                marked.map(|(key, _)| key.clone()).collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -73,6 +77,10 @@ impl Controller for OrphanedPods {
             None if pod.is_deleting() && pod.identity.finalizers.is_empty() => unscheduled(c, key, pod, &mut plan),
             Some(None) => orphaned(c, key, pod, &mut plan),
             Some(Some(node)) if pod.is_deleting() && is_out_of_service(node) => fail_and_delete(key, pod, &mut plan),
+            // The node has joined again and renews its lease, so the wait after another deletion must start anew.
+            Some(Some(_)) if is_marked_orphaned(pod) && !pod.is_finished() => {
+                plan.push(pods::clear_disrupted(pod, c.now))
+            }
             _ => clear_stale_disruption(c, pod, &mut plan),
         }
         plan
@@ -95,6 +103,10 @@ fn unscheduled(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
     }
 }
 
+fn is_marked_orphaned(pod: &Pod) -> bool {
+    pod.disrupted.as_ref().is_some_and(|disruption| disruption.reason.as_deref() == Some(NO_NODE))
+}
+
 /// Handles a pod whose Node is gone.
 fn orphaned(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
     let created = pod.created.unwrap_or(c.now);
@@ -104,7 +116,7 @@ fn orphaned(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
     if pod.is_finished() {
         return plan.push(force_delete(key, pod));
     }
-    let condition = pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() == Some(NO_NODE));
+    let condition = pod.disrupted.as_ref().filter(|_| is_marked_orphaned(pod));
     if condition.is_none() {
         plan.push(pods::mark_disrupted(pod, c.now, NO_NODE, "PodGC: node no longer exists"));
     }

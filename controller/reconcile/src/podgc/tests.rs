@@ -65,6 +65,21 @@ fn deletes_fenced_pod_after_lease_expires() {
 }
 
 #[test]
+fn a_returning_node_ends_the_wait_for_its_lease() {
+    let node = || object("v1", "Node", "n", json!({}));
+    let marked = |rest: Value| with(with(pod("n", OLD), disruption_status(NO_NODE, "1970-01-01T00:16:39Z")), rest);
+    let cleared = ["update pods d/p/status status.conditions.DisruptionTarget=False"];
+
+    let mut world = World::of([marked(json!({}))]);
+    let change = world.put(node());
+    assert_eq!(world.affected_keys(&OrphanedPods, &change), "d/p");
+
+    is("running", world, &cleared);
+    is("terminating", World::of([node(), marked(json!({"metadata": {"deletionTimestamp": OLD}}))]), &cleared);
+    is("failed", World::of([node(), marked(json!({"status": {"phase": "Failed"}}))]), &[]);
+}
+
+#[test]
 fn deletes_terminating_pod_on_out_of_service_node() {
     let node = |ready: &str, taint: &str| {
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
