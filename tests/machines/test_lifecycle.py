@@ -75,7 +75,8 @@ def package(bench):
 def full_state(machine):
     """`state`, and the files that were added to /usr. dpkg's database and the client's cache are left out."""
     added = run("find", machine.dir / "usr/upper", "!", "-type", "d").stdout.splitlines()
-    return [line for line in state(machine) if not line.startswith(("/var/lib/dpkg/", "/root/.cache"))] + added
+    ignored = re.compile(r"/var/lib/dpkg/.*|/root/\.cache(/skiff(/servers(/.*)?)?)?")
+    return [line for line in state(machine) if not ignored.fullmatch(line)] + added
 
 
 def join(machine, server, *token_flags):
