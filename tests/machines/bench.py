@@ -25,7 +25,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("SKIFF_BINARY") or str(ROOT / "target/debug/skiff")
-KUBECTL = os.environ.get("SKIFF_KUBECTL", "").split(":")[0] or shutil.which("kubectl")
+# The newest one. On a busy host, kubectl 1.32 discards the output of a quick `exec` with "Unknown stream id".
+KUBECTL = os.environ.get("SKIFF_KUBECTL", "").split(":")[-1] or shutil.which("kubectl")
 BUSYBOX = "/bin/busybox"
 IMAGE = "busybox:test"
 SUBNET = "172.29.0"
