@@ -22,6 +22,22 @@ HOOKS = {
     "pre.hook.backup.velero.io/command": '["sh", "-c", "echo pre >/db/hook; test ! -e /db/fail"]',
     "post.hook.backup.velero.io/command": '["sh", "-c", "echo post >/db/hook"]',
 }
+# Leaves two images without a header, as at the start of their creation, and exits during the removal of a clone.
+INTERRUPTED = """import os, rados, rbd
+ceph = rados.Rados(conffile="")
+ceph.connect()
+pool = ceph.open_ioctx("volumes")
+for name in "being-created", "skiff-temporary-of-a-former-node":
+    rbd.RBD().create(pool, name, 1 << 20, features=1)
+    with rbd.Image(pool, name, read_only=True) as image:
+        pool.remove_object("rbd_header." + image.id())
+rbd.RBD().create(pool, "parent", 256 << 20, features=1)
+with rbd.Image(pool, "parent") as parent:
+    parent.create_snap("base")
+    rbd.RBD().clone(pool, "parent", "base", pool, "skiff-deleted-clone", features=1)
+    parent.remove_snap("base")
+rbd.RBD().remove(pool, "skiff-deleted-clone", on_progress=lambda *_: os._exit(0))
+"""
 
 
 def small_cluster(bench, **options):
@@ -132,9 +148,7 @@ def test_an_interrupted_change_of_class_loses_no_commit(bench, victim):
             wait_until("the move ends", lambda: state_of_move(cluster).get("phase") in (None, "Failed"), 180)
             print(victim, move.get("phase"), target, "->", state_of_move(cluster).get("error", "moved"), flush=True)
             log.wait_for_commit()
-            wait_until(
-                "one copy is left", lambda: all_copies(cluster) == [volume(cluster)["spec"]["csi"]["volumeHandle"]]
-            )
+            wait_until("one copy is left", lambda: has_one_copy(cluster))
 
             wait_until("the repeated command succeeds", lambda command=command: cluster.skiff(*command), 120)
             log.wait_for_commit()
@@ -142,9 +156,21 @@ def test_an_interrupted_change_of_class_loses_no_commit(bench, victim):
     database.check_integrity()
 
 
-def all_copies(cluster):
+def has_one_copy(cluster):
     directories = [path.name for machine in cluster.machines for path in machine.data_dir.glob("agent/volumes/pvc-*")]
-    return directories + images(cluster)
+    found = directories + images(cluster)
+    print("copies:", found)
+    return found == [volume(cluster)["spec"]["csi"]["volumeHandle"]]
+
+
+def test_an_interrupted_removal_or_clone_leaves_no_image(bench):
+    cluster = small_cluster(bench)
+    cluster.ceph("python3", "-c", INTERRUPTED)
+
+    # An agent collects garbage when it starts.
+    cluster["a1"].restart(signal.SIGKILL)
+    wait_until("only the volumes are left", lambda: sorted(images(cluster)) == ["being-created", "parent"])
+    wait_until("the snapshot is freed", lambda: not cluster.ceph("rbd", "snap", "ls", "--all", "volumes/parent"))
 
 
 @pytest.mark.parametrize("kind", ["incremental", "file"])

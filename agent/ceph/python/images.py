@@ -29,6 +29,11 @@ def describe_all() -> dict[str, dict[str, Any]]:
     return {name: image for name in names() if (image := describe(name))}
 
 
+def incomplete() -> list[str]:
+    """The images whose creation or removal is running or was interrupted. They are listed, but cannot be opened."""
+    return [name for name in names() if not describe(name)]
+
+
 def is_blank(name: str) -> bool:
     """Whether nothing was ever written to an image or its parent."""
     extents: list[int] = []

@@ -56,10 +56,16 @@ async fn observe_leases(storage: Arc<NodeStorage>) -> TaskResult {
 }
 
 async fn collect_garbage(storage: Arc<NodeStorage>) -> TaskResult {
+    // During the first pass, the bridge may still rename or clone an image for the previous agent.
+    let mut interval = COLLECT_RETRY;
+
     loop {
         storage.wait_until_enabled().await?;
 
-        let pause = tasks::report(collect_once(&storage).await).map_or(COLLECT_RETRY, |()| COLLECT_INTERVAL);
+        let pause = match tasks::report(collect_once(&storage).await) {
+            Some(()) => std::mem::replace(&mut interval, COLLECT_INTERVAL),
+            None => COLLECT_RETRY,
+        };
         tokio::select! {
             () = sleep(pause) => {}
             () = storage.has_garbage.notified() => {}
@@ -100,7 +106,20 @@ async fn collect_once(storage: &NodeStorage) -> Result<()> {
     .await?;
 
     // The first barrier looks up its objects, which should not delay a failover.
-    bridge.perform("pool.barrier", json!([])).await
+    bridge.perform("pool.barrier", json!([])).await?;
+
+    // Last, because it fails while another node removes the same image.
+    remove_incomplete(storage).await
+}
+
+/// Removes what a crash left of a deleted or temporary image. It holds space, and a snapshot of its parent.
+async fn remove_incomplete(storage: &NodeStorage) -> Result<()> {
+    let incomplete: Vec<String> = storage.bridge.call("images.incomplete", json!([])).await?;
+
+    for name in incomplete.iter().filter(|name| name.starts_with(DELETED) || is_abandoned(storage, name)) {
+        storage.bridge.perform("images.remove", json!([name])).await?;
+    }
+    Ok(())
 }
 
 /// Whether a temporary image or snapshot is this node's and no longer in use, or of a node that has left the cluster.
