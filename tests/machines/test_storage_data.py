@@ -256,10 +256,13 @@ def test_the_printed_steps_recover_from_lost_storage(bench):
     cluster, file, steps = restore_cluster(bench, is_storage_lost=True)
     cluster.wait_for_health("Unavailable")
     assert cluster.kubectl("exec", "db-0", "--", "true", check=False).returncode != 0
-    assert "add --class local-path" in rejected(cluster, "backup", "restore", file, "--volume=db")
+
+    # The agent reconnects for a moment when it finds the restored cluster.
+    restore = ("backup", "restore", file, "--volume=db")
+    wait_until("the error names the flag", lambda: "add --class local-path" in rejected(cluster, *restore))
 
     command = steps.split("a. skiff ")[1].splitlines()[0]
-    cluster.skiff(*command.replace("NODE", "s1").split())
+    wait_until("the printed command succeeds", lambda: cluster.skiff(*command.replace("NODE", "s1").split()))
     assert shell(cluster, "cat rows") == "saved\n"
     wait_for_class(cluster, "local-path")
 
