@@ -14,7 +14,7 @@ import pytest
 from bench import BINARY, KUBECTL, ROOT, Traffic, http_get, run, wait_until
 from systemd_machine import SystemdMachine
 from test_docs import wordpress_build_cache
-from test_install import join_flags, state, status
+from test_install import join_flags, main_pid, state, status
 from test_upgrade_command import release_of, running
 
 pytestmark = pytest.mark.long
@@ -239,6 +239,18 @@ def test_install_back_up_upgrade_restore_and_uninstall(bench, package):
     for machine in (agent, *reversed(servers)):
         machine.sh("skiff uninstall --yes --purge; dpkg -r skiff")
         assert full_state(machine) == before[machine], machine.name
+
+
+def test_the_package_restarts_the_service_only_when_it_is_installed(bench, package):
+    machine = bench.boot("s1", SystemdMachine)
+    machine.sh(f"dpkg -i {package}; skiff install server", timeout=SLOW)
+    pid = main_pid(machine, "server")
+
+    assert machine.run("dpkg", "-r", "skiff", check=False).returncode != 0
+    assert main_pid(machine, "server") == pid
+
+    machine.run("dpkg", "-i", package)
+    assert main_pid(machine, "server") not in (0, pid)
 
 
 def test_the_package_has_manuals_and_completions_and_runs_the_demo(bench, package):
