@@ -109,7 +109,7 @@ def test_the_log_is_that_of_the_only_regular_container(cluster):
     cluster.apply(workload("StatefulSet", "logs", pod))
 
     path = "/api/v1/namespaces/default/pods/logs-0/log"
-    wait_until("the log is served", lambda: cluster.get(path) == 12345)
+    wait_until("the log is served", lambda: cluster.kubectl("get", "--raw", path).stdout == "12345\n")
     assert cluster.get(f"{path}?follow=true&limitBytes=3") == 123
 
 
