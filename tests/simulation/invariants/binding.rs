@@ -22,6 +22,8 @@ pub struct Bindings {
     /// Spread pods and their binding times. Decisions are written in any order, so they are checked once all are
     /// written.
     spread_ms: BTreeMap<(String, String), (i64, Key)>,
+    /// By namespace and app: when a pod without a spread constraint was last bound. Such a pod may add skew.
+    unconstrained_ms: BTreeMap<(String, String), i64>,
 }
 
 /// An actual or hypothetical placement of a pod on a node.
@@ -152,6 +154,8 @@ impl Bindings {
         let known = is_old(self.nodes_ms.get(name));
         if is_spread(new) {
             self.spread_ms.insert((key.namespace.clone(), app(new).to_owned()), (now_ms, key.clone()));
+        } else {
+            self.unconstrained_ms.insert((key.namespace.clone(), app(new).to_owned()), now_ms);
         }
         let even = is_old(self.other_ms.get(&(key.namespace.clone(), app(new).to_owned())));
         let violation = place.violation().filter(|v| even || v.invariant != ANTI_AFFINITY);
@@ -164,7 +168,9 @@ impl Bindings {
         for app in due.collect::<Vec<_>>() {
             let Some((bound_ms, key)) = self.spread_ms.remove(&app) else { continue };
             let is_old = |at: &i64| bound_ms - at > PLAN_MS;
-            let even = self.other_ms.get(&app).is_none_or(is_old) && self.nodes_ms.values().all(is_old);
+            let even = self.other_ms.get(&app).is_none_or(is_old)
+                && self.unconstrained_ms.get(&app).is_none_or(is_old)
+                && self.nodes_ms.values().all(is_old);
             let Some(pod) = view.pods.get(&key).filter(|_| even) else { continue };
             let node = bound_to(pod).and_then(|name| view.nodes.get(&Key::new("", name)));
             let Some(node) = node else { continue };

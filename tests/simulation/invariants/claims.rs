@@ -5,12 +5,14 @@ use super::{DATA, ONE_VOLUME, PLAN_MS, REACHED, USED, Violation};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::fencing::only_node;
 use skiff_view::{Change, ClaimState, Key, Pod, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub struct Claims {
     /// Each pod's binding time, by UID.
     bound_ms: BTreeMap<String, i64>,
+    /// The UIDs of pods with a claim that was created again after they were bound.
+    with_recreated_claim: BTreeSet<String>,
 }
 
 /// The UID of a volume's claim.
@@ -25,8 +27,13 @@ impl Claims {
         }
     }
 
-    pub fn claim(&self, before: &View, after: &View, change: &Change, now_ms: i64) -> Result<(), Violation> {
+    pub fn claim(&mut self, before: &View, after: &View, change: &Change, now_ms: i64) -> Result<(), Violation> {
         let key = &change.key;
+        if before.persistent_volume_claims.get(key).is_none() {
+            let bound = after.pods_with_claim(key).filter(|(_, pod)| bound_to(pod).is_some());
+            self.with_recreated_claim.extend(bound.map(|(_, pod)| pod.identity.uid.clone()));
+        }
+
         let name = |view: &View, key: &Key| {
             view.persistent_volume_claims.get(key).and_then(|claim| claim.spec.as_ref()?.volume_name.clone())
         };
@@ -89,11 +96,12 @@ pub fn are_missing(view: &View, pod: &Pod) -> bool {
 }
 
 /// At rest, pods run with their volumes, and provisioned volumes were deleted with their claims.
-pub fn at_rest(view: &View) -> Result<(), Violation> {
+pub fn at_rest(view: &View, claims: &Claims) -> Result<(), Violation> {
     let has_all = |pod: &Pod| {
         let mut keys = pod.claims.iter().map(|claim| Key::new(&pod.identity.key.namespace, &**claim));
-        // A claim deleted at the moment the pod was bound is an acceptable race.
-        keys.all(|key| view.persistent_volume_claims.get(&key).is_some())
+        // A claim deleted at the moment the pod was bound is an acceptable race. Its replacement may find no volume.
+        let lacks_volume = claims.with_recreated_claim.contains(&pod.identity.uid) && are_missing(view, pod);
+        !lacks_volume && keys.all(|key| view.persistent_volume_claims.get(&key).is_some())
     };
     let users = view.pods.iter().filter(|(_, pod)| !pod.claims.is_empty() && is_active(pod) && has_all(pod));
     if let Some((key, pod)) = users.into_iter().find(|(_, pod)| bound_to(pod).is_some() && !pod.is_ready()) {

@@ -207,7 +207,7 @@ impl Checks {
         steady_state::settled(view)?;
         self.jobs.at_rest(view)?;
         daemons::at_rest(view)?;
-        claims::at_rest(view)
+        claims::at_rest(view, &self.claims)
     }
 
     /// Checks for schedulable pods that have been pending too long.
