@@ -35,7 +35,7 @@ const COMMAND: &str = "cargo test -p skiff --features simulation --test simulati
 /// The default number of seeds without a bug, how many of them are repeated, and the maximum seeds per bug.
 const SEEDS: u64 = 4;
 const REPEATED: u64 = 1;
-const SEEDS_MAX: u64 = 20;
+const SEEDS_MAX: u64 = 500;
 /// One in this many seeds also runs its scripted writes in two orders.
 const ORDERED: u64 = 4;
 /// An entire world is on one stack, along with work that has its own task in a real server.
@@ -128,6 +128,12 @@ fn repeats(all: &BTreeMap<u64, SeedResult>) -> bool {
     different.is_none()
 }
 
+/// The violation of a seed that fails with the bug and passes without it.
+fn violation_caused_by(bug: &'static str, play: Play, seed: u64) -> Option<Violation> {
+    let violation = try_seed(seed, Trial { bug: Some(bug), plays: &[play] }).err()?;
+    try_seed(seed, Trial { bug: None, plays: &[play] }).is_ok().then_some(violation)
+}
+
 /// Finds each planted bug and prints how. The seed that last found it is tried first.
 fn find_all() -> bool {
     let (began, next) = (Instant::now(), AtomicUsize::new(0));
@@ -135,8 +141,7 @@ fn find_all() -> bool {
     on_all_cpus(|| {
         while let Some((bug, play, known)) = bugs::BUGS.get(next.fetch_add(1, Ordering::Relaxed)) {
             let mut seeds = std::iter::once(*known).chain((1..=SEEDS_MAX).filter(|seed| seed != known));
-            let first =
-                seeds.find_map(|seed| Some((seed, try_seed(seed, Trial { bug: Some(bug), plays: &[*play] }).err()?)));
+            let first = seeds.find_map(|seed| Some((seed, violation_caused_by(bug, *play, seed)?)));
             found.lock().unwrap_or_else(PoisonError::into_inner).push((*bug, *play, first));
         }
     });
