@@ -66,8 +66,10 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         && toleration.effect.as_ref().is_none_or(|effect| *effect == taint.effect)
 }
 
-pub fn is_spread(pod: &Pod) -> bool {
-    !pod.spec.topology_spread_constraints.is_empty()
+/// The app that the pod's spread constraint counts. It differs from the pod's own after a change of its label.
+pub fn spread_app(pod: &Pod) -> Option<&str> {
+    let constraint = pod.spec.topology_spread_constraints.first()?;
+    constraint.label_selector.as_ref()?.match_labels.as_ref()?.get("app").map(String::as_str)
 }
 
 pub fn zone(node: &Node) -> &str {

@@ -2,7 +2,7 @@
 //! really be unschedulable.
 
 use super::accessors::{
-    anti_affinity_app, app, bound_to, cpu_millis, host_port, is_active, is_spread, required_node, tolerates, zone,
+    anti_affinity_app, app, bound_to, cpu_millis, host_port, is_active, required_node, spread_app, tolerates, zone,
 };
 use super::{
     ANTI_AFFINITY, BOUND_ONCE, CAPACITY, PLAN_MS, PORTS, REACHED, REFUSED, SELECTOR, SPREAD, Violation, claims,
@@ -104,18 +104,16 @@ impl<'v> Placement<'v> {
 
     /// The skew of a spread app across its eligible zones is at most one.
     fn spread(&self) -> Option<Violation> {
-        if !is_spread(self.pod) {
-            return None;
-        }
+        let counted = spread_app(self.pod)?;
         let may = |node: &&Node| Placement::new(self.view, self.key, self.pod, node).selector().is_none();
         let mut zones: BTreeMap<&str, i32> =
             self.view.nodes.values().map(|n| &**n).filter(may).map(|n| (zone(n), 0)).collect();
         let there = self.view.pods.namespace(&self.key.namespace).filter(|(key, _)| *key != self.key);
-        let counts = there.filter(|(_, pod)| is_active(pod) && app(pod) == app(self.pod));
+        let counts = there.filter(|(_, pod)| is_active(pod) && app(pod) == counted);
         for node in counts.filter_map(|(_, pod)| self.view.nodes.get(&Key::new("", bound_to(pod)?))) {
             zones.entry(zone(node)).and_modify(|count| *count += 1);
         }
-        let here = zones.get(zone(self.node)).copied().unwrap_or_default() + 1;
+        let here = zones.get(zone(self.node)).copied().unwrap_or_default() + i32::from(app(self.pod) == counted);
         let fewest = zones.values().min().copied().unwrap_or_default();
         (here - fewest > 1).then(|| self.no(SPREAD, format!("{zones:?} before it")))?
     }
@@ -152,7 +150,7 @@ impl Bindings {
         let place = Placement::new(after, key, new, node);
         let is_old = |at: Option<&i64>| at.is_none_or(|at| now_ms - at > PLAN_MS);
         let known = is_old(self.nodes_ms.get(name));
-        if is_spread(new) {
+        if spread_app(new) == Some(app(new)) {
             self.spread_ms.insert((key.namespace.clone(), app(new).to_owned()), (now_ms, key.clone()));
         } else {
             self.unconstrained_ms.insert((key.namespace.clone(), app(new).to_owned()), now_ms);

@@ -105,6 +105,13 @@ impl Rollouts {
             return;
         }
         let Some(set) = set_of(after, old) else { return };
+        if !is_selected(set, old) && new.is_some_and(|pod| is_selected(set, pod)) {
+            // The label is back before the set released the pod, and a replacement may be in flight.
+            let size = self.sizes.entry(set.packed.identity.uid.clone()).or_default();
+            size.max += 1;
+            size.since_ms = now_ms;
+        }
+
         // A surplus means that the rollout deleted the pod, which is checked. Otherwise something else deleted it.
         let surplus = pods(before, set).filter(|p| is_active(p)).count() > set.replicas as usize;
         let by_others =
