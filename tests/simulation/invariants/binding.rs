@@ -22,7 +22,7 @@ pub struct Bindings {
     /// Spread pods and their binding times. Decisions are written in any order, so they are checked once all are
     /// written.
     spread_ms: BTreeMap<(String, String), (i64, Key)>,
-    /// By namespace and app: when a pod without a spread constraint was last bound. Such a pod may add skew.
+    /// By namespace and app: when a pod without a spread constraint on that app was last bound. It may add skew.
     unconstrained_ms: BTreeMap<(String, String), i64>,
 }
 
