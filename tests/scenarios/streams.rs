@@ -55,12 +55,29 @@ impl Client {
 
     /// Runs a script in the pod through `exec`, with or without stdin.
     fn exec(&self, local: &Local, input: bool, script: &str) -> anyhow::Result<Running> {
+        if self.env == WEBSOCKET {
+            return self.exec_when_ready(local, input, script);
+        }
+
         let mut words = vec!["exec"];
         if input {
             words.push("-i");
         }
         words.extend(["streams", "--", "sh", "-c", script]);
         self.spawn(local, &words)
+    }
+
+    /// Over WebSocket, kubectl 1.32 discards output that arrives before it has created its streams. It sends stdin only
+    /// after that, so the script first waits for a line.
+    fn exec_when_ready(&self, local: &Local, input: bool, script: &str) -> anyhow::Result<Running> {
+        let script = format!("read ready; {script}");
+        let mut running = self.spawn(local, &["exec", "-i", "streams", "--", "sh", "-c", &script])?;
+
+        running.0.stdin.as_mut().context("an input")?.write_all(b"\n")?;
+        if !input {
+            running.0.stdin = None;
+        }
+        Ok(running)
     }
 }
 
