@@ -185,6 +185,10 @@ fn terminal(local: &Local, client: &Client) -> anyhow::Result<()> {
     drop(command);
     let (slave, mut master) = (pty.slave, std::fs::File::from(pty.master));
     let mut seen = String::new();
+    if client.env == WEBSOCKET {
+        // Ask for a second prompt, because kubectl 1.32 may discard the first.
+        master.write_all(b"\r")?;
+    }
     await_text(&mut master, &mut seen, "# ")?;
     master.write_all(b"stty size\r")?;
     await_text(&mut master, &mut seen, "43 132")?;
@@ -310,7 +314,7 @@ pub fn copies(local: &Local) -> anyhow::Result<()> {
     std::io::copy(&mut lines(COPY_BYTES), &mut std::fs::File::create(&file)?)?;
     let expect = digest(lines(COPY_BYTES))?;
     let (path, back) = (file.display().to_string(), local.dir.join("copied-back").display().to_string());
-    for client in clients().iter().filter(|client| client.program != SKIFF).take(2) {
+    for client in clients().iter().rev().filter(|client| client.program != SKIFF).take(2) {
         for words in [["cp", &path, "streams:/tmp/copied"], ["cp", "streams:/tmp/copied", &back]] {
             let output = client.command(local, &words).output()?;
             ensure!(output.status.success(), "{words:?}, {}: {}", client.name, text(&output.stderr));
