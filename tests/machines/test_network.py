@@ -272,6 +272,7 @@ def test_doctor_finds_a_rule_that_drops_only_forwarded_traffic(cluster):
     assert_doctor_finds_no_fault(cluster)
 
 
+@pytest.mark.long
 def test_auto_falls_back_to_vxlan_when_the_network_checks_source_addresses(cluster):
     s1, a1 = cluster.machines
     for machine in cluster.machines:

@@ -56,6 +56,7 @@ def start_with_faults(bench):
     return cluster, exempt
 
 
+@pytest.mark.long
 def test_every_task_reports_a_store_error_and_recovers(bench):
     cluster, exempt = start_with_faults(bench)
     server = cluster["s1"]

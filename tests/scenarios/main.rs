@@ -98,7 +98,7 @@ fn main() {
     let small = |name: &str, run: Scenario| {
         Trial::test(name, move || SMALL.with(run).map_err(failed)).with_ignored_flag(!(busybox && kubectl))
     };
-    // The long suite includes third-party software and sweeps that take minutes.
+    // The long suite includes third-party software and the slowest scenarios.
     let long = std::env::var_os("SKIFF_LONG").is_some();
     let software = long && kubectl && first_hour::software::layer().is_some();
     let first = |name: &str, run: Scenario| {
@@ -107,14 +107,15 @@ fn main() {
     let trials = vec![
         alone("new_user_starts_cluster_deploys_and_stops_it", newcomer::brings_up_deploys_takes_down),
         alone("two_clusters_coexist_and_one_survives_a_reboot", machine::side_by_side_and_restart),
-        alone("certificates_are_renewed_without_downtime", certificates::renewal),
-        alone("node_pressure_evicts_the_largest_consumer", pressure::nodes).with_ignored_flag(!(busybox && kubectl)),
+        alone("certificates_are_renewed_without_downtime", certificates::renewal).with_ignored_flag(!(long && root)),
+        alone("node_pressure_evicts_the_largest_consumer", pressure::nodes)
+            .with_ignored_flag(!(long && busybox && kubectl)),
         alone("a_node_with_pods_and_devices_survives_failures", node::all).with_ignored_flag(!(long && busybox)),
         alone("encryption_at_rest_is_enabled_on_upgrade", encryption::encrypted_on_upgrade),
         alone("families: dual_stack", ip_families::dual).with_ignored_flag(!(busybox && kubectl)),
         alone("overlay: encryption_expansion_partition_and_cni_plugins", overlay::all)
             .with_ignored_flag(!(busybox && overlay::is_available())),
-        alone("families: ipv6_only", ip_families::ipv6).with_ignored_flag(!(busybox && kubectl)),
+        alone("families: ipv6_only", ip_families::ipv6).with_ignored_flag(!(long && busybox && kubectl)),
         hurt("secrets_are_encrypted_at_rest_and_keys_rotate", encryption::rotation),
         alone("ca_rotates_without_downtime", ca_rotation::rotation),
         with("status_restarts_dead_processes", machine::status_restarts),
@@ -143,11 +144,11 @@ fn main() {
         small("streams: log_follow_survives_rotation", streams::rotated_logs),
         real("streams: port_forward_is_bidirectional", streams::port_forward),
         real("streams: all_websocket_protocol_versions", streams_protocols::all),
-        real("streams: two_hundred_concurrent_execs", streams::two_hundred),
+        real("streams: two_hundred_concurrent_execs", streams::two_hundred).with_ignored_flag(!(long && busybox)),
         small("options: stateful_sets", workload_options::stateful_sets),
         small("options: daemon_sets", workload_options::daemon_sets),
-        small("options: jobs", workload_options::jobs),
-        small("options: placement", workload_options::placement),
+        small("options: jobs", workload_options::jobs).with_ignored_flag(!(long && busybox && kubectl)),
+        small("options: placement", workload_options::placement).with_ignored_flag(!(long && busybox && kubectl)),
         small("helm_releases", helm::releases)
             .with_ignored_flag(!(long && busybox && kubectl) || helm::all().is_empty()),
         work("api_proxy_reaches_pods_services_and_nodes", proxy::pods_services_and_nodes),
@@ -162,7 +163,7 @@ fn main() {
         work("workloads: daemon_set", workloads::daemon_set),
         work("workloads: job", workloads::job),
         work("workloads: cron_job", workloads::cron_job),
-        work("workloads: autoscaler", workloads::autoscaler),
+        work("workloads: autoscaler", workloads::autoscaler).with_ignored_flag(!(long && busybox && kubectl)),
         work("workloads: preemption", workloads::preemption),
         work("storage: stateful", storage::stateful),
         real("pods: tcp_data_is_delivered_after_exit", tcp_drain::arrive),
@@ -176,7 +177,7 @@ fn main() {
         work("pods: debug", debug::pod),
         work("pods: debug_node", debug::node),
         work("pods: resize", resize::in_place),
-        small("pods: ephemeral_storage_limits", local_storage::limits),
+        small("pods: ephemeral_storage_limits", local_storage::limits).with_ignored_flag(!(long && busybox && kubectl)),
         work("pods: image_volumes", local_storage::images),
         work("user_gets_a_certificate_through_a_csr", csr::user_certificate),
         work("storage: shared", storage::shared),
