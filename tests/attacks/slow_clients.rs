@@ -4,6 +4,7 @@
 use crate::local::{Local, block_on};
 use anyhow::ensure;
 use skiff_client::Api;
+use skiff_test_support::faster_than;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -35,7 +36,7 @@ pub fn slow_and_huge(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let address = format!("127.0.0.1:{}", cluster.host.port());
     let api: &Api = &cluster.api;
-    block_on(async {
+    let measure = async || {
         // Some send nothing, and some send slowly.
         let mut held = Vec::new();
         for _ in 0..50 {
@@ -64,10 +65,11 @@ pub fn slow_and_huge(local: &Local) -> anyhow::Result<()> {
         );
         let began = std::time::Instant::now();
         api.get("/api/v1/namespaces/default").await?;
-        ensure!(began.elapsed() < Duration::from_secs(5), "others wait: {:?}", began.elapsed());
+        let took = began.elapsed();
         for held in held {
             held.await??;
         }
-        Ok(())
-    })
+        Ok(took)
+    };
+    block_on(faster_than(Duration::from_secs(5), "another client's request", measure))
 }

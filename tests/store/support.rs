@@ -325,7 +325,7 @@ pub async fn http(addr: &str, path: &str) -> anyhow::Result<(u16, String)> {
         let status = head.split(' ').nth(1).context("no status")?.parse()?;
         anyhow::Ok((status, body.to_owned()))
     };
-    tokio::time::timeout(Duration::from_secs(5), get).await.context("no HTTP response")?
+    tokio::time::timeout(WAIT_MAX, get).await.context("no HTTP response")?
 }
 
 pub fn channel(addr: &str) -> anyhow::Result<Channel> {

@@ -3,6 +3,8 @@
 use crate::certificates::TestCa;
 use crate::support::*;
 use anyhow::ensure;
+use skiff_test_support::{faster_than, soon};
+use std::time::{Duration, Instant};
 
 pub const TESTS: &[Test] = &[
     ("clients prove themselves by certificate", || Box::pin(clients())),
@@ -172,7 +174,11 @@ async fn members_only() -> anyhow::Result<()> {
 /// Idle connections to the peer port from one address do not delay members at other addresses, and are eventually
 /// closed.
 async fn idle_connections() -> anyhow::Result<()> {
-    use std::time::Duration;
+    // Shorter than the idle connection timeout.
+    faster_than(Duration::from_secs(2), "a member's request", request_beside_idle_connections).await
+}
+
+async fn request_beside_idle_connections() -> anyhow::Result<Duration> {
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpSocket;
     let dir = Dir::new();
@@ -189,9 +195,9 @@ async fn idle_connections() -> anyhow::Result<()> {
         held.push(socket.connect(peer).await?);
     }
     let mut client = peer_client(&dir, &ours, "peer", &server.plan.peer)?;
-    let request = client.leases(skiff_proto::store::LeasesRequest::default());
-    // Shorter than the idle connection timeout.
-    tokio::time::timeout(Duration::from_secs(2), request).await.map_err(|_| anyhow::anyhow!("a member waits"))??;
+    let begun = Instant::now();
+    soon(client.leases(skiff_proto::store::LeasesRequest::default())).await?;
+    let took = begun.elapsed();
     holds(&server.output(), &["rejecting TLS handshakes of peers", "source=127.0.0.2"])?;
     let ends = async {
         for stream in &mut held {
@@ -202,7 +208,7 @@ async fn idle_connections() -> anyhow::Result<()> {
     let patience = Duration::from_secs(30);
     tokio::time::timeout(patience, ends).await.map_err(|_| anyhow::anyhow!("the silent ones stay for ever"))?;
     server.terminate().await?;
-    Ok(())
+    Ok(took)
 }
 
 pub fn peer_client(

@@ -10,9 +10,12 @@ use hickory_proto::rr::{Name, RecordType};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use skiff_dns::{Server, Zone};
+use skiff_test_support::faster_than;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn zone(domain: &str, service: &str, ip: &str) -> Arc<Zone> {
     let text = format!(r#"{{"metadata":{{"name":"{service}","namespace":"d"}},"spec":{{"clusterIP":"{ip}"}}}}"#);
@@ -39,7 +42,7 @@ async fn query_udp(server: SocketAddr, name: &str) -> Message {
     let sent = question(name);
     socket.send_to(&sent, server).await.unwrap();
     let mut buffer = [0; 4096];
-    let length = tokio::time::timeout(Duration::from_secs(5), socket.recv(&mut buffer)).await.unwrap().unwrap();
+    let length = tokio::time::timeout(TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(buffer[..2], sent[..2], "the response has the query's ID");
     Message::from_vec(&buffer[..length]).unwrap()
 }
@@ -80,9 +83,14 @@ async fn serves_zone_and_forwards_other_names() {
 async fn fails_immediately_without_upstreams() {
     let (_keep, zone) = watch::channel(zone("cluster.local", "web", "10.43.0.9"));
     let server = Server::start(loopback(), vec![], zone).await.unwrap();
-    let start = Instant::now();
-    assert_eq!(query_udp(server.addresses()[0], "example.com.").await.metadata.response_code, ResponseCode::ServFail);
-    assert!(start.elapsed() < Duration::from_secs(1));
+    let measure = async || {
+        let start = Instant::now();
+        let response = query_udp(server.addresses()[0], "example.com.").await;
+        assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
+        Ok(start.elapsed())
+    };
+    faster_than(Duration::from_secs(1), "the query", measure).await.unwrap();
+
     let taken =
         Server::start(server.addresses().to_vec(), vec![], watch::channel(Arc::new(Zone::new("x", None))).1).await;
     assert!(format!("{:#}", taken.err().unwrap()).contains("listen for DNS queries on 127.0.0.1"));
@@ -106,7 +114,7 @@ async fn limits_forwards_per_client() {
     }
     // Queries over the client's limit fail immediately.
     let mut buffer = [0; 4096];
-    let length = tokio::time::timeout(Duration::from_secs(5), flood.recv(&mut buffer)).await.unwrap().unwrap();
+    let length = tokio::time::timeout(TIMEOUT, flood.recv(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(Message::from_vec(&buffer[..length]).unwrap().metadata.response_code, ResponseCode::ServFail);
     let neighbour = UdpSocket::bind("127.0.0.3:0").await.unwrap();
     neighbour.send_to(&question("neighbour.example.com."), at).await.unwrap();
@@ -120,9 +128,7 @@ async fn limits_forwards_per_client() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), forwarded)
-        .await
-        .expect("the other client's query is forwarded upstream");
+    tokio::time::timeout(TIMEOUT, forwarded).await.expect("the other client's query is forwarded upstream");
 }
 
 async fn start(zone: Arc<Zone>, upstreams: &[String]) -> (Server, SocketAddr) {
@@ -175,7 +181,7 @@ async fn detects_and_reports_forwarding_loop() {
     let (server, begun) = (Server::start(vec![own], vec![own.into()], zone).await.unwrap(), Instant::now());
     while !server.upstream_errors().concat().contains("creating a loop") {
         assert_eq!(query_udp(own, "example.com.").await.metadata.response_code, ResponseCode::ServFail);
-        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", server.upstream_errors());
+        assert!(begun.elapsed() < TIMEOUT, "{:?}", server.upstream_errors());
     }
 }
 

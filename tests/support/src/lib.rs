@@ -9,7 +9,7 @@ mod wait;
 
 pub use random::Random;
 pub use tempfile::TempDir;
-pub use wait::{Outcome, Wait, soon, until, until_blocking};
+pub use wait::{Outcome, Wait, faster_than, soon, until, until_blocking};
 
 /// Creates a directory that is removed, with its content, when the result is dropped.
 ///

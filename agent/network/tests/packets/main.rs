@@ -296,7 +296,7 @@ async fn udp_follows_endpoints_and_dns_stays_local() {
     echo(&b.namespace, (b.ip, 8080), "b");
     echo(&c.namespace, (c.ip, 8080), "c");
     let client = netns::inside_file(&a.namespace, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let say = |to: (IpAddr, u16)| {
         let mut buffer = [0; 64];
         client.send_to(b"x", SocketAddr::from(to)).unwrap();

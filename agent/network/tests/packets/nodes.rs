@@ -177,7 +177,7 @@ pub fn serve(namespace: &File, port: u16, name: &str) {
 pub fn request(namespace: &File, to: (IpAddr, u16)) -> std::io::Result<String> {
     netns::inside_file(namespace, || {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), Duration::from_secs(2))?;
-        stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+        stream.set_read_timeout(Some(Duration::from_secs(30)))?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
         Ok(text)

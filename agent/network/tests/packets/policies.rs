@@ -27,7 +27,8 @@ fn udp(from: &File, to: (IpAddr, u16)) -> bool {
     netns::inside_file(from, || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
-        socket.send_to(b"x", to).is_ok() && socket.recv_from(&mut [0; 8]).is_ok()
+        // A stall can use up the first timeout before the echo thread runs.
+        socket.send_to(b"x", to).is_ok() && (0..2).any(|_| socket.recv_from(&mut [0; 8]).is_ok())
     })
     .unwrap()
 }

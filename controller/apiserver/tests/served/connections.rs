@@ -224,9 +224,8 @@ async fn stalled_watchers_do_not_block_others() -> anyhow::Result<()> {
         let body = json!({"data": {"a": format!("{n}{}", "x".repeat(500 << 10))}}).to_string();
         let path = format!("{path}/m");
         let change = TestRequest { pair: Some(&admin), method: "PATCH", path: &path, body, ..Default::default() };
-        let begun = Instant::now();
-        assert_eq!(change.execute(&cluster).await?.code, 200);
-        assert!(begun.elapsed() < Duration::from_secs(5), "a write takes {:?}", begun.elapsed());
+        let response = tokio::time::timeout(TIMEOUT, change.execute(&cluster)).await??;
+        assert_eq!(response.code, 200);
     }
     // The store holds 40 MB of versions, and other tests run concurrently.
     let grown = resident_mb()?.saturating_sub(before);

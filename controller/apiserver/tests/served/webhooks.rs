@@ -6,6 +6,7 @@ use crate::support::nodes::LoopbackNodes;
 use crate::support::request::{TestRequest, TestResponse};
 use skiff_apiserver::ApiLimits;
 use skiff_json::{Value, json};
+use skiff_test_support::faster_than;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -160,15 +161,19 @@ async fn hanging_webhook_times_out() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let hook = WebhookServer::start(|_| Value::Null).await?;
     configure(&cluster, "Validating", "slow", &hook, "configmaps", json!({"timeoutSeconds": 1})).await?;
-    let began = Instant::now();
-    let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
-    assert!(
-        refused.code == 500 && refused.message().ends_with("?timeout=1s\": context deadline exceeded"),
-        "{}",
-        refused.text
-    );
-    assert!((1..5).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
-    Ok(())
+
+    let measure = async || {
+        let began = Instant::now();
+        let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
+        assert!(
+            refused.code == 500 && refused.message().ends_with("?timeout=1s\": context deadline exceeded"),
+            "{}",
+            refused.text
+        );
+        assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+        Ok(began.elapsed())
+    };
+    faster_than(Duration::from_secs(5), "the request", measure).await
 }
 
 #[tokio::test]

@@ -10,6 +10,9 @@ use skiff_identity::CertPair;
 use skiff_json::Value;
 use std::time::Duration;
 
+const WATCH_WINDOW: Duration = Duration::from_secs(2);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A request and its credentials.
 #[derive(Clone, Default)]
 pub struct TestRequest<'a> {
@@ -27,7 +30,7 @@ pub struct TestRequest<'a> {
     pub impersonate: &'a str,
 }
 
-/// A response. For a watch, the body is what arrived within two seconds.
+/// A response. For a watch that lasts longer than a second, the body is what arrived within two seconds.
 #[derive(Debug, Default)]
 pub struct TestResponse {
     pub code: u16,
@@ -89,8 +92,13 @@ impl TestRequest<'_> {
                 bytes.extend_from_slice(frame.data_ref().map(AsRef::as_ref).unwrap_or_default());
             }
         };
-        let _ = tokio::time::timeout(Duration::from_secs(2), read).await;
+        let is_watch = self.path.contains("watch=") || self.path.contains("/watch/");
+        let is_endless = is_watch && !self.path.split(['?', '&']).any(|part| part == "timeoutSeconds=1");
+        let timeout = if is_endless { WATCH_WINDOW } else { BODY_TIMEOUT };
+        let is_complete = tokio::time::timeout(timeout, read).await.is_ok();
         connection.abort();
+        anyhow::ensure!(is_complete || is_endless, "the response to {} did not end", self.path);
+
         Ok(TestResponse { code, media, text: String::from_utf8_lossy(&bytes).into_owned(), bytes, warnings })
     }
 }

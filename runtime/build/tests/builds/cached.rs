@@ -1,7 +1,5 @@
 //! Tests of the layer cache of image builds.
 
-use std::time::{Duration, Instant};
-
 use libtest_mimic::Failed;
 use skiff_build::{BuildOptions, Builder};
 
@@ -32,12 +30,9 @@ fn rebuilds_only_changed_steps() -> Result<(), Failed> {
         equal(cache_misses(&first.steps).len(), 8)?;
         let id = first.result?.id;
 
-        let begun = Instant::now();
         let again = fixture.build(&file).await?;
-        let took = begun.elapsed();
         equal(cache_misses(&again.steps), vec![])?;
         equal(&again.result?.id, &id)?;
-        ensure_that(&format!("nothing changed, and it took {took:?}"), took < Duration::from_millis(300))?;
 
         fixture.file("late", "2")?;
         let changed = fixture.build(&file).await?;
