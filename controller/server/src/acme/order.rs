@@ -4,7 +4,7 @@
 use super::secrets;
 use anyhow::Context as _;
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use skiff_apiserver::Client;
 use skiff_fleet::Heartbeats;
@@ -33,16 +33,32 @@ pub async fn certificate(
     while applied() < revision && begun.elapsed() < NODE_SYNC_TIMEOUT {
         period.tick().await;
     }
-    challenges(&mut order, true).await?;
+
     let retry = RetryPolicy::new().timeout(Duration::from_secs(70));
-    let outcome = order.poll_ready(&retry).await;
-    if !matches!(outcome, Ok(OrderStatus::Ready)) {
-        let reason =
-            validation_error(&mut order).await.or(outcome.err().map(|error| error.to_string())).unwrap_or_default();
-        anyhow::bail!("ACME validation failed ({reason}); each host must resolve to the nodes, with port 80 reachable");
-    }
+    validate(&mut order, &retry).await?;
+
     let key = order.finalize().await.context("finalizing the order")?;
     Ok([order.poll_certificate(&retry).await.context("fetching the certificate")?, key])
+}
+
+/// Requests validation and waits for its result.
+async fn validate(order: &mut Order, retry: &RetryPolicy) -> anyhow::Result<()> {
+    // A fast CA reports a failed validation in its response to the request, and a slow one in the order.
+    let error = match challenges(order, true).await {
+        Err(error) => error,
+        Ok(_) => match order.poll_ready(retry).await {
+            Ok(OrderStatus::Ready) => return Ok(()),
+            Ok(_) => validation_failed("the order is invalid"),
+            Err(Error::Timeout(_)) => validation_failed("timed out"),
+            Err(error) => anyhow::Error::new(error).context("waiting for validation"),
+        },
+    };
+
+    Err(validation_error(order).await.map_or(error, |reason| validation_failed(&reason)))
+}
+
+fn validation_failed(reason: &str) -> anyhow::Error {
+    anyhow::anyhow!("ACME validation failed ({reason}); each host must resolve to the nodes, with port 80 reachable")
 }
 
 /// Returns the key authorizations of pending challenges. If they `are_served`, also requests validation.
@@ -69,6 +85,93 @@ async fn validation_error(order: &mut Order) -> Option<String> {
         let mut one = all.next().await?.ok()?;
         if let Some(problem) = one.refresh().await.ok()?.challenges.iter().find_map(|tried| tried.error.as_ref()) {
             return problem.detail.clone();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use futures_util::future::BoxFuture;
+    use instant_acme::{BodyWrapper, BytesResponse, HttpClient, NewAccount};
+    use skiff_json::{Value, json};
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    /// A CA whose validation fails when a request for `fails_at` arrives. Pebble cannot be told when to fail.
+    #[derive(Default)]
+    struct Ca {
+        fails_at: &'static str,
+        unreachable_at: &'static str,
+        has_failed: AtomicBool,
+    }
+
+    impl Ca {
+        fn document(&self, path: &str) -> Value {
+            self.has_failed.fetch_or(path == self.fails_at, Ordering::Relaxed);
+            let has_failed = self.has_failed.load(Ordering::Relaxed);
+            let status = if has_failed { "invalid" } else { "pending" };
+            let error = if has_failed { json!({"detail": "connection refused"}) } else { Value::Null };
+            let challenge =
+                json!({"type": "http-01", "url": "/challenge", "token": "t", "status": status, "error": error});
+            let identifier = json!({"type": "dns", "value": "a.example"});
+
+            match path {
+                "/directory" => json!({"newNonce": "/nonce", "newAccount": "/account", "newOrder": "/new-order"}),
+                "/authorization" => json!({"identifier": identifier, "status": status, "challenges": [challenge]}),
+                "/challenge" => challenge,
+                _ => json!({"status": status, "authorizations": ["/authorization"], "finalize": "/finalize"}),
+            }
+        }
+    }
+
+    impl HttpClient for Ca {
+        fn request(
+            &self,
+            request: http::Request<BodyWrapper<Bytes>>,
+        ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
+            let path = request.uri().path();
+            if path == self.unreachable_at {
+                return Box::pin(async { Err(Error::Other("no route to the CA".into())) });
+            }
+
+            let head = http::Response::builder().header("replay-nonce", "n").header("location", "/order");
+            let response = head.body(self.document(path).to_string()).unwrap();
+            Box::pin(async { Ok(response.into()) })
+        }
+    }
+
+    async fn error_with(ca: Ca, timeout: Duration) -> String {
+        let new = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
+        let builder = Account::builder_with_http(Box::new(ca));
+        let (account, _) = builder.create(&new, "/directory".into(), None).await.unwrap();
+        let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns("a.example".into())])).await.unwrap();
+
+        let retry = RetryPolicy::new().initial_delay(Duration::from_millis(1)).timeout(timeout);
+        format!("{:#}", validate(&mut order, &retry).await.unwrap_err())
+    }
+
+    #[tokio::test]
+    async fn early_and_late_failures_name_the_cause_and_the_next_step() {
+        for fails_at in ["/challenge", "/order"] {
+            assert_eq!(
+                error_with(Ca { fails_at, ..Ca::default() }, Duration::from_secs(600)).await,
+                "ACME validation failed (connection refused); each host must resolve to the nodes, with port 80 reachable"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_validation_that_stays_pending_times_out() {
+        let error = error_with(Ca::default(), Duration::ZERO).await;
+        assert!(error.starts_with("ACME validation failed (timed out); each host"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_ca_is_not_blamed_on_the_hosts() {
+        for (unreachable_at, step) in [("/challenge", "requesting"), ("/order", "waiting for")] {
+            let error = error_with(Ca { unreachable_at, ..Ca::default() }, Duration::from_secs(600)).await;
+            assert_eq!(error, format!("{step} validation: no route to the CA"));
         }
     }
 }
