@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-import bench as machines
+from harness import bench as machines
 
 _benches = []
 

@@ -26,9 +26,9 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     files(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/manifests")), &mut manifests)?;
     // These need images to be built, and have their own scenario.
     manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/wordpress")));
-    // These need replicated storage; tests/machines/test_docs.py runs that demo.
+    // These need replicated storage; tests/machines/manual/test_docs.py runs that demo.
     manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/demo/storage")));
-    // These are files for Prometheus, Grafana and Helm, which tests/machines/test_kubelet.py loads.
+    // These are files for Prometheus, Grafana and Helm, which tests/machines/nodes/test_kubelet.py loads.
     manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/monitoring")));
     manifests.sort();
     ensure!(manifests.len() >= 12, "manifests are missing: {manifests:?}");

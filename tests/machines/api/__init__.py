@@ -1,0 +1,1 @@
+"""The API server, its users and its clients."""

@@ -1,0 +1,261 @@
+"""Backups, restores and recovery from lost quorum."""
+
+import gzip
+import json
+import os
+import re
+import shutil
+import socket
+
+import pytest
+
+from harness.bench import BINARY, GATEWAY, IMAGE, Cluster, is_ready, network_of, wait_until, web_pod, workload
+
+# The second file is written after the first, so at any moment it is equal or one behind.
+COUNTER = """trap exit TERM; cd /data; n=0
+while :; do n=$((n+1)); echo $n >new; mv new a; echo $n >new; mv new z; usleep 2000; done"""
+
+
+def create_counter(cluster, name, node):
+    """A pod that keeps writing to its own volume."""
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}
+    script = f"[ -e /data/post ] || {{ echo $RANDOM >/data/post; chown 33:34 /data/post; }}; {COUNTER}"
+    container = {"name": "c", "image": IMAGE, "command": ["sh", "-c", script]}
+    pod = {
+        "containers": [{**container, "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}],
+        "nodeSelector": {"kubernetes.io/hostname": node},
+    }
+    cluster.apply(
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": claim},
+        workload("StatefulSet", name, pod),
+    )
+    cluster.wait_for_pods(1, name)
+    volume = cluster.get(f"/api/v1/namespaces/default/persistentvolumeclaims/{name}")["spec"]["volumeName"]
+    wait_until("it writes", (cluster[node].data_dir / "agent/volumes" / volume / "z").exists)
+    return f"agent/volumes/{volume}"
+
+
+def replace(cluster, machine):
+    """Boots an empty machine with the host name of a lost one, at a new address."""
+    new = cluster.bench.boot(f"{machine.name}-new")
+    new.run("hostname", machine.name)
+    return new
+
+
+def use_server(cluster, server):
+    cluster.kubeconfig.write_text(cluster.kubeconfig.read_text().replace(cluster.servers[0].address, server.address))
+    cluster.servers = [server]
+    wait_until("the API serves", lambda: cluster.get("/api/v1/namespaces/default"))
+
+
+def revision(cluster):
+    return int(cluster.get("/api/v1/namespaces")["metadata"]["resourceVersion"])
+
+
+def metric(cluster, name):
+    return float(re.search(f"^{name} (.+)", cluster.kubectl("get", "--raw", "/metrics").stdout, re.MULTILINE)[1])
+
+
+def start_seaweedfs(bench):
+    """Boots a machine with the bucket `backups`, and returns it with the flags that reach it."""
+    if not (weed := os.environ.get("SKIFF_SEAWEEDFS") or shutil.which("weed")):
+        pytest.skip("needs SeaweedFS")
+    store = bench.boot("store")
+    config = bench.dir / "s3.json"
+    identity = {"name": "skiff", "credentials": [{"accessKey": "id", "secretKey": "secret"}], "actions": ["Admin"]}
+    config.write_text(json.dumps({"identities": [identity]}))
+    limits = ["-master.volumeSizeLimitMB=64", "-volume.max=20", "-volume.minFreeSpace=0", "-master.telemetry=false"]
+    store.spawn(weed, "server", "-dir=/var/lib", f"-ip={store.address}", "-s3", f"-s3.config={config}", *limits)
+    with network_of(bench.pid):
+        wait_until("it listens", lambda: socket.create_connection((store.address, 8333)).close() or True, 120)
+    s3 = [f"--s3-endpoint=http://{store.address}:8333", "--s3-access-key=id", "--s3-secret-key=secret"]
+    store.run(weed, "shell", f"-master={store.address}:9333", input="s3.bucket.create -name backups\n")
+    return store, s3
+
+
+def files(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def test_restores_on_a_new_machine_with_volumes_and_surviving_pods(bench):
+    ranges = ["--cluster-cidr", "10.52.0.0/16"]
+    cluster = Cluster(bench, agents=1, server_flags=[*ranges, "--backup-interval=0"])
+    s1, a1, key, backup = cluster["s1"], cluster["a1"], bench.dir / "key", bench.dir / "backup"
+    cluster.kubectl("create", "secret", "generic", "precious", "--from-literal=key=value")
+    cluster.apply(workload("Deployment", "web", web_pod(nodeName="a1")))
+    volume = create_counter(cluster, "data", "s1")
+    cluster.wait_for_pods(1, "web")
+    post, running = (s1.data_dir / volume / "post").read_text(), cluster.web_servers()
+    recipient = s1.skiff("backup", "keygen", key).stdout.strip()
+    s1.skiff("backup", "create", backup, "--images", "--volumes", "--recipient", recipient)
+    assert backup.stat().st_mode & 0o777 == 0o600
+    assert "exists" in s1.skiff("backup", "create", backup, check=False).stderr
+    described = json.loads(s1.skiff("backup", "verify", backup, "-i", key, "-o", "json").stdout)
+    assert [(v["claim"], v["copy"]) for v in described["volumes"]] == [("default/data", "consistent")]
+    assert "stop the server" in s1.skiff("backup", "restore", backup, "-i", key, check=False).stderr
+    cluster.kubectl("create", "configmap", "later")
+    last_revision = revision(cluster)
+    s1.power_off()
+
+    new = replace(cluster, s1)
+    restored = new.skiff("backup", "restore", backup, "-i", key).stdout
+    assert "volume of default/data on node s1: restored" in restored
+    assert "skiff install server --cluster-cidr '10.52.0.0/16'\n" in restored
+    data = new.data_dir / volume
+    assert int((data / "a").read_text()) - int((data / "z").read_text()) in (0, 1)
+    assert ((data / "post").stat().st_uid, (data / "post").stat().st_gid) == (33, 34)
+    assert "has --cluster-cidr 10.52.0.0/16" in new.skiff("server", check=False).stderr
+    new.start("server", *ranges)
+    use_server(cluster, new)
+    a1.stop()
+    a1.start("agent", "--server", new.address)
+    cluster.wait_for_agent(a1)
+    wait_until("the pod runs", lambda: cluster.kubectl("exec", "data-0", "--", "cat", "/data/post").stdout == post)
+    assert cluster.get("/api/v1/namespaces/default/secrets/precious")["data"] == {"key": "dmFsdWU="}
+    assert cluster.kubectl("get", "configmap", "later", check=False).returncode == 1
+    cluster.wait_for_pods(1, "web")
+    assert cluster.web_servers() == running
+    assert revision(cluster) > last_revision
+    watch = f"/api/v1/configmaps?watch=true&timeoutSeconds=5&resourceVersion={last_revision}"
+    watched = cluster.kubectl("get", "--raw", watch, check=False)
+    assert "too old" in watched.stdout + watched.stderr
+
+
+def test_scheduled_backups_report_failures_and_bad_files_change_nothing(bench):
+    cluster = Cluster(bench, agents=0, server_flags=["--backup-interval=1s", "--backup-retention=2"])
+    s1 = cluster["s1"]
+    folder, seen = s1.data_dir / "backups", set()
+
+    def three_were_taken():
+        listed = {one["location"] for one in json.loads(s1.skiff("backup", "list", "-o", "json").stdout)}
+        seen.update(listed)
+        return len(seen) >= 3 and len(listed) == 2
+
+    wait_until("old backups expire", three_were_taken)
+    assert metric(cluster, "skiff_backup_last_timestamp_seconds") > 0
+    s1.sh("cd /var/lib/skiff; mount --bind -o ro backups backups")
+    assert "Read-only" in wait_until("an event reports it", lambda: cluster.events("BackupFailed"))[0]["message"]
+    assert metric(cluster, "skiff_backup_failed") == 1
+    assert "Read-only" in s1.skiff("status", check=False).stdout
+    # The mount is busy while the server lists the folder.
+    wait_until("the folder is unmounted", lambda: s1.sh("umount /var/lib/skiff/backups"))
+    wait_until("backups resume", lambda: metric(cluster, "skiff_backup_failed") == 0)
+    denied = cluster.kubectl("--as=someone", "get", "--raw", "/skiff/admin/backup/archive", check=False)
+    assert "Forbidden" in denied.stderr
+    s1.stop()
+
+    good = max(folder.glob("scheduled-*")).read_bytes()
+    before, bad = files(s1.data_dir / "server"), bench.dir / "bad"
+    for content, expect in [
+        (good[:-4], "truncated or corrupt"),
+        (good[:5000] + bytes([good[5000] ^ 0xFF]) + good[5001:], "truncated or corrupt"),
+        (gzip.compress(gzip.decompress(good).replace(b'"format": 1', b'"format": 9', 1)), "has format 9"),
+        (b"", "not a Skiff backup"),
+    ]:
+        bad.write_bytes(content)
+        for command in ("verify", "restore"):
+            assert expect in s1.skiff("backup", command, bad, check=False).stderr
+    assert files(s1.data_dir / "server") == before
+    assert sorted(path.name for path in s1.data_dir.iterdir() if path.name != "logs") == ["agent", "backups", "server"]
+
+    bad.write_bytes(good)
+    assert "before-restore-1" in s1.skiff("backup", "restore", bad).stdout
+    assert len(files(s1.data_dir / "before-restore-1/server")) == len(before)
+
+
+@pytest.mark.parametrize(
+    "state", ["running", *(pytest.param(s, marks=pytest.mark.long) for s in ("restarted", "stopped"))]
+)
+def test_recovers_from_lost_quorum(bench, state):
+    cluster = Cluster(bench, servers=2, agents=0)
+    s1, s2 = cluster.servers
+    wait_until("both vote", lambda: "learner" not in s1.skiff("member", "ls").stdout)
+    cluster.apply(workload("Deployment", "web", web_pod(nodeName="s1")))
+    cluster.wait_for_pods(1)
+    running, last_revision = cluster.web_servers(), revision(cluster)
+    assert "have a quorum" in s1.skiff("recover", "--yes", check=False).stderr
+    s2.power_off()
+    if state == "restarted":
+        s1.restart()
+    wait_until("the log names the command", lambda: "skiff recover" in s1.log())
+    if state == "stopped":
+        s1.stop()
+        assert "nothing was changed" in s1.skiff("recover", check=False).stderr
+    s1.skiff("recover", "--yes")
+    if state == "stopped":
+        s1.start()
+    wait_until("writes succeed", lambda: cluster.kubectl("create", "configmap", "after"))
+    assert revision(cluster) > last_revision + 1_000_000
+    cluster.wait_for_agent(s1)
+    assert cluster.web_servers() == running
+
+
+@pytest.mark.long
+def test_restores_three_servers_and_names_lost_volumes(bench):
+    cluster = Cluster(bench, servers=3, agents=1)
+    old, a1, backup = cluster.servers, cluster["a1"], bench.dir / "backup"
+    create_counter(cluster, "two", "s2")
+    volume = create_counter(cluster, "three", "s3")
+    create_counter(cluster, "absent", "a1")
+    post = (old[2].data_dir / volume / "post").read_text()
+    a1.power_off()
+    created = old[1].skiff("backup", "create", backup, "--images", "--volumes", check=False)
+    assert created.returncode == 1 and "lacks these volumes: default/absent on node a1" in created.stderr
+    for server in old:
+        server.power_off()
+
+    s1, s2, s3 = (replace(cluster, server) for server in old)
+    restored = s1.skiff("backup", "restore", backup).stdout
+    assert "default/absent on node a1: not in the backup" in restored
+    assert "--volumes-only --node s3" in restored
+    s1.start("server")
+    use_server(cluster, s1)
+    s3.skiff("backup", "restore", backup, "--volumes-only")
+    for server in (s2, s3):
+        server.start("server", "--join", s1.address, "--token", cluster.token("--server"))
+        wait_until("it joins", lambda s=server: "node is running" in s.log())
+    wait_until("the pod runs", lambda: cluster.kubectl("exec", "three-0", "--", "cat", "/data/post").stdout == post)
+    (lost,) = cluster.events("VolumeLost")
+    assert "default/two on node s2" in lost["message"]
+    assert len(json.loads(s1.skiff("member", "ls", "-o", "json").stdout)) == 3
+    assert is_ready(cluster.get("/api/v1/nodes/s3"))
+
+
+@pytest.mark.long
+def test_overdue_backup_is_reported(bench):
+    cluster = Cluster(bench, agents=0, server_flags=["--backup-interval=1s", "--backup-dir=/proc/none"])
+    wait_until("an event reports it", lambda: cluster.events("BackupOverdue"))
+    assert metric(cluster, "skiff_backup_overdue") == 1
+    doctor = cluster["s1"].skiff("doctor", check=False)
+    assert doctor.returncode == 1 and "/proc/none" in doctor.stdout
+
+
+@pytest.mark.long
+def test_uploads_encrypted_backups_to_s3(bench):
+    store, s3 = start_seaweedfs(bench)
+    key = bench.dir / "key"
+    flags = ["--backup-s3=s3://backups/site a", "--backup-interval=2s", "--backup-retention=2", "--backup-images", *s3]
+    assert "--backup-recipient" in store.skiff("server", *flags, "--advertise", GATEWAY, check=False).stderr
+    recipient = bench.run(BINARY, "backup", "keygen", key).stdout.strip()
+    cluster = Cluster(bench, agents=0, server_flags=[*flags, "--backup-recipient", recipient])
+    s1, seen = cluster["s1"], set()
+    # Enough for a multipart upload.
+    (s1.data_dir / "server/manifests").mkdir(exist_ok=True)
+    (s1.data_dir / "server/manifests/large.bin").write_bytes(large := os.urandom(9 << 20))
+
+    def uploaded():
+        listed = json.loads(store.skiff("backup", "list", "s3://backups/site a", "-o", "json", *s3).stdout)
+        seen.update(one["location"] for one in listed)
+        return len(seen) >= 3 and len(listed) == 2 and listed[-1]["bytes"] > len(large) and listed[-1]["location"]
+
+    newest = wait_until("old objects expire", uploaded, 180)
+    assert "s3://backups/site a/scheduled-s1-" in s1.skiff("backup", "list").stdout
+    s1.power_off()
+    new = replace(cluster, s1)
+    assert "--identity" in new.skiff("backup", "restore", newest, *s3, check=False).stderr
+    assert "credentials" in new.skiff("backup", "restore", newest, *s3[:2], "--s3-secret-key=x", check=False).stderr
+    new.skiff("backup", "restore", newest, "-i", key, *s3)
+    assert (new.data_dir / "server/manifests/large.bin").read_bytes() == large
+    new.start("server")
+    use_server(cluster, new)

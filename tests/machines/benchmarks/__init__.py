@@ -1,0 +1,1 @@
+"""Measurements on test machines. `tests/machines/benchmark NAME` runs one."""

@@ -1,0 +1,1 @@
+"""The dashboard: its local port, and its pages in a browser."""

@@ -1,0 +1,1 @@
+"""Deploys of manifests and of Compose projects."""

@@ -1,0 +1,1 @@
+"""Logs, support bundles, task states and the timeline."""

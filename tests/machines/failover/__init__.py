@@ -1,0 +1,1 @@
+"""Lost machines, partitions, slow disks and wrong clocks."""

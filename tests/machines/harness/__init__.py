@@ -1,0 +1,1 @@
+"""Machines, clusters and clients that the tests and the benchmarks share."""

@@ -1,0 +1,104 @@
+"""A namespace machine whose first process is the host's systemd: `bench.boot(NAME, SystemdMachine)`.
+
+It has a root directory of its own, with a minimal /etc, an empty /usr/local and an overlay of the host's /usr, all of
+which survive a power cut. It cannot change the host: /dev has only the basic devices, /sys and all sysctls but those of
+its network are read-only, its cgroups are a subtree, and no unit of the distribution starts except the journal.
+"""
+
+import os
+import shlex
+from pathlib import Path
+
+import pytest
+
+from harness.bench import BINARY, KUBECTL, ROOT, Machine, wait_until
+
+SYSTEMD = "/usr/lib/systemd/systemd"
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
+DIRECTORIES = (
+    "etc/systemd/system etc/systemd/system.conf.d usr proc sys dev run tmp root home mnt opt srv var/lib/dpkg var/log "
+    "var/tmp ../usr/upper/local/bin ../usr/work"
+)
+FILES = {
+    "etc/passwd": "root:x:0:0::/root:/bin/sh\nalice:x:1000:1000::/home/alice:/bin/sh\n",
+    "etc/group": "root:x:0:\nalice:x:1000:\n",
+    "etc/hosts": "127.0.0.1 localhost\n",
+    "etc/resolv.conf": "",
+    "etc/systemd/system.conf.d/test.conf": "[Manager]\nLogTarget=journal\nShowStatus=no\n",
+    "etc/systemd/journald.conf": "[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=\n",
+    "etc/systemd/system/sysinit.target": "[Unit]\nDefaultDependencies=no\nWants=systemd-journald.service\n",
+}
+
+
+class SystemdMachine(Machine):
+    """`skiff` runs the binary under test from where it was built, and `sh` finds an installed one.
+
+    The repository, the bench's directory and kubectl are readable at their usual paths.
+    """
+
+    # With the parent-death signal, the machine cannot outlive the tests.
+    _launcher = ("setpriv", "--pdeathsig", "KILL")
+
+    def __init__(self, bench, name, octet):
+        if not os.path.exists(SYSTEMD):
+            (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)("needs systemd")
+        super().__init__(bench, name, octet)
+        self.root = root = self.dir / "root"
+        for directory in DIRECTORIES.split():
+            (root / directory).mkdir(parents=True, exist_ok=True)
+        (root / "tmp").chmod(0o1777)
+        (self.var_lib / "dpkg").mkdir()
+        os.setxattr(self.dir / "usr/upper/local", "trusted.overlay.opaque", b"y")
+        for path, text in {**FILES, "etc/machine-id": os.urandom(16).hex() + "\n"}.items():
+            (root / path).write_text(text)
+        for link in ("bin", "sbin", "lib", "lib64"):
+            (root / link).symlink_to(f"usr/{link}")
+        (root / "var/run").symlink_to("/run")
+        (root / "etc/os-release").symlink_to("/usr/lib/os-release")
+        (root / "etc/systemd/system/systemd-journald-audit.socket").symlink_to("/dev/null")
+
+    def _boot_script(self, mounts):
+        shared = {ROOT, Path(BINARY).resolve().parent, Path(KUBECTL).resolve().parent, self.bench.dir}
+        shared = sorted(shlex.quote(str(path)) for path in shared if not path.is_relative_to("/usr"))
+        is_unified = mounts[0][0] == "/sys/fs/cgroup"
+        usr = self.dir / "usr"
+        script = [
+            f"hostname {self.name}; ip link set lo up; mount --bind {self.root} {self.root}; cd {self.root}",
+            f"mount -t overlay -o lowerdir=/usr,upperdir={usr}/upper,workdir={usr}/work overlay usr",
+            "for dir in usr/lib/systemd/{system/*.wants,system-generators}; do mount -t tmpfs -o ro empty $dir; done",
+            f"[ -e etc/alternatives ] || cp -a /etc/alternatives etc; mount --bind {self.var_lib} var/lib",
+            f"mount --bind {self.resolv_conf} etc/resolv.conf",
+            *(f"mkdir -p .{path}; mount --bind -o ro {path} .{path}" for path in shared),
+            "mount -t tmpfs -o mode=755 run run; mount -t tmpfs -o mode=755 dev dev; mkdir dev/pts dev/shm",
+            "cp -a /dev/{null,zero,full,random,urandom,tty} dev; ln -s pts/ptmx dev/ptmx",
+            "mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts; mount -t tmpfs shm dev/shm",
+            "mount -t proc proc proc; mount --bind proc/sys/net proc/sys/net; mount --rbind proc/sys proc/sys",
+            "mount -o remount,bind,ro proc/sys",
+            "[ ! -e proc/sysrq-trigger ] || mount --bind /dev/null proc/sysrq-trigger",
+            f"mount --bind {self.dir}/boot_id proc/sys/kernel/random/boot_id",
+            # systemd would mount every controller that this file lists.
+            "head -1 proc/cgroups >run/cgroups; mount --bind run/cgroups proc/cgroups",
+            "mount -t sysfs -o ro sysfs sys",
+            "" if is_unified else "mount -t tmpfs -o mode=755 cgroup sys/fs/cgroup",
+            *(f"mkdir -p .{point}; mount -t {kind} -o {options} cgroup .{point}" for point, kind, options, _ in mounts),
+            "mkdir sys/fs/cgroup/init" if is_unified else "",
+            "pivot_root . mnt; cd /; umount --lazy /mnt; mount --make-rshared /",
+            "echo up; read -r _",
+            "exec setpriv --bounding-set -sys_module,-sys_time,-sys_rawio "
+            f"env -i container=bench {SYSTEMD} --unit=multi-user.target </dev/null >/dev/null",
+        ]
+        return "\n".join(script)
+
+    def boot(self):
+        super().boot()
+        self._init.stdin.write(b"\n")
+        self._init.stdin.flush()
+        wait_until(f"{self.name} boots", lambda: self.sh("systemctl is-active multi-user.target systemd-journald"))
+        return self
+
+    def _inside(self, *command):
+        return super()._inside("env", "-i", f"PATH={PATH}", "HOME=/root", *command)
+
+    def log(self):
+        journal = self.sh("journalctl -n 60 -o cat", check=False).stdout if self.pid else ""
+        return super().log() + journal

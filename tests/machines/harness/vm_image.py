@@ -1,0 +1,55 @@
+"""Builds the Debian root file systems that the virtual machines boot, and caches them under $SKIFF_TOOLS."""
+
+import hashlib
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from harness.bench import ROOT
+
+PACKAGES = (
+    "linux-image-cloud-amd64,systemd-sysv,udev,dbus,kmod,iproute2,nftables,procps,python3,docker.io,ufw,firewalld"
+)
+# Debian 13 has Docker's client in a package of its own.
+SUITE_OPTIONS = {"trixie": ["--include=docker-cli"]}
+# Tests start these themselves; the timers would only take CPU time from an emulated machine.
+DISABLED = "docker.service docker.socket containerd.service firewalld.service apt-daily.timer apt-daily-upgrade.timer"
+OPTIONS = [
+    "--variant=apt",
+    f"--include={PACKAGES}",
+    "--dpkgopt=path-exclude=/usr/share/doc/*",
+    "--dpkgopt=path-exclude=/usr/share/locale/*",
+    '--essential-hook=mkdir -p "$1/etc/initramfs-tools/conf.d"',
+    '--essential-hook=printf "MODULES=list\\nCOMPRESSLEVEL=1\\n" >"$1/etc/initramfs-tools/conf.d/vm"',
+    '--essential-hook=mkdir -p "$1/usr/share/initramfs-tools/modules.d"',
+    '--essential-hook=printf "virtio_pci\\nvirtio_blk\\next4\\n" >"$1/usr/share/initramfs-tools/modules.d/vm"',
+    f'--customize-hook=systemctl --root "$1" disable {DISABLED}',
+    '--customize-hook=systemctl --root "$1" enable systemd-networkd.service',
+    '--customize-hook=echo "/dev/vda / ext4 defaults 0 0" >"$1/etc/fstab"',
+]
+
+
+def image(suite: str) -> Path:
+    """Returns a directory with `root.ext4`, `vmlinuz` and `initrd.img` of a Debian release, building it if needed."""
+    tools = Path(os.environ.get("SKIFF_TOOLS", ROOT / "target/tools")).resolve()
+    options = OPTIONS + SUITE_OPTIONS.get(suite, [])
+    recipe = hashlib.sha256("\n".join(options).encode()).hexdigest()[:12]
+    cached = tools / "vm" / f"{suite}-{recipe}"
+    if not cached.exists():
+        cached.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=cached.parent) as work:
+            build(suite, options, Path(work)).rename(cached)
+    return cached
+
+
+def build(suite: str, options: list[str], work: Path) -> Path:
+    root, result = work / "root", work / "result"
+    result.mkdir()
+    work.chmod(0o755)  # apt downloads as the user _apt.
+    subprocess.run(["nice", "mmdebstrap", *options, suite, root], check=True)
+    for name in ("vmlinuz", "initrd.img"):
+        shutil.copy(next((root / "boot").glob(f"{name}-*")), result / name)
+    subprocess.run(["mkfs.ext4", "-q", "-d", root, result / "root.ext4", "6G"], check=True)
+    return result

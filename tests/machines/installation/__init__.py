@@ -1,0 +1,1 @@
+"""Installing and configuring a cluster, and changing its members."""

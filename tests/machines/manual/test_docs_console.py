@@ -1,0 +1,394 @@
+"""Runs the ```console blocks of the manual on machines with systemd.
+
+By default, all blocks of a page run in order on an installed server. A page with a procedure gets what its prose
+describes: more machines, the reader's own files, a failure. Every block must run or be listed in CANNOT_RUN.
+"""
+
+import json
+import os
+import re
+
+import pytest
+
+from harness.bench import BINARY, GATEWAY, ROOT, SUBNET, run, wait_until, workload
+from harness.docker_hub import docker_hub
+from harness.manual import ADMIN_KUBECONFIG, PAGES, Reader, blocks
+
+pytestmark = pytest.mark.long
+
+# The page, text that identifies the block, and the reason.
+CANNOT_RUN = [
+    ("README", "cargo run", "builds Skiff and runs this suite"),
+    ("tutorials/first-cluster", "cargo build", "builds Skiff"),
+    ("tutorials/wordpress", "debian-base", "needs a Debian mirror"),
+    ("tasks/dashboard", "ssh -t", "needs an SSH server"),
+    ("tasks/images", "docker login", "needs a Docker daemon"),
+    ("tasks/images", "registry.example", "needs an account at another registry"),
+    ("tasks/ingress", "letsencrypt", "needs a public host name and Let's Encrypt"),
+    ("tasks/ingress", "helm install", "needs Traefik's chart and image"),
+    ("tasks/monitoring", "helm install", "needs the chart and images of kube-prometheus-stack"),
+    ("tasks/replicated-storage", "skiff storage enable", "needs a Debian mirror; the WordPress tutorial runs it"),
+    ("tasks/replicated-storage", "skiff storage add", "needs five machines and disks; see test_storage.py"),
+    ("tasks/backup-restore", "skiff storage disable", "needs replicated storage; see test_storage_data.py"),
+    ("tasks/volumes", "--class replicated", "needs replicated storage; see test_storage_data.py"),
+    ("tasks/compose", "--storage-class", "needs replicated storage; see test_compose_lifecycle.py"),
+    ("tasks/networking", "firewall-cmd", "needs firewalld and D-Bus"),
+]
+PROCEDURES = {}
+YES = "yes\n"
+DEPLOY_WEB = """
+kubectl create deployment web --image nginx
+kubectl expose deployment web --port 80
+kubectl rollout status deployment/web --timeout=120s
+"""
+
+
+def runnable_blocks(page):
+    excluded = [text for name, text, _ in CANNOT_RUN if name == page]
+    return [block for block in blocks(page, "console") if not any(text in block for text in excluded)]
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if runnable_blocks(page)])
+def test_procedure_succeeds(page, bench):
+    reader = Reader(bench, page)
+    for name, text, _ in CANNOT_RUN:
+        if name == page:
+            reader.take(text)
+
+    with docker_hub(bench):
+        if page in PROCEDURES:
+            PROCEDURES[page](reader)
+        else:
+            reader.run_remaining(reader.server())
+
+    assert not set(reader.remaining) & set(runnable_blocks(page)), "add these blocks to the page's procedure"
+
+
+@pytest.mark.parametrize(("page", "text", "reason"), CANNOT_RUN)
+def test_block_that_cannot_run(page, text, reason):
+    assert sum(text in block for block in blocks(page, "console")) == 1
+    pytest.skip(f"{page}: the block with `{text}` {reason}")
+
+
+def procedure(page):
+    return lambda function: PROCEDURES.setdefault(page, function)
+
+
+def kubeconfig_of(server):
+    return server.run("cat", ADMIN_KUBECONFIG).stdout.replace("127.0.0.1", server.address)
+
+
+def save(machine, path, text):
+    machine.sh(f"cd; mkdir -p $(dirname {path}); cat >{path}", input=text)
+
+
+def save_release(machine, path):
+    """Writes a binary whose checksum differs from every other."""
+    machine.sh(f"cd; install -D /usr/local/bin/skiff {path}; echo {path} >>{path}")
+
+
+def wait_for_agent(server, node):
+    request = f"kubectl --kubeconfig {ADMIN_KUBECONFIG} get --raw /api/v1/nodes/{node}/proxy/healthz"
+    wait_until(f"{node} responds through {server.name}", lambda: server.sh(request))
+
+
+def deploy_shop(reader, server, **pod):
+    """Starts the Deployment shop/web, whose PVC holds a file."""
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+    pod["containers"] = [{"name": "web", "image": "nginx", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]
+    pod["volumes"] = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    items = [
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim},
+        workload("Deployment", "web", pod),
+    ]
+    save(server, "shop.json", json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+
+    reader.type(server, "kubectl create namespace shop; kubectl -n shop apply -f shop.json")
+    reader.type(server, "kubectl -n shop rollout status deployment/web --timeout=120s")
+    reader.type(server, "kubectl -n shop exec deployment/web -- sh -c 'echo precious >/data/file'")
+
+
+def wait_for_shop_data(server):
+    read = f"kubectl --kubeconfig {ADMIN_KUBECONFIG} -n shop exec deployment/web -- cat /data/file"
+    wait_until("the pod has its data", lambda: server.sh(read).stdout == "precious\n")
+
+
+@procedure("README")
+def readme(reader):
+    s1 = reader.machine("s1")
+    a1 = reader.machine("a1")
+    reader.run(reader.machine("laptop"), "skiff up ")
+
+    install, create_token, join, *others = reader.take_commands("skiff install")
+    reader.type(s1, install)
+    reader.values["K..."] = re.search(r"--token (\S+)", reader.type(s1, create_token))[1]
+    reader.type(a1, join)
+    save_release(s1, "skiff-linux-amd64")
+    reader.type(s1, "\n".join(others), keys=YES)
+
+
+@procedure("tutorials/first-cluster")
+def first_cluster(reader):
+    reader.values["sudo skiff"] = "skiff"
+    assert " Ready" in reader.run(reader.machine("laptop"), "--merge-kubeconfig")
+
+
+@procedure("tasks/install")
+def install(reader):
+    s1 = reader.machine("s1")
+    architecture = run("dpkg", "--print-architecture").stdout.strip()
+    run(ROOT / ".ci/package", architecture, s1.root / "root", BINARY, timeout=600)
+    reader.values["skiff_*_amd64.deb"] = f"skiff_*_{architecture}.deb"
+    s1.sh("rm /usr/local/bin/skiff")
+    reader.run(s1, "dpkg -i")
+    reader.run(s1, "skiff install server")
+
+    a1 = reader.machine("a1")
+    reader.token(s1)
+    reader.run(a1, "skiff install agent")
+    reader.run(s1, "skiff status")
+    reader.run(s1, "--max-pods")
+
+    # The machines have no SSH server, but can read each other's disks.
+    reader.values[f"ssh root@{s1.address} cat /var/lib"] = f"cat {s1.var_lib}"
+    assert "a1" in reader.run(reader.machine("workstation"), "ssh root@")
+    reader.run(a1, "skiff uninstall", keys=YES)
+
+
+@procedure("tasks/virtual-ip")
+def virtual_ip(reader):
+    reader.values["192.0.2.200"] = f"{SUBNET}.200"
+    s1 = reader.server()
+    assert f"the virtual IP {SUBNET}.200 is on s1" in reader.run(s1, "--virtual-ip")
+    reader.run(s1, "--tls-san")
+
+    reader.type(s1, "skiff uninstall", keys=YES)
+    assert f"{SUBNET}.200" not in s1.sh("ip address").stdout
+
+
+@procedure("tasks/offline-install")
+def offline_install(reader):
+    laptop = reader.machine("laptop")
+    reader.run(laptop, "skiff build")
+
+    s1 = reader.machine("s1")
+    s1.sh(f"rm -r /etc/skiff; cp {laptop.root}/root/nginx.tar /root; ip route delete default")
+    reader.values["install server"] = f"install server --node-ip {s1.address} --advertise {s1.address}"
+    reader.run_remaining(s1)
+
+    reader.type(s1, "kubectl expose deployment web --port 80")
+    request = f"kubectl --kubeconfig {ADMIN_KUBECONFIG} exec deployment/web -- timeout 5 wget -qO- http://web/"
+    wait_until("the Service responds", lambda: s1.sh(request))
+
+
+@procedure("tasks/moving-from-k3s")
+def moving_from_k3s(reader):
+    old = reader.server("old")
+    deploy_shop(reader, old)
+    reader.type(old, "kubectl -n shop expose deployment web --port 80")
+    reader.type(old, "kubectl -n shop create ingress web --class traefik --rule '/*=web:80'")
+
+    new = reader.server("new")
+    save(new, "k3s.yaml", kubeconfig_of(old))
+    reader.run_remaining(new)
+    wait_for_shop_data(new)
+    wait_until("the Ingress serves", lambda: new.run("curl", "-f", new.address))
+
+
+@procedure("tasks/high-availability")
+def high_availability(reader):
+    s1 = reader.server()
+    s2 = reader.machine("s2")
+    reader.token(s1, "--server")
+    reader.run(s2, "--join 192.0.2.10")
+    s3 = reader.server("s3", join=s1)
+    a1 = reader.agent("a1", join=s1)
+
+    for machine, command in zip((s1, s3, s1), reader.take_commands("kubectl drain"), strict=True):
+        reader.type(machine, command, keys=YES)
+    assert "s3" not in reader.type(s1, "skiff member ls; kubectl get nodes")
+
+    for machine in (s1, s2, a1):
+        machine.sh("ip -4 address flush dev eth0")
+    for machine in (s1, s2, a1):
+        machine.address = f"{SUBNET}.{machine.octet + 100}"
+        machine.sh(f"ip address add {machine.address}/24 dev eth0; ip route add default via {GATEWAY}")
+    reader.values["198.51.100.10"] = s1.address
+    for machine, command in zip((s2, a1), reader.take_commands("198.51.100.10"), strict=True):
+        reader.type(machine, command)
+    wait_for_agent(s1, "a1")
+
+    with s2.partitioned():
+        wait_until("s1 has no quorum", lambda: re.search(r"Quorum: +lost", s1.skiff("status", check=False).stdout))
+        reader.run(s1, "skiff recover", keys=YES)
+        wait_for_agent(s1, "a1")
+    reader.run(s2, "start-empty", keys=YES)
+    reader.type(s2, f"skiff install server --join {s1.address} --token {reader.token(s1, '--server')}")
+    assert "s2" in reader.type(s1, "skiff member ls")
+
+
+@procedure("tasks/upgrade")
+def upgrade(reader):
+    s1 = reader.server()
+    for binary, text in (("skiff", "--dry-run"), ("target/release/skiff", "daemon-reload")):
+        save_release(s1, binary)
+        reader.run(s1, text)
+        wait_for_agent(s1, "s1")
+        reader.type(s1, f"cmp {binary} /proc/$(systemctl show -P MainPID skiff-server)/exe")
+
+
+@procedure("tasks/backup-restore")
+def backup_restore(reader):
+    s1 = reader.server()
+    s2 = reader.server("s2", join=s1)
+    deploy_shop(reader, s1, nodeSelector={"kubernetes.io/hostname": "s2"})
+    reader.run(s1, "keygen")
+    s1.power_off()
+    s2.power_off()
+
+    new_s1 = reader.machine("new-s1")
+    new_s2 = reader.machine("new-s2")
+    for old, new in ((s1, new_s1), (s2, new_s2)):
+        new.sh(f"hostname {old.name}; cd {s1.root}/root; cp cluster.tar.gz.age backup.key /root")
+    reader.run(new_s1, "skiff install server")
+    reader.run(new_s2, "--volumes-only")
+    reader.type(new_s2, f"skiff install server --join {new_s1.address} --token {reader.token(new_s1, '--server')}")
+    wait_for_shop_data(new_s1)
+
+
+@procedure("tasks/compose")
+def compose(reader):
+    s1 = reader.server()
+    laptop = reader.machine("laptop")
+    save(laptop, ".kube/config", kubeconfig_of(s1))
+    for machine in (laptop, s1):
+        save(machine, "compose.yaml", "{name: notes, services: {app: {image: nginx, volumes: ['./data:/data']}}}")
+    reader.type(laptop, "skiff compose up; skiff compose exec -T app sh -c 'echo kept >/data/note'")
+
+    reader.run(s1, "--rebind")
+    reader.type(s1, "skiff compose exec -T app mv /data/note /data/moved")
+    assert s1.sh("cat /root/data/moved").stdout == "kept\n"
+
+
+@procedure("tasks/nodes")
+def nodes(reader):
+    s1 = reader.server()
+    a1 = reader.machine("a1")
+    reader.token(s1)
+    reader.run(a1, "--node-label")
+    assert "a100" in reader.type(s1, "kubectl get nodes -l disk=ssd -o jsonpath={..taints}")
+
+    reader.run(a1, "--eviction-soft")
+    reader.values["NAME"] = "a1"
+    reader.run_remaining(s1)
+
+
+@procedure("tasks/certificates")
+def certificates(reader):
+    s1 = reader.server()
+    reader.agent("a1", join=s1)
+    for text in ("ca rotate", "--issue", "--finish", "token-key rotate", "token-key retire"):
+        reader.run(s1, text, keys=YES)
+
+    reader.values["KEY"] = re.search(r"\b[0-9a-f]{8,}\b", reader.type(s1, "skiff secrets-encrypt status"))[0]
+    reader.run_remaining(s1)
+    wait_for_agent(s1, "a1")
+
+
+@procedure("tasks/manifests")
+def manifests(reader):
+    s1 = reader.server()
+    save(s1, "monitoring.yaml", "{apiVersion: v1, kind: Namespace, metadata: {name: monitoring}}")
+    reader.run_remaining(s1)
+    wait_until("the file is applied", lambda: s1.skiff("get", "namespace", "monitoring"))
+
+
+def add_staging_context(reader, server, path):
+    save(server, path, kubeconfig_of(server))
+    kubectl = f"kubectl --kubeconfig {path} config"
+    reader.type(server, f"{kubectl} rename-context $({kubectl} current-context) staging; KUBECONFIG={path}")
+
+
+@procedure("tasks/users")
+def users(reader):
+    s1 = reader.server()
+    reader.type(s1, DEPLOY_WEB)
+    add_staging_context(reader, s1, "~/.kube/staging")
+    for name, kind in (("authentication", "AuthenticationConfiguration"), ("audit", "Policy")):
+        (example,) = (block for block in blocks(reader.page, "yaml") if f"kind: {kind}\n" in block)
+        save(s1, f"/etc/skiff/{name}.yaml", example.replace("sso.example.com", GATEWAY))
+
+    reader.run_remaining(s1)
+    wait_until("requests are audited", lambda: s1.sh("test -s /var/log/skiff/audit.log"))
+
+
+@procedure("tasks/dashboard")
+def dashboard(reader):
+    s1 = reader.server()
+    add_staging_context(reader, s1, "~/.kube/config")
+    reader.run_remaining(s1)
+
+
+@procedure("tasks/networking")
+def networking(reader):
+    s1 = reader.machine("s1")
+    a1 = reader.machine("a1")
+    s1.sh("ip address add 2001:db8::10/64 dev eth0 nodad")
+    a1.sh("ip address add 2001:db8::11/64 dev eth0 nodad")
+    reader.values["192.0.2.11"] = a1.address
+
+    install_server, install_agent = reader.take_commands("--cluster-cidr")
+    reader.type(s1, f"{install_server}; export KUBECONFIG={ADMIN_KUBECONFIG}")
+    reader.token(s1)
+    reader.type(a1, install_agent)
+    assert reader.run(s1, "podCIDRs").count("/64") >= 2
+
+    run("cp", "-r", "--parents", "/etc/ufw", "/etc/default/ufw", s1.root)
+    reader.run_remaining(s1)
+
+
+@procedure("tasks/ingress")
+def ingress(reader):
+    reader.values["192.0.2.240"] = f"{SUBNET}.240"
+    reader.run_remaining(reader.server())
+
+
+@procedure("tasks/images")
+def images(reader):
+    s1 = reader.server()
+    reader.type(s1, "echo FROM nginx | skiff build -t web:1 --output web.tar -")
+    reader.run_remaining(s1)
+
+
+@procedure("tasks/containers")
+def containers(reader):
+    reader.run(reader.machine("laptop"), "skiff run -d", keys="exit\n")
+
+
+@procedure("reference/configuration")
+def configuration(reader):
+    s1 = reader.server()
+    s2 = reader.server("s2", join=s1)
+    for machine, command in zip((s1, s2), reader.take_commands("--stateful-failover"), strict=True):
+        reader.type(machine, command)
+
+    request = f"kubectl --kubeconfig {ADMIN_KUBECONFIG} get --raw /skiff/admin/settings"
+    wait_until("s2 has the setting", lambda: "fence" in s2.sh(request).stdout)
+
+
+@procedure("reference/scheduling")
+@procedure("reference/failover")
+def inspection(reader):
+    s1 = reader.server()
+    deploy_shop(reader, s1)
+    reader.type(s1, "kubectl run web --image nginx")
+    reader.values |= {"POD": "web"} | dict.fromkeys(("NODE", "NAME", "pi-4", "worker-1"), "s1")
+    reader.run_remaining(s1)
+
+
+@procedure("reference/store")
+def store(reader):
+    if not os.path.exists("/usr/bin/etcdctl"):
+        pytest.skip("needs etcdctl")
+    reader.run(reader.machine("single"), "greeting")
+    reader.run_remaining(reader.machine("replicated"))

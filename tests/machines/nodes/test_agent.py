@@ -1,0 +1,182 @@
+"""How agents and servers find each other, and what they survive on their hosts: NAT, DHCP, power cuts, restores."""
+
+import json
+import os
+import shutil
+import signal
+import time
+
+import pytest
+
+from harness.bench import BINARY, GATEWAY, SUBNET, Cluster, http_get, network_of, service, wait_until, web_pod, workload
+
+
+@pytest.fixture(scope="module")
+def cluster(module_bench):
+    # A copy, so that a test can replace it.
+    binary = shutil.copy(BINARY, module_bench.dir / "skiff")
+    return Cluster(module_bench, agents=1, binary=binary)
+
+
+def pod(name, node):
+    spec = web_pod(nodeName=node)
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}}, "spec": spec}
+
+
+def boot_behind_load_balancer(cluster, name):
+    """A machine that reaches the servers only at GATEWAY:443, which leads to each in turn."""
+    if not shutil.which("nft"):
+        pytest.skip("needs nftables")
+    count = len(cluster.servers)
+    backends = ", ".join(f"{n} : {server.address}" for n, server in enumerate(cluster.servers))
+    rules = f"""table ip balancer {{
+        chain in {{ type nat hook prerouting priority -100; ip daddr {GATEWAY} tcp dport 443 dnat to numgen inc mod {count} map {{ {backends} }} : 6443; }}
+        chain out {{ type nat hook postrouting priority 100; ct status dnat masquerade; }}
+    }}"""
+    cluster.bench.run("nft", "-f", "-", input=rules)
+    cluster.bench.sh("echo 1 >/proc/sys/net/ipv4/ip_forward")
+    machine = cluster.bench.boot(name)
+    machine.run("nft", "table inet private { chain out { type filter hook output priority 0; tcp dport 6443 drop; }; }")
+    return machine
+
+
+def node_address(cluster, name, server=None):
+    return cluster.get(f"/api/v1/nodes/{name}", server)["status"]["addresses"][0]["address"]
+
+
+def renumber(machine, octet):
+    old, machine.address = machine.address, f"{SUBNET}.{octet}"
+    machine.sh(
+        f"ip address delete {old}/24 dev eth0; ip address add {machine.address}/24 dev eth0; "
+        f"ip route add default via {GATEWAY}"
+    )
+
+
+def test_a_bad_server_address_fails_at_once(cluster):
+    s1, token = cluster["s1"], cluster.token()
+    for address, expected in [
+        (f"http://{s1.address}:6443", "HTTPS only"),
+        (f"{s1.address}:port", "the port must be a number"),
+        (f"{s1.address}:6444", "Connection refused"),
+        (f"{s1.address}:2380", "no Skiff server responds"),
+    ]:
+        flags = ["--server", address, "--token", token, "--node-name=new", "--data-dir=/var/lib/new"]
+        done = cluster["a1"].skiff("agent", *flags, check=False, timeout=30)
+        assert done.returncode == 1 and expected in done.stderr and address in done.stderr, done.stderr
+    done = cluster["a1"].skiff("server", "--join", s1.address, "--data-dir=/var/lib/new", check=False, timeout=30)
+    assert "--join needs --token" in done.stderr
+
+
+def test_a_server_restarts_its_agent_after_its_binary_was_replaced(cluster):
+    s1 = cluster["s1"]
+    broken = cluster.bench.dir / "broken"
+    broken.write_text("#!/bin/false\n")
+    broken.replace(s1.binary)
+    try:
+        [agent] = [pid for pid, words in s1.processes().items() if words[1:2] == ["agent"]]
+        starts = s1.log().count("node is running")
+        os.kill(agent, signal.SIGKILL)
+        wait_until("the agent runs again", lambda: s1.log().count("node is running") > starts)
+    finally:
+        shutil.copy(BINARY, s1.binary)
+    cluster.wait_for_nodes()
+
+
+def test_an_agent_behind_nat_runs_pods(cluster):
+    hidden = boot_behind_load_balancer(cluster, "hidden")
+    hidden.start("agent", "--server", f"https://{GATEWAY}:443/", "--token", cluster.token())
+    wait_until("the node is Ready", lambda: "hidden" in cluster.ready_nodes())
+    cluster.apply(pod("behind-nat", "hidden"))
+    cluster.wait_for_pods(1, "behind-nat")
+    assert cluster.kubectl("exec", "behind-nat", "--", "hostname").stdout == "behind-nat\n"
+    cluster.kubectl("logs", "behind-nat")
+    cluster.kubectl("delete", "pod", "behind-nat")
+    cluster.kubectl("delete", "node", "hidden")
+    hidden.power_off()
+
+
+def test_pods_deleted_during_a_power_cut_go_away(cluster):
+    a1 = cluster["a1"]
+    cluster.apply(workload("Deployment", "many", web_pod(nodeName="a1"), replicas=4))
+    cluster.wait_for_pods(4, "many")
+    a1.power_off()
+    cluster.kubectl("delete", "deployment", "many", "--cascade=foreground", "--wait=false")
+    wait_until("the pods are deleted", lambda: json.dumps(cluster.pods("many")).count("deletionTimestamp") == 4)
+    a1.boot().start("agent", "--server", cluster["s1"].address)
+    wait_until("the pods are gone", lambda: not cluster.pods("many"))
+
+
+def test_a_node_follows_its_address_and_keeps_its_pods(cluster):
+    s1, a1 = cluster["s1"], cluster["a1"]
+    cluster.wait_for_nodes()
+    cluster.apply(pod("moving", "a1"), service("moving", "10.43.0.101"))
+    cluster.wait_for_pods(1, "moving")
+    before = cluster.web_servers()
+    renumber(a1, 41)
+    wait_until("the Node has the new address", lambda: node_address(cluster, "a1") == a1.address)
+    with network_of(s1.pid):
+        wait_until("the pod is reachable", lambda: http_get("10.43.0.101"))
+    assert cluster.web_servers() == before
+    # The pod's helper was a child of the agent before its restart.
+    cluster.kubectl("delete", "pod", "moving")
+    wait_until("no zombie is left", lambda: "Z" not in a1.sh("cut -d' ' -f3 /proc/[0-9]*/stat").stdout)
+
+
+def test_a_server_follows_its_address_and_keeps_its_pods(cluster):
+    s1, a1 = cluster["s1"], cluster["a1"]
+    cluster.apply(pod("staying", "s1"), service("staying", "10.43.0.102"))
+    cluster.wait_for_pods(1, "staying")
+    before = cluster.web_servers()
+    renumber(s1, 42)
+    wait_until("the Node has the new address", lambda: node_address(cluster, "s1") == s1.address)
+    a1.stop()
+    a1.start("agent", "--server", s1.address)
+    with network_of(a1.pid):
+        wait_until("the pod is reachable", lambda: http_get("10.43.0.102"))
+    cluster.wait_for_nodes()
+    assert cluster.web_servers() == before
+
+
+@pytest.mark.long
+def test_an_agent_reaches_every_server_through_a_load_balancer(bench):
+    cluster = Cluster(bench, servers=3, agents=0)
+    hidden = boot_behind_load_balancer(cluster, "hidden")
+    hidden.start("agent", "--server", f"{GATEWAY}:443", "--token", cluster.token())
+    wait_until("the node is Ready", lambda: "hidden" in cluster.ready_nodes())
+    cluster.apply(pod("web", "hidden"))
+    cluster.wait_for_pods(1)
+    for server in cluster.servers:
+        command = ["--server", f"https://{server.address}:6443", "exec", "web", "--", "true"]
+        wait_until(f"exec works through {server.name}", lambda c=command: cluster.kubectl(*c))
+    # Whichever server leads receives the heartbeats. A node that is not heard turns NotReady within this time.
+    for server in cluster.servers:
+        server.restart()
+        time.sleep(4)
+        wait_until("the node is Ready", lambda: "hidden" in cluster.ready_nodes())
+
+
+@pytest.mark.long
+def test_a_restored_server_names_the_way_out_and_gets_its_agents_back(bench):
+    cluster = Cluster(bench, servers=3, agents=1)
+    s2, a1 = cluster["s2"], cluster["a1"]
+    s2.stop()
+    restored = bench.boot("restored")
+    shutil.copytree(s2.data_dir / "server", restored.data_dir / "server")
+    s2.start("server", "--join", cluster["s1"].address)
+    wait_until("the server starts without its token", lambda: s2.log().count("this server is ready") == 2)
+    # The agent sees a newer state than the backup has.
+    cluster.apply(pod("later", "a1"))
+    cluster.wait_for_pods(1)
+    for server in cluster.servers:
+        server.power_off()
+
+    restored.start("server")
+    wait_until("the log names the command", lambda: "skiff recover --data-dir /var/lib/skiff" in restored.log())
+    restored.stop()
+    restored.skiff("store", "recover", "/var/lib/skiff/server/store", "--yes")
+    restored.start()
+    cluster.servers = [restored]
+    a1.stop()
+    a1.start("agent", "--server", restored.address)
+    wait_until("the pod that the backup lacks is stopped", lambda: "later" not in a1.web_servers())
+    wait_until("the node is Ready", lambda: "a1" in cluster.ready_nodes())

@@ -1,0 +1,1 @@
+"""Upgrades, rollbacks, and compatibility with earlier releases."""

@@ -1,0 +1,1 @@
+"""Local volumes: moves, deletion and missing data."""

@@ -1,0 +1,243 @@
+"""`skiff volume` and `skiff drain`: local-path volumes move between nodes, and deleted ones come back."""
+
+import json
+
+import pytest
+
+from harness.bench import BINARY, Cluster, is_ready, wait_until, web_pod, workload
+
+VOLUMES = "/var/lib/skiff/agent/volumes"
+# Everything that tar can show of a tree, except the access and change times.
+FINGERPRINT = (
+    "tar --create --sort=name --format=posix --numeric-owner --xattrs --xattrs-include='*' "
+    "--pax-option=delete=atime,delete=ctime,exthdr.name=header,exthdr.mtime=0 . | sha256sum"
+)
+
+
+@pytest.fixture(scope="module")
+def machines(module_bench):
+    # A busy host can delay heartbeats, and a suspected node takes neither pods nor volumes.
+    cluster = Cluster(module_bench, agents=1, server_flags=["--node-suspicion-timeout=30s"])
+    for machine in cluster.machines:
+        machine.sh(f"mkdir -p {VOLUMES}; mount -t tmpfs -o size=100M volumes {VOLUMES}")
+    return cluster
+
+
+@pytest.fixture
+def cluster(machines):
+    yield machines
+    machines.kubectl("delete", "statefulsets,deployments,daemonsets,pods,pdb,pvc", "--all")
+    machines.kubectl("uncordon", "a1")
+    wait_until("the volumes are deleted", lambda: not machines.get("/api/v1/persistentvolumes")["items"])
+    for machine in machines.machines:
+        machine.sh(f"rm -f {VOLUMES}/.filler; rm -rf {VOLUMES}/.trash/*/data/*")
+
+
+def claim(name):
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec}
+
+
+def pod_with(*claims, **spec):
+    pod = web_pod(prefer="a1", **spec)
+    pod["volumes"] = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in claims]
+    pod["containers"][0]["volumeMounts"] = [{"name": name, "mountPath": f"/{name}"} for name in claims]
+    return pod
+
+
+def deploy(cluster, name, *more_claims, **spec):
+    """Starts a workload on a1 with a claim of its own name."""
+    claims = [name, *more_claims]
+    cluster.apply(*map(claim, claims), workload("StatefulSet", name, pod_with(*claims, **spec)))
+    return running_on(cluster, name, "a1")
+
+
+def running_on(cluster, app, node):
+    def found():
+        pods = list(cluster.pods(app).values())
+        return len(pods) == 1 and is_ready(pods[0]) and pods[0]["spec"]["nodeName"] == node and pods[0]
+
+    return wait_until(f"{app} runs on {node}", found)["metadata"]["uid"]
+
+
+def listed(cluster, name, *flags):
+    rows = json.loads(cluster["s1"].skiff("volume", "ls", "-o", "json", *flags).stdout)
+    return [row for row in rows if row["claim"] == f"default/{name}"]
+
+
+def in_volume(cluster, name, script):
+    (row,) = listed(cluster, name)
+    return cluster[row["node"]].sh(f"cd {VOLUMES}/{row['volume']}; {script}").stdout
+
+
+def rejected(cluster, *arguments):
+    result = cluster["s1"].skiff(*arguments, check=False)
+    assert result.returncode == 1, result
+    return result.stderr
+
+
+def delete(cluster, name):
+    count = len(listed(cluster, name, "--trash"))
+    cluster.kubectl("delete", f"statefulset/{name}", f"pvc/{name}")
+    wait_until("the data is in the trash", lambda: len(listed(cluster, name, "--trash")) > count)
+
+
+def test_the_volumes_of_a_pod_move_together_and_back(cluster):
+    s1 = cluster["s1"]
+    uid = deploy(cluster, "db", "wal")
+    in_volume(cluster, "wal", "echo entry >log")
+    in_volume(
+        cluster,
+        "db",
+        """head -c 3M /dev/urandom >table; ln table link; ln -s /etc/passwd outside; mkfifo pipe; mknod null c 1 3
+        truncate -s 150M sparse; mkdir -m 2750 'a dir'; chown 70:71 table; chmod 4711 table; touch -d 2001-02-03 .""",
+    )
+    original = in_volume(cluster, "db", FINGERPRINT)
+
+    plan = s1.skiff("volume", "move", "db", "--to", "s1", "--dry-run").stdout
+    assert "move default/db, default/wal from a1 to s1: 3.00 MiB" in plan
+    assert running_on(cluster, "db", "a1") == uid
+
+    for source, target in ("a1", "s1"), ("s1", "a1"):
+        s1.skiff("volume", "move", "default/db", "--to", target)
+        running_on(cluster, "db", target)
+        assert in_volume(cluster, "db", FINGERPRINT) == original
+        assert cluster.kubectl("exec", "db-0", "--", "cat", "/wal/log").stdout == "entry\n"
+        assert cluster[source].sh(f"ls {VOLUMES}").stdout == ""
+
+    assert "already" in s1.skiff("volume", "move", "db", "--to", "a1").stdout
+    assert [(row["node"], row["reason"]) for row in listed(cluster, "db", "--trash")] == [
+        ("a1", "moved"),
+        ("s1", "moved"),
+    ]
+    (row,) = listed(cluster, "db")
+    assert (row["usedBytes"] >> 20, row["lastBackup"], row["status"]) == (3, None, "Bound")
+
+    patch = json.dumps({"spec": {"csi": {"volumeAttributes": {"node": "s1"}}}})
+    assert "immutable" in cluster.kubectl("patch", "pv", row["volume"], "-p", patch, check=False).stderr
+
+
+def test_a_move_that_cannot_work_stops_nothing(cluster):
+    uids = {
+        "big": deploy(cluster, "big"),
+        "selected": deploy(cluster, "selected", nodeSelector={"kubernetes.io/hostname": "a1"}),
+        "pinned": deploy(cluster, "pinned", nodeName="a1"),
+        "guarded": deploy(cluster, "guarded"),
+    }
+    metadata = {"name": "bare", "labels": {"app": "bare"}}
+    cluster.apply(claim("bare"), {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod_with("bare")})
+    uids["bare"] = running_on(cluster, "bare", "a1")
+    cluster.kubectl("create", "pdb", "guarded", "--selector", "app=guarded", "--min-available", "1")
+    in_volume(cluster, "big", "fallocate -l 30M table")
+    cluster["s1"].sh(f"fallocate -l 70M {VOLUMES}/.filler")
+
+    reasons = {
+        "big": "too little space",
+        "selected": "could not run there",
+        "pinned": "sets nodeName",
+        "guarded": "disruption budget",
+        "bare": "has no controller",
+        "absent": "there is no claim default/absent",
+    }
+    for name, reason in reasons.items():
+        assert reason in rejected(cluster, "volume", "move", name, "--to", "s1")
+    assert "there is no node" in rejected(cluster, "volume", "move", "big", "--to", "s9")
+    assert {name: running_on(cluster, name, "a1") for name in uids} == uids
+    in_volume(cluster, "big", "rm table")
+
+
+@pytest.mark.parametrize("ending", ["cancel", "full disk"])
+def test_a_move_is_rolled_back_after_its_pod_has_stopped(cluster, ending):
+    s1 = cluster["s1"]
+    pod = pod_with("slow", terminationGracePeriodSeconds=300)
+    hook = ["sh", "-c", "until [ -e /slow/go ]; do sleep 0.1; done"]
+    pod["containers"][0]["lifecycle"] = {"preStop": {"exec": {"command": hook}}}
+    cluster.apply(claim("slow"), workload("Deployment", "slow", pod))
+    uid = running_on(cluster, "slow", "a1")
+
+    client = s1.spawn(BINARY, "volume", "move", "slow", "--to", "s1")
+    wait_until("the pod is evicted", lambda: len(cluster.pods("slow")) == 2)
+    if ending == "cancel":
+        assert "stays on node a1" in s1.skiff("volume", "move", "slow", "--cancel").stdout
+    else:
+        s1.sh(f"fallocate -l 85M {VOLUMES}/.filler")
+    in_volume(cluster, "slow", "head -c 20M /dev/urandom >late; touch go")
+
+    assert client.wait(120) == 1
+    reason = {"cancel": "the move was cancelled", "full disk": "its disk is almost full"}[ending]
+    assert any("with all its data" in line and reason in line for line in s1.log().splitlines())
+    assert running_on(cluster, "slow", "a1") != uid
+    assert in_volume(cluster, "slow", "ls; rm late").split() == ["go", "late"]
+    wait_until("the partial copy is removed", lambda: not s1.sh(f"ls {VOLUMES}; ls {VOLUMES}/.incoming").stdout)
+
+
+def test_drain_empties_a_node(cluster):
+    s1 = cluster["s1"]
+    pod = pod_with("files")
+    pod["volumes"].append({"name": "cache", "ephemeral": {"volumeClaimTemplate": {"spec": claim("cache")["spec"]}}})
+    cluster.apply(claim("files"), workload("Deployment", "files", pod))
+    running_on(cluster, "files", "a1")
+    in_volume(cluster, "files", "echo kept >file")
+    cluster.apply(workload("Deployment", "web", web_pod(prefer="a1")), workload("DaemonSet", "logs", web_pod()))
+    uid = running_on(cluster, "web", "a1")
+
+    assert "--delete-emptydir-data" in rejected(cluster, "drain", "a1", "--move-volumes")
+    assert "--move-volumes" in rejected(cluster, "drain", "a1", "--delete-emptydir-data")
+    drain = ["drain", "a1", "--move-volumes", "--delete-emptydir-data"]
+    plan = s1.skiff(*drain, "--dry-run").stdout
+    assert "move default/files from a1 to s1" in plan and "evict the pod default/web-" in plan
+    assert running_on(cluster, "web", "a1") == uid
+    assert "unschedulable" not in cluster.get("/api/v1/nodes/a1")["spec"]
+
+    for _ in range(2):
+        assert "node a1 is drained" in s1.skiff(*drain).stdout
+    running_on(cluster, "files", "s1")
+    assert in_volume(cluster, "files", "cat file") == "kept\n"
+
+    # A drain does not wait for the objects of pods that have exited.
+    wait_until(
+        "the exited pods are gone",
+        lambda: all(pod["status"]["phase"] not in ("Succeeded", "Failed") for pod in cluster.pods().values()),
+    )
+    left = [pod for pod in cluster.pods().values() if pod["spec"].get("nodeName") == "a1"]
+    assert [pod["metadata"]["labels"]["app"] for pod in left] == ["logs"]
+
+
+def test_a_deleted_claim_comes_back(cluster):
+    s1 = cluster["s1"]
+    deploy(cluster, "photos")
+    in_volume(cluster, "photos", "echo precious >file")
+    delete(cluster, "photos")
+
+    # The workload is applied again before anyone notices, and gets an empty volume.
+    deploy(cluster, "photos")
+    assert "the claim default/photos exists" in rejected(cluster, "volume", "undelete", "photos")
+    delete(cluster, "photos")
+    assert "choose one with --id" in rejected(cluster, "volume", "undelete", "photos")
+
+    s1.skiff("volume", "undelete", "photos", "--id", listed(cluster, "photos", "--trash")[0]["id"])
+    deploy(cluster, "photos")
+    assert cluster.kubectl("exec", "photos-0", "--", "cat", "/photos/file").stdout == "precious\n"
+
+    s1.skiff("volume", "undelete", "photos", "--name", "other")
+    assert in_volume(cluster, "other", "ls") == ""
+    assert "no such copy" in rejected(cluster, "volume", "undelete", "photos")
+
+
+def test_the_trash_gives_way_oldest_first_and_expires(cluster):
+    a1 = cluster["a1"]
+    for name in "older", "newer":
+        deploy(cluster, name)
+        in_volume(cluster, name, "fallocate -l 20M file")
+        delete(cluster, name)
+
+    a1.sh(f"fallocate -l 52M {VOLUMES}/.filler")
+    wait_until("the older data is deleted", lambda: not listed(cluster, "older", "--trash"))
+    assert listed(cluster, "newer", "--trash")
+
+    arguments = a1.arguments
+    a1.stop()
+    a1.start(*arguments, "--volume-trash-retention", "1s")
+    wait_until("the rest expires", lambda: not a1.sh(f"ls {VOLUMES}/.trash").stdout)
+    a1.stop()
+    a1.start(*arguments)
