@@ -1,9 +1,13 @@
-//! Sets `SKIFF_VERSION`: the version and the commit.
+//! Sets `SKIFF_VERSION`, the version and the commit, and enables the simulations in dev builds.
 
 use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
+    if std::env::var("PROFILE").as_deref() == Ok("debug") {
+        println!("cargo:rustc-cfg=simulation");
+    }
+
     let commit = commit().unwrap_or_else(|| "unknown".into());
     println!("cargo:rustc-env=SKIFF_VERSION={}+{commit}", env!("CARGO_PKG_VERSION"));
 }

@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-const COMMAND: &str = "cargo test -p skiff --features simulation --test simulation";
+const COMMAND: &str = "cargo test -p skiff --test simulation";
 /// The default number of seeds without a bug, how many of them are repeated, and the maximum seeds per bug.
 const SEEDS: u64 = 4;
 const REPEATED: u64 = 1;

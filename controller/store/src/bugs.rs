@@ -1,16 +1,16 @@
 //! Bug injection, to verify that the simulation detects known bugs.
 //!
-//! `bug!("name")` is true while a simulation has enabled that bug. Without the `simulation` feature it is the constant
+//! `bug!("name")` is true while a simulation has enabled that bug. In a release build it is the constant
 //! `false`, and the compiler removes the guarded code.
 
-#[cfg(not(feature = "simulation"))]
+#[cfg(not(simulation))]
 macro_rules! bug {
     ($name:literal) => {
         false
     };
 }
 
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 macro_rules! bug {
     ($name:literal) => {
         $crate::simulation::is_planted($name)

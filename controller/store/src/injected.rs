@@ -1,10 +1,10 @@
-//! Makes the store fail for chosen background tasks, to test that they report errors and recover. Only builds with the
-//! feature `simulation` do this.
+//! Makes the store fail for chosen background tasks, to test that they report errors and recover. Only dev builds do
+//! this.
 
 use crate::error::Error;
 
 /// Fails while the file that `SKIFF_STORE_FAULTS` names exists and has no line with the calling task's name.
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 pub fn check() -> Result<(), Error> {
     static PATH: std::sync::LazyLock<Option<std::ffi::OsString>> =
         std::sync::LazyLock::new(|| std::env::var_os("SKIFF_STORE_FAULTS"));
@@ -20,7 +20,7 @@ pub fn check() -> Result<(), Error> {
     Err(Error::Failed("injected fault".into()))
 }
 
-#[cfg(not(feature = "simulation"))]
+#[cfg(not(simulation))]
 pub fn check() -> Result<(), Error> {
     Ok(())
 }

@@ -40,7 +40,7 @@ mod offline;
 mod peers;
 mod raft;
 mod serving;
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 #[doc(hidden)]
 pub mod simulation;
 mod sizes;

@@ -55,7 +55,7 @@ impl Store {
     }
 
     /// As [`Store::start`], on a disk that may have faults.
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     pub async fn start_on(disk: Arc<dyn Disk>, config: Config) -> anyhow::Result<Store> {
         Store::open(config, Some(disk)).await
     }

@@ -1,10 +1,10 @@
 //! Bug injection for the control plane, used to verify that the deterministic simulation detects known bugs
 //! (`docs/internals/simulation.md`).
 //!
-//! `skiff_api::bug!("name")` is true while this thread's simulation has enabled that bug. Without the `simulation`
-//! feature it is the constant `false`, so the code is compiled out.
+//! `skiff_api::bug!("name")` is true while this thread's simulation has enabled that bug. In a release build it
+//! is the constant `false`, so the code is compiled out.
 
-#[cfg(not(feature = "simulation"))]
+#[cfg(not(simulation))]
 #[macro_export]
 macro_rules! bug {
     ($name:literal) => {
@@ -12,7 +12,7 @@ macro_rules! bug {
     };
 }
 
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 #[macro_export]
 macro_rules! bug {
     ($name:literal) => {
@@ -20,19 +20,19 @@ macro_rules! bug {
     };
 }
 
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 thread_local! {
     static PLANTED: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
 }
 
 /// Selects the planted bug for this thread; `None` disables it.
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 pub fn plant(bug: Option<&'static str>) {
     PLANTED.set(bug);
 }
 
 /// The check behind `bug!`.
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 pub fn is_planted(bug: &str) -> bool {
     PLANTED.get() == Some(bug)
 }

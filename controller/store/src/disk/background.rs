@@ -4,7 +4,7 @@ use std::sync::mpsc::Receiver;
 
 /// Runs `work` on a new thread.
 pub fn run(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     let work = match crate::simulation::postpone(work) {
         Ok(()) => return Ok(()),
         Err(work) => work,
@@ -15,7 +15,7 @@ pub fn run(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<
 /// Waits for a job's result; `None` if it produced none.
 pub fn wait<T>(receiver: &Receiver<T>) -> Option<T> {
     // The simulation is single-threaded, so a job that has not run yet counts as failed.
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     if crate::simulation::is_running() {
         return receiver.try_recv().ok();
     }

@@ -86,7 +86,7 @@ impl Log {
     }
 
     /// As [`Log::open`], with segments of other sizes.
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     pub fn open_sized(disk: Arc<dyn Disk>, sizes: Sizes) -> Result<(Log, RecoveredLog), LogError> {
         Log::open(disk).map(|(log, found)| (Log { sizes, ..log }, found))
     }

@@ -82,7 +82,7 @@ impl Memory {
 impl Default for Blocks {
     fn default() -> Self {
         // Tiny blocks, so that filling, settling and cleaning happen constantly.
-        #[cfg(feature = "simulation")]
+        #[cfg(simulation)]
         if crate::simulation::is_running() {
             return Blocks::with_block_bytes(512);
         }

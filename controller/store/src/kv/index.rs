@@ -98,7 +98,7 @@ impl Leaf {
 
 impl Default for Index {
     fn default() -> Self {
-        #[cfg(feature = "simulation")]
+        #[cfg(simulation)]
         if crate::simulation::is_running() {
             return Index::with_leaf_keys(4);
         }

@@ -101,7 +101,7 @@ impl Applier {
     pub fn apply(&mut self, entries: Vec<Committed>) -> Result<u64, String> {
         let shared = self.shared.clone();
         let Some(last) = entries.last().map(|e| e.index) else { return Ok(0) };
-        #[cfg(feature = "simulation")]
+        #[cfg(simulation)]
         crate::simulation::record_applied(&entries);
         let mut outcomes = Vec::new();
         let (revision, size, unswept) = {

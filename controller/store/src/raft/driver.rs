@@ -209,7 +209,7 @@ impl RaftThread {
     }
 
     /// The replica, for inspection.
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     pub fn replica(&self) -> &Replica {
         &self.replica
     }

@@ -61,12 +61,12 @@ impl RaftLog {
     }
 
     /// The number of membership changes in the log after an index.
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     pub fn changes_after(&self, index: u64) -> usize {
         self.entries.iter().filter(|e| e.index > index && e.get_entry_type() != EntryType::EntryNormal).count()
     }
 
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     pub fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
@@ -111,7 +111,7 @@ impl RaftLog {
     }
 
     /// The index before the first entry here, and the terms of the entries.
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     pub fn terms(&self) -> (u64, Vec<u64>) {
         (self.base.0, self.entries.iter().map(|e| e.term).collect())
     }

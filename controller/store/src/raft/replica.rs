@@ -167,7 +167,7 @@ pub struct Replica {
     /// Ticks for which a write has been in progress.
     disk_busy_ticks: usize,
     sizes: Sizes,
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     timeouts: crate::simulation::SeededTimeouts,
 }
 
@@ -213,7 +213,7 @@ impl Replica {
             pace: ElectionPace::default(),
             disk_busy_ticks: 0,
             sizes,
-            #[cfg(feature = "simulation")]
+            #[cfg(simulation)]
             timeouts: crate::simulation::SeededTimeouts::of(id),
         };
         // A sole voter need not wait for an election timeout.
@@ -269,7 +269,7 @@ impl Replica {
     }
 
     /// The in-memory Raft log (see [`RaftLog::terms`]).
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     pub fn log(&self) -> &RaftLog {
         self.node.store()
     }
@@ -315,7 +315,7 @@ impl Replica {
 
     fn tick(&mut self) {
         self.no_vote_ticks = self.no_vote_ticks.saturating_sub(1);
-        #[cfg(feature = "simulation")]
+        #[cfg(simulation)]
         self.timeouts.tick();
 
         self.pace.tick(self.is_vote_durable());
@@ -342,7 +342,7 @@ impl Replica {
 
     /// Replaces Raft's random election timeout with this member's staggered one.
     fn set_election_timeout(&mut self) {
-        #[cfg(feature = "simulation")]
+        #[cfg(simulation)]
         if crate::simulation::is_running() {
             return self.timeouts.draw(&mut self.node.raft);
         }
@@ -606,7 +606,7 @@ impl Replica {
             bytes: entry.data.len(),
             conf_state: None,
         };
-        #[cfg_attr(not(feature = "simulation"), allow(unused_mut, reason = "planted bugs change it"))]
+        #[cfg_attr(not(simulation), allow(unused_mut, reason = "planted bugs change it"))]
         let mut change = match entry.get_entry_type() {
             EntryType::EntryNormal => {
                 committed.commands = match own {

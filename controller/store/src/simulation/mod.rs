@@ -1,4 +1,4 @@
-//! Hooks for deterministic simulation of Raft groups (feature `simulation`): store internals, seeded randomness,
+//! Hooks for deterministic simulation of Raft groups (dev builds only): store internals, seeded randomness,
 //! scheduling of background work, and injected bugs.
 //!
 //! A simulation runs on one thread, so all state here is thread-local.

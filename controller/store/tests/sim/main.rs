@@ -117,7 +117,7 @@ fn main() {
     std::thread::spawn(watch_for_hangs);
     let wanted = std::env::var("SKIFF_SIM_BUG").ok();
     let bug = planted::BUGS.iter().find(|b| Some(**b) == wanted.as_deref()).copied();
-    let command = "cargo test -p skiff-store --features simulation --test sim";
+    let command = "cargo test -p skiff-store --test sim";
     let failed = |seed: u64, violation: &Violation| {
         let bug = bug.map(|b| format!("SKIFF_SIM_BUG={b} ")).unwrap_or_default();
         eprintln!(
