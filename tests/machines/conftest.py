@@ -1,35 +1,67 @@
-"""Fixtures for tests on namespace machines. Tests marked `long` run only with --long."""
+"""Fixtures and scheduling of the tests on namespace machines. pytest.ini describes the markers.
+
+pytest tests/machines -m "not alone" -n 5 --dist loadgroup
+pytest tests/machines -m alone
+"""
 
 import os
-import shutil
 import tempfile
 from pathlib import Path
 
 import pytest
 
 from harness import bench as machines
+from harness import tools, usage
+
+LONG_TIMEOUT_SECONDS = 1500
 
 _benches = []
+_reported_cpu_seconds = 0.0
 
 
 def pytest_addoption(parser):
-    parser.addoption("--long", action="store_true", help="also run the slow tests")
+    parser.addoption("--long", action="store_true", help="also run the tests marked long")
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "long: a slow test, which runs only with --long")
+    config.pluginmanager.register(usage.Summary())
 
 
+def pytest_generate_tests(metafunc):
+    """Gives a file's `alone` tests another module_bench than its other tests, since their clusters' timeouts differ."""
+    if "module_bench" in metafunc.fixturenames and metafunc.definition.get_closest_marker("alone"):
+        metafunc.parametrize("module_bench", ["alone"], ids=[pytest.HIDDEN_PARAM], indirect=True, scope="module")
+
+
+# xdist reads the groups in its own hook.
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     for item in items:
-        if "long" in item.keywords and not config.getoption("--long"):
-            item.add_marker(pytest.mark.skip(reason="slow: needs --long"))
+        if "module_bench" in item.fixturenames:
+            item.add_marker(pytest.mark.xdist_group(item.module.__name__))
+        if item.get_closest_marker("long") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_SECONDS))
+
+    if not config.getoption("--long"):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("long")])
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    machines.use_long_failure_timeouts(not item.get_closest_marker("alone"))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport():
-    """Adds the end of each machine's log to the report of a failed test."""
+    """Adds the CPU time since the last report, and for a failed test the end of each machine's log."""
+    global _reported_cpu_seconds
     report = yield
+
+    total = usage.cpu_seconds() + sum(bench.cpu_seconds() for bench in _benches)
+    report.cpu_seconds = total - _reported_cpu_seconds
+    _reported_cpu_seconds = total
+
     if report.failed:
         for machine in (machine for bench in _benches for machine in bench.machines.values()):
             report.sections.append((f"log of {machine.name}", "\n".join(machine.log().splitlines()[-40:])))
@@ -37,18 +69,16 @@ def pytest_runtest_makereport():
 
 
 def _open_bench():
-    needs = {
-        "root": os.geteuid() == 0,
-        f"the binary {machines.BINARY}": os.path.exists(machines.BINARY),
-        "kubectl": machines.KUBECTL,
-        "busybox-static": os.path.exists(machines.BUSYBOX),
-        "iproute2": shutil.which("ip"),
-    }
-    if missing := [name for name, present in needs.items() if not present]:
-        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"needs {', '.join(missing)}")
+    if os.geteuid() != 0:
+        pytest.fail("this test needs root: use tests/run, or sudo after tests/tools/install", pytrace=False)
+    if not os.path.exists(machines.BINARY):
+        pytest.fail(f"{machines.BINARY} is missing: use tests/run, run cargo build or set SKIFF_BINARY", pytrace=False)
+    tools.require_programs(machines.KUBECTL or "kubectl", machines.BUSYBOX, "ip", "nft")
+
     bench = machines.Bench(Path(tempfile.mkdtemp(prefix="machines-")))
     _benches.append(bench)
     yield bench
+
     _benches.remove(bench)
     bench.close()
 
@@ -61,5 +91,5 @@ def bench():
 
 @pytest.fixture(scope="module")
 def module_bench():
-    """An empty bench for all tests of a file."""
+    """An empty bench for all tests of a file, which therefore run on one worker. They must pass in any order."""
     yield from _open_bench()

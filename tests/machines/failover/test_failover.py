@@ -8,6 +8,8 @@ import pytest
 
 from harness.bench import Cluster, is_ready, wait_until, web_pod, workload
 
+pytestmark = pytest.mark.alone
+
 FENCE = {"skiff.dev/failover": "fence"}
 # Longer than failure detection, the grace of a spare and a fencing lease together.
 LONG_ENOUGH_TO_ACT = 8

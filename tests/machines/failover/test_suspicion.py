@@ -21,6 +21,8 @@ from harness.bench import (
     workload,
 )
 
+pytestmark = pytest.mark.alone
+
 SERVER_PATH = "tcp dport 6443"
 TIMEOUT = "skiff.dev/suspicion-timeout"
 

@@ -23,6 +23,8 @@ import threading
 import time
 from pathlib import Path
 
+from harness import usage
+
 ROOT = Path(__file__).resolve().parents[3]
 BINARY = os.environ.get("SKIFF_BINARY") or str(ROOT / "target/debug/skiff")
 # The newest one. On a busy host, kubectl 1.32 discards the output of a quick `exec` with "Unknown stream id".
@@ -33,12 +35,28 @@ SUBNET = "172.29.0"
 GATEWAY = f"{SUBNET}.1"
 CLUSTER_DNS = "10.43.0.10"
 SUSPECTED = "skiff.dev/Suspected"
+SUSPICION_TIMEOUT = "skiff.dev/suspicion-timeout"
+# A variable reaches the servers of `skiff up` too, and earlier releases ignore it.
+LONG_FAILURE_TIMEOUTS = {"SKIFF_NODE_SUSPICION_TIMEOUT": "30s"}
 
-# The caller's proxy and kubeconfig mean nothing on the bench.
-ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy") and k != "KUBECONFIG"}
+# The caller's proxy, kubeconfig and failure timeouts mean nothing on the bench.
+ENVIRONMENT = {
+    name: value
+    for name, value in os.environ.items()
+    if not name.lower().endswith("_proxy") and name not in ("KUBECONFIG", *LONG_FAILURE_TIMEOUTS)
+}
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _CLONE_NEWNET = 0x40000000
+
+
+def use_long_failure_timeouts(are_long):
+    """Applies to the servers that start from now on. With long timeouts, a busy host gets no node suspected."""
+    for name, value in LONG_FAILURE_TIMEOUTS.items():
+        if are_long:
+            ENVIRONMENT[name] = value
+        else:
+            ENVIRONMENT.pop(name, None)
 
 
 def wait_until(what, condition, timeout=60, pause=0.1):
@@ -236,7 +254,10 @@ class Machine:
             ended = all(child.poll() is not None for child in [*self._children, self._init])
             return ended and not self.processes()
 
-        wait_until(f"{self.name} halts", halted)
+        with usage.children_on_a_machine():
+            wait_until(f"{self.name} halts", halted)
+        usage.add_halted_machine(self.cpu_seconds())
+
         self._init.stdin.close()
         self._init.stdout.close()
         self.pid, self.service, self._children = None, None, []
@@ -244,7 +265,8 @@ class Machine:
             wait_until(f"{cgroup} is removed", lambda c=cgroup: run("find", c, "-depth", "-type", "d", "-delete"))
 
     def run(self, *command, **options):
-        return run(*self._inside(*command), **options)
+        with usage.children_on_a_machine():
+            return run(*self._inside(*command), **options)
 
     def sh(self, script, **options):
         return self.run("sh", "-ec", script, **options)
@@ -285,7 +307,8 @@ class Machine:
     def stop(self, number=signal.SIGTERM):
         """Signals the main process only, as systemd does with KillMode=process."""
         self.send_signal(number)
-        self.service.wait(60)
+        with usage.children_on_a_machine():
+            self.service.wait(60)
 
     def restart(self, number=signal.SIGTERM, binary=None):
         self.stop(number)
@@ -382,10 +405,17 @@ class Bench:
             write_image(path, name, layer.getvalue(), **settings)
         return path
 
+    def cpu_seconds(self):
+        """The CPU time of the namespace machines that are on."""
+        return sum(one.cpu_seconds() for one in self.machines.values() if isinstance(one, Machine) and one.pid)
+
     def close(self):
-        for machine in self.machines.values():
-            machine.power_off()
-        self._holder.communicate()
+        # The other machines halt even if one does not.
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._holder.communicate)
+            for machine in reversed(self.machines.values()):
+                stack.callback(machine.power_off)
+
         shutil.rmtree(self.dir)
 
 
@@ -473,6 +503,10 @@ class Cluster:
 
     def apply(self, *objects):
         self.kubectl("apply", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+
+    def suspect_quickly(self, machine):
+        """Gives one node the default suspicion timeout. Call it just before the fault, in a test that is not `alone`."""
+        self.kubectl("annotate", "--overwrite", "node", machine.name, f"{SUSPICION_TIMEOUT}=1s")
 
     def ready_nodes(self):
         return {node["metadata"]["name"] for node in self.get("/api/v1/nodes")["items"] if is_ready(node)}

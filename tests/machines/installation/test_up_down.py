@@ -93,6 +93,7 @@ def test_nodes_and_pods_use_a_loopback_resolver_and_pass_the_firewall(bench, lap
 
 
 @pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"])
+@pytest.mark.long
 def test_cluster_of_the_previous_release_is_recognised(laptop, variable):
     previous = os.environ.get(variable) or pytest.skip(f"needs ${variable}")
     laptop.run(previous, "up", "--agents", "1")

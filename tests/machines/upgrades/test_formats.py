@@ -53,6 +53,7 @@ def test_newer_format_is_rejected_before_anything_changes(module_bench, part, co
 
 
 @pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"])
+@pytest.mark.long
 def test_rollback_to_the_previous_release_loses_nothing(bench, variable):
     previous = release(variable)
     cluster = Cluster(bench, agents=0, binary=previous)
@@ -66,6 +67,7 @@ def test_rollback_to_the_previous_release_loses_nothing(bench, variable):
 
 
 @pytest.mark.parametrize("crashed", [False, True], ids=["clean", "after-crash"])
+@pytest.mark.long
 def test_format_1_release_cannot_open_an_upgraded_directory(bench, crashed):
     old = release("SKIFF_FORMAT_1")
     cluster = Cluster(bench, agents=0, binary=old)
@@ -89,6 +91,7 @@ def test_format_1_release_cannot_open_an_upgraded_directory(bench, crashed):
     assert server.web_servers() == pods
 
 
+@pytest.mark.long
 def test_format_1_release_cannot_run_on_a_new_directory(bench):
     old = release("SKIFF_FORMAT_1")
     cluster = Cluster(bench, agents=0)
