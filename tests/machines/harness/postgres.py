@@ -1,51 +1,55 @@
-"""PostgreSQL pods from the host's binaries, and clients that record which inserts were acknowledged."""
+"""PostgreSQL pods from the unpacked package, and clients that record which inserts were acknowledged."""
 
 import io
 import itertools
+import os
 import re
 import subprocess
 import tarfile
 import threading
 from pathlib import Path
 
-import pytest
-
-from harness.bench import BUSYBOX, CommandFailed, run, write_image
+from harness.bench import BUSYBOX, ROOT, CommandFailed, run, write_image
+from harness.systemd_machine import unpacked_trees
 
 IMAGE = "postgres:test"
-INSTALLATION = max((path.parents[1] for path in Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None)
+# Its folder `bin` has the clients, such as psql and pgbench.
+INSTALLATION = Path(os.environ.get("SKIFF_TOOLS", ROOT / "target/tools"))
 USER_ID = 70
 
 # All machines share one kernel, so the lock shows a second writer on any of them. Like the usual images, the script
 # creates a new database if it finds none.
-START = f"""
+START = """
 exec 9>>/data/lock
-/usr/bin/flock -n 9 || {{ hostname >>/data/second-writer; exit 1; }}
+/usr/bin/flock -n 9 || { hostname >>/data/second-writer; exit 1; }
 if [ ! -e /data/pg ]; then
-    {INSTALLATION}/bin/initdb --no-sync --no-locale -A trust $INITDB_FLAGS /data/pg
+    /usr/lib/postgresql/*/bin/initdb --no-sync --no-locale -A trust $INITDB_FLAGS /data/pg
     echo 'host all all all trust' >>/data/pg/pg_hba.conf
     $AFTER_INITDB
 fi
 rm -f /data/pg/postmaster.pid
-{INSTALLATION}/bin/postgres -D /data/pg -h 0.0.0.0 -k '' -c jit=off -c shared_buffers=8MB &
+/usr/lib/postgresql/*/bin/postgres -D /data/pg -h 0.0.0.0 -k '' -c jit=off -c shared_buffers=8MB &
 trap 'sleep 1; kill -INT $!; wait' TERM
 wait
 """
 
 
 def build_image(directory):
-    if not INSTALLATION:
-        pytest.skip("needs Debian's package postgresql")
-
-    programs = [INSTALLATION / "bin/postgres", INSTALLATION / "bin/initdb", "/usr/bin/flock"]
-    modules = [INSTALLATION / f"lib/{name}.so" for name in ("plpgsql", "dict_snowball", "amcheck")]
-    libraries = set(re.findall(r"(/\S+) \(0x", run("ldd", *programs).stdout))
-    shared = [f"/usr/share/postgresql/{INSTALLATION.name}", "/usr/share/zoneinfo/UTC"]
+    tree = unpacked_trees()[0]
+    server = (tree / "postgresql").resolve()
+    programs = [server / "bin/postgres", server / "bin/initdb", "/usr/bin/flock"]
+    modules = [server / f"lib/{name}.so" for name in ("plpgsql", "dict_snowball", "amcheck")]
+    linked = run("env", f"LD_LIBRARY_PATH={tree}/usr/lib/{os.uname().machine}-linux-gnu", "ldd", *programs).stdout
+    libraries = set(re.findall(r"(/\S+) \(0x", linked))
+    shared = [tree / f"usr/share/postgresql/{server.name}", "/usr/share/zoneinfo/UTC"]
 
     root = directory / "postgres-root"
     for name in ("bin", "etc"):
         (root / name).mkdir(parents=True)
-    run("cp", "--recursive", "--dereference", "--parents", BUSYBOX, *programs, *modules, *libraries, *shared, root)
+    for source in map(Path, [BUSYBOX, *programs, *modules, *libraries, *shared]):
+        target = root / source.relative_to(tree if source.is_relative_to(tree) else "/")
+        target.parent.mkdir(parents=True, exist_ok=True)
+        run("cp", "--recursive", "--dereference", source, target)
     for applet in ("sh", "rm", "sleep", "hostname"):
         (root / "bin" / applet).symlink_to("busybox")
     (root / "etc/passwd").write_text(f"postgres:x:{USER_ID}:{USER_ID}::/data:/bin/sh\n")

@@ -11,7 +11,6 @@ with CommitLog(database) as log:
 import contextlib
 import functools
 import os
-import shutil
 from pathlib import Path
 
 import pytest
@@ -20,6 +19,7 @@ from harness import postgres
 from harness.bench import BINARY, ROOT, Cluster, is_ready, run, wait_until, web_pod, workload
 from harness.commit_log import Connection
 from harness.storage_machine import StorageMachine
+from harness.tools import require_variable
 
 CLASS = "replicated"
 CEPH_IMAGE = "ceph:test"
@@ -29,15 +29,13 @@ CEPH_IMAGE = "ceph:test"
 def ceph_archive():
     """The archive of CEPH_IMAGE: $SKIFF_CEPH_IMAGE, or else one built with the binary under test."""
     if not all(map(os.path.exists, ["/dev/fuse", "/dev/loop-control"])):
-        pytest.skip("needs FUSE and loop devices")
+        pytest.fail("this test needs FUSE and loop devices: run `modprobe -a fuse loop`", pytrace=False)
     if path := os.environ.get("SKIFF_CEPH_IMAGE"):
         return path
-    if not shutil.which("mmdebstrap"):
-        pytest.skip("needs SKIFF_CEPH_IMAGE, or mmdebstrap to build the image")
 
     # The build needs the caller's proxy, which `run` removes.
     proxies = [f"{name}={value}" for name, value in os.environ.items() if name.lower().endswith("_proxy")]
-    directory = Path(os.environ.get("SKIFF_TOOLS", ROOT / "target/tools")).resolve() / "ceph"
+    directory = Path(require_variable("SKIFF_TOOLS"), "ceph")
     return run("env", *proxies, ROOT / "tests/tools/ceph-image", BINARY, directory, timeout=1800).stdout.strip()
 
 

@@ -1,17 +1,17 @@
-"""A namespace machine whose first process is the host's systemd: `bench.boot(NAME, SystemdMachine)`.
+"""A namespace machine whose first process is systemd: `bench.boot(NAME, SystemdMachine)`.
 
-It has a root directory of its own, with a minimal /etc, an empty /usr/local and an overlay of the host's /usr, all of
-which survive a power cut. It cannot change the host: /dev has only the basic devices, /sys and all sysctls but those of
-its network are read-only, its cgroups are a subtree, and no unit of the distribution starts except the journal.
+It has a root directory of its own, with a minimal /etc, an empty /usr/local and an overlay of the host's /usr and the
+unpacked packages, all of which survive a power cut. It cannot change the host: /dev has only the basic devices, /sys
+and all sysctls but those of its network are read-only, its cgroups are a subtree, and no unit of the distribution
+starts except the journal.
 """
 
 import os
 import shlex
 from pathlib import Path
 
-import pytest
-
 from harness.bench import BINARY, KUBECTL, ROOT, Machine, wait_until
+from harness.tools import require_variable
 
 SYSTEMD = "/usr/lib/systemd/systemd"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
@@ -30,6 +30,16 @@ FILES = {
 }
 
 
+def unpacked_trees():
+    """The trees of the packages that tests/tools/install unpacks instead of installing, such as systemd and ufw."""
+    return [Path(tree) for tree in require_variable("SKIFF_UNPACKED").split(":")]
+
+
+def overlay_layers(directory):
+    """The `lowerdir` of an overlay that adds the unpacked packages to the host's /usr or /etc."""
+    return shlex.quote(":".join(f"{tree}{directory}" for tree in [*unpacked_trees(), ""]))
+
+
 class SystemdMachine(Machine):
     """`skiff` runs the binary under test from where it was built, and `sh` finds an installed one.
 
@@ -40,8 +50,6 @@ class SystemdMachine(Machine):
     _launcher = ("setpriv", "--pdeathsig", "KILL")
 
     def __init__(self, bench, name, octet):
-        if not os.path.exists(SYSTEMD):
-            (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)("needs systemd")
         super().__init__(bench, name, octet)
         self.root = root = self.dir / "root"
         for directory in DIRECTORIES.split():
@@ -62,9 +70,10 @@ class SystemdMachine(Machine):
         shared = sorted(shlex.quote(str(path)) for path in shared if not path.is_relative_to("/usr"))
         is_unified = mounts[0][0] == "/sys/fs/cgroup"
         usr = self.dir / "usr"
+        layers = overlay_layers("/usr")
         script = [
             f"hostname {self.name}; ip link set lo up; mount --bind {self.root} {self.root}; cd {self.root}",
-            f"mount -t overlay -o lowerdir=/usr,upperdir={usr}/upper,workdir={usr}/work overlay usr",
+            f"mount -t overlay -o lowerdir={layers},upperdir={usr}/upper,workdir={usr}/work overlay usr",
             "for dir in usr/lib/systemd/{system/*.wants,system-generators}; do mount -t tmpfs -o ro empty $dir; done",
             f"[ -e etc/alternatives ] || cp -a /etc/alternatives etc; mount --bind {self.var_lib} var/lib",
             f"mount --bind {self.resolv_conf} etc/resolv.conf",

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import re
-import shutil
 
 import pytest
 
@@ -20,18 +19,12 @@ from harness.bench import (
     web_pod,
     workload,
 )
+from harness.systemd_machine import overlay_layers
+from harness.tools import fail_without
 
 WEB, CLOSED, NODE_PORT = "10.43.0.101", "10.43.0.102", 30080
 REPAIRED = "repaired the node's network"
 STORE = "/var/lib/skiff/server/store"
-
-
-def needs(*programs):
-    missing = [program for program in programs if not shutil.which(program)]
-    return pytest.mark.skipif(bool(missing), reason=f"needs {', '.join(missing)}")
-
-
-pytestmark = needs("nft")
 
 
 @pytest.fixture(scope="module")
@@ -165,9 +158,7 @@ def test_tables_are_restored_by_an_agent_that_has_not_reached_a_server(cluster):
     wait_for_traffic(cluster)
 
 
-@pytest.mark.parametrize(
-    "iptables", [pytest.param(name, marks=needs(name)) for name in ["iptables-nft", "iptables-legacy"]]
-)
+@pytest.mark.parametrize("iptables", ["iptables-nft", "iptables-legacy"])
 def test_dockers_forward_policy_does_not_stop_pod_traffic(cluster, iptables):
     a1 = cluster["a1"]
     expected = [
@@ -190,11 +181,18 @@ def test_dockers_forward_policy_does_not_stop_pod_traffic(cluster, iptables):
 
 
 @contextlib.contextmanager
-def private_etc(machine, name):
-    """Gives the machine its own copy of a configuration directory."""
-    machine.sh(f"cp -a /etc/{name} /run/etc-{name}; mount --bind /run/etc-{name} /etc/{name}")
-    yield
-    machine.sh(f"umount /etc/{name}; rm -r /run/etc-{name}")
+def installed(machine, program):
+    """Mounts the unpacked packages on this machine only, with an /etc of its own."""
+    machine.sh(f"""mkdir -p /run/etc/upper /run/etc/work
+        mount -t overlay -o lowerdir={overlay_layers("/usr")} overlay /usr
+        mount -t overlay -o lowerdir={overlay_layers("/etc")},upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
+        cp --remove-destination {machine.resolv_conf} /etc/resolv.conf""")
+    try:
+        if machine.sh(f"command -v {program}", check=False).returncode != 0:
+            fail_without(program)
+        yield
+    finally:
+        machine.sh("umount --lazy /etc /usr; rm -r /run/etc")
 
 
 def assert_only_cluster_traffic_passes(cluster):
@@ -207,10 +205,9 @@ def assert_only_cluster_traffic_passes(cluster):
     assert is_blocked(cluster["s1"].pid, a1.address, 8099)
 
 
-@needs("ufw")
 def test_ufw_does_not_stop_a_joined_cluster(cluster):
     s1, a1 = cluster.machines
-    with private_etc(s1, "ufw"), private_etc(a1, "ufw"):
+    with installed(s1, "ufw"), installed(a1, "ufw"):
         s1.sh(f"ufw allow from {GATEWAY} to any port 6443; ufw --force enable")
         a1.sh("ufw --force enable; ufw reload")
         # A new connection to the API port must pass too.
@@ -221,11 +218,10 @@ def test_ufw_does_not_stop_a_joined_cluster(cluster):
 
 
 @pytest.mark.long
-@needs("firewalld", "dbus-daemon")
 def test_firewalld_does_not_stop_pod_traffic(cluster):
     a1 = cluster["a1"]
-    with private_etc(a1, "firewalld"):
-        a1.sh("mkdir -p /run/dbus")
+    with installed(a1, "firewalld"):
+        a1.sh("mkdir -p /run/dbus; id messagebus || echo messagebus:x:990:990::/:/bin/false >>/etc/passwd")
         a1.spawn("dbus-daemon", "--system", "--nofork", "--nopidfile")
         wait_until("D-Bus runs", lambda: a1.sh("test -S /run/dbus/system_bus_socket"))
         daemon = a1.spawn("firewalld", "--nofork", "--log-file", "/run/firewalld.log")
