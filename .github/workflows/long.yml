@@ -1,0 +1,61 @@
+name: Long suite
+
+on:
+  schedule:
+    - cron: 17 2 * * *
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_TARGET_DIR: ${{ github.workspace }}/target
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      shards: ${{ steps.list.outputs.shards }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - id: list
+        shell: bash
+        run: |
+          shards=$(tests/run --list-shards | jq --null-input --raw-input --compact-output '[inputs]')
+          echo "shards=$shards" >>"$GITHUB_OUTPUT"
+
+  shard:
+    needs: list
+    runs-on: ubuntu-24.04
+    # With a cold cache, the earlier releases are built first.
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: ${{ fromJSON(needs.list.outputs.shards) }}
+    steps:
+      # The earlier releases are built from the history.
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+
+      - uses: ./.github/actions/prepare
+        with:
+          cache: long
+
+      - run: tests/run --long "$SHARD"
+        env:
+          SHARD: ${{ matrix.shard }}
+
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
+        with:
+          name: test-logs-${{ matrix.shard }}
+          path: target/test-logs
+          retention-days: 14
