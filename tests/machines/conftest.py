@@ -69,8 +69,7 @@ def pytest_runtest_makereport():
 
 
 def _open_bench():
-    if os.geteuid() != 0:
-        pytest.fail("this test needs root: use tests/run, or sudo after tests/tools/install", pytrace=False)
+    tools.require_root()
     if not os.path.exists(machines.BINARY):
         pytest.fail(f"{machines.BINARY} is missing: use tests/run, run cargo build or set SKIFF_BINARY", pytrace=False)
     tools.require_programs(machines.KUBECTL or "kubectl", machines.BUSYBOX, "ip", "nft")

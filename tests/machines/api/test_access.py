@@ -2,13 +2,13 @@
 
 import base64
 import json
-import os
 import signal
 import stat
 
 import pytest
 
 from harness.bench import BINARY, KUBECTL, Cluster, wait_until, web_pod, workload
+from harness.tools import require_variable
 
 ROLE = "node-role.kubernetes.io/control-plane"
 SOFT_TAINT = {"key": "server", "effect": "PreferNoSchedule"}
@@ -129,14 +129,14 @@ def test_manifests_apply_in_any_order_and_errors_become_events(cluster):
     wait_until("the Widget exists", lambda: cluster.get("/apis/example.com/v1/namespaces/apps/widgets/first"))
     assert wait_until("the ConfigMap exists", lambda: cluster.get(settings))["data"] == {"kept": "1", "dropped": "2"}
     wait_until("the last document exists", lambda: cluster.get("/api/v1/namespaces/default/configmaps/after-errors"))
-    errors = messages(cluster, "FailedManifest")
     for expected in [
         "broken.yml:1: ",
         'broken.yml:6: ConfigMap typo: unknown field "dta"',
         "Secret password: rejected",
     ]:
-        assert expected in errors and expected in server.log()
-    assert "hunter2" not in errors + server.log()
+        wait_until(f"an event reports {expected}", lambda text=expected: text in messages(cluster, "FailedManifest"))
+        assert expected in server.log()
+    assert "hunter2" not in messages(cluster, "FailedManifest") + server.log()
 
     (folder / "broken.yml").unlink()
     (folder / "a.yaml").write_text(APPS.replace(', dropped: "2"', ""))
@@ -301,9 +301,7 @@ def test_agent_with_the_name_of_a_server_gets_no_role(bench):
 
 @pytest.mark.long
 def test_older_server_is_reported_and_gets_its_role_with_the_upgrade(bench):
-    if not os.environ.get("SKIFF_PREVIOUS"):
-        pytest.skip("needs the binary of an earlier release in SKIFF_PREVIOUS")
-    cluster = Cluster(bench, servers=2, agents=0, binary=os.environ["SKIFF_PREVIOUS"])
+    cluster = Cluster(bench, servers=2, agents=0, binary=require_variable("SKIFF_PREVIOUS"))
     s1, s2 = cluster.servers
     assert "too old" in s1.run(BINARY, "token-key", "rotate", check=False).stderr
     agent = bench.boot("a1")

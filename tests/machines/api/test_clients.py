@@ -14,6 +14,7 @@ import pytest
 
 from harness.bench import BINARY, ENVIRONMENT, IMAGE, Cluster, network_of, service, wait_until, web_pod, workload
 from harness.bench import http_get as get
+from harness.tools import require_variable
 
 pytestmark = pytest.mark.long
 
@@ -31,7 +32,7 @@ def skiff(cluster, *arguments, kubeconfig=None, **options):
 
 
 def test_ansible_copies_files_in_both_directions(cluster, tmp_path):
-    ansible = os.environ.get("SKIFF_ANSIBLE") or pytest.skip("needs $SKIFF_ANSIBLE, from tests/tools/install --long")
+    ansible = require_variable("SKIFF_ANSIBLE")
     (pod,) = cluster.wait_for_pods(1, "web")
     files = {"a.txt": "Grüße\r\n".encode(), "sub/large.bin": random.Random(1).randbytes(3 << 20)}
     for name, content in files.items():

@@ -29,7 +29,8 @@ def test_transfers_show_their_rate_unless_quiet(server):
     context = server.var_lib / "context"
     context.mkdir()
     (context / "Dockerfile").write_text(f"FROM {IMAGE}\nRUN echo built >/file\n")
-    built = server.skiff("build", "-t", "built:1", "--push", "--output", "/run/built.tar", "/var/lib/context")
+    outputs = ["-t", "built:1", "--push", "--output", "/run/built.tar"]
+    built = server.skiff("build", "--data-dir=/var/lib/builder", *outputs, "/var/lib/context")
     for step in (f"pulling {IMAGE} from the cluster", "writing /run/built.tar", "pushing to the cluster"):
         assert shows(built, step), built.stderr
 

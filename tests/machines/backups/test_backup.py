@@ -4,12 +4,12 @@ import gzip
 import json
 import os
 import re
-import shutil
 import socket
 
 import pytest
 
 from harness.bench import BINARY, GATEWAY, IMAGE, Cluster, is_ready, network_of, wait_until, web_pod, workload
+from harness.tools import require_variable
 
 # The second file is written after the first, so at any moment it is equal or one behind.
 COUNTER = """trap exit TERM; cd /data; n=0
@@ -59,8 +59,7 @@ def metric(cluster, name):
 
 def start_seaweedfs(bench):
     """Boots a machine with the bucket `backups`, and returns it with the flags that reach it."""
-    if not (weed := os.environ.get("SKIFF_SEAWEEDFS") or shutil.which("weed")):
-        pytest.skip("needs SeaweedFS")
+    weed = require_variable("SKIFF_SEAWEEDFS")
     store = bench.boot("store")
     config = bench.dir / "s3.json"
     identity = {"name": "skiff", "credentials": [{"accessKey": "id", "secretKey": "secret"}], "actions": ["Admin"]}

@@ -13,12 +13,13 @@ import pytest
 from backups.test_backup import replace, start_seaweedfs, use_server
 from backups.test_backup_volumes import WRITER, annotate, restore, start
 from harness.bench import BINARY, Cluster, wait_until
+from harness.tools import require_programs
 from volumes.test_volumes import FINGERPRINT, deploy, in_volume, listed
 
 pytestmark = pytest.mark.long
 
 BACKUPS = "/var/lib/skiff/backups"
-FLAGS = ["--backup-incremental", "--backup-interval=0", "--node-suspicion-timeout=30s"]
+FLAGS = ["--backup-incremental", "--backup-interval=0"]
 EVERY_KIND = r"""head -c 3M /dev/urandom >table; ln table link; ln -s //etc/passwd outside; mkfifo pipe
 mknod null c 1 3; truncate -s 40M sparse; mkdir -m 3750 'a dir'; echo 1 >"a dir/$(printf 'odd\n\377')"; : >empty
 chown 70:71 table; chmod 4711 table; touch -d 2001-02-03 ."""
@@ -183,13 +184,12 @@ def test_a_backup_that_does_not_fit_gives_its_space_back(bench):
 
 
 def test_restic_restores_a_volume_from_a_bucket(bench):
-    if not shutil.which("restic") or not shutil.which("age"):
-        pytest.skip("needs restic and age")
+    require_programs("restic", "age")
     store, s3 = start_seaweedfs(bench)
     key = bench.dir / "key"
     recipient = store.skiff("backup", "keygen", key).stdout.strip()
     flags = ["--backup-incremental", "--backup-s3=s3://backups/site", "--backup-recipient", recipient, *s3]
-    cluster = Cluster(bench, agents=1, server_flags=[*flags, "--backup-retention=1", "--node-suspicion-timeout=30s"])
+    cluster = Cluster(bench, agents=1, server_flags=[*flags, "--backup-retention=1"])
     s1 = cluster["s1"]
     deploy(cluster, "db")
     in_volume(cluster, "db", "head -c 150M /dev/urandom >large")

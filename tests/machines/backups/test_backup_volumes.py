@@ -3,12 +3,12 @@
 import http.server
 import json
 import re
-import shutil
 import threading
 
 import pytest
 
 from harness.bench import BINARY, GATEWAY, Cluster, network_of, wait_until, workload
+from harness.tools import require_programs
 from volumes.test_volumes import VOLUMES, claim, in_volume, listed, pod_with, running_on
 
 # At any moment, the number at the start of the file is at least the one at its end.
@@ -76,10 +76,10 @@ def test_hooks_surround_the_copy_and_a_torn_copy_is_marked(bench):
     assert take()[1] == ""
 
 
-@pytest.mark.parametrize("disk", ["tmpfs", pytest.param("xfs", marks=pytest.mark.long)])
+@pytest.mark.parametrize("disk", ["tmpfs", pytest.param("xfs", marks=[pytest.mark.long, pytest.mark.alone])])
 def test_a_busy_file_that_takes_most_of_its_disk_is_saved_as_of_one_moment(bench, disk):
-    if disk == "xfs" and not shutil.which("mkfs.xfs"):
-        pytest.skip("needs mkfs.xfs")
+    if disk == "xfs":
+        require_programs("mkfs.xfs")
 
     # Only a reflink copies the larger file within the default pause.
     mount, size_mib, annotations = {

@@ -1,12 +1,12 @@
 """`skiff backup restore --volume` and `--namespace` on a running cluster."""
 
 import json
-import os
 
 import pytest
 
 from backups.test_backup_incremental import FLAGS, directory, fill, take
 from harness.bench import BINARY, IMAGE, Cluster, service, wait_until, web_pod, workload
+from harness.tools import require_variable
 from volumes.test_volumes import (
     FINGERPRINT,
     VOLUMES,
@@ -150,7 +150,7 @@ def test_a_namespace_gets_back_what_it_has_lost(bench):
     shop("create", "rolebinding", "view", "--clusterrole=view", "--serviceaccount=shop:default")
     shop("create", "job", "migrate", "--image", IMAGE, "--", "true")
     shop("create", "job", "running", "--image", IMAGE, "--", "sh", "-c", "trap exit TERM; sleep 999 & wait")
-    shop("wait", "--for=condition=Complete", "job/migrate")
+    shop("wait", "--for=condition=Complete", "job/migrate", "--timeout=90s")
     shop("create", "quota", "limits", "--hard=pods=20,services=5")
     wait_until("it writes", lambda: shop("exec", "db-0", "--", "sh", "-c", "echo precious | tee /db/rows"))
     spec = get("service/web")["spec"]
@@ -171,7 +171,7 @@ def test_a_namespace_gets_back_what_it_has_lost(bench):
         print(restore(cluster, file, "--namespace", "shop", *flags))
         assert reads(cluster, "db-0", "/db/rows", name) == "precious\n"
         cluster.kubectl("-n", name, "rollout", "status", "deployment/web")
-        cluster.kubectl("-n", name, "wait", "--for=condition=Ready", "pod/bare")
+        cluster.kubectl("-n", name, "wait", "--for=condition=Ready", "pod/bare", "--timeout=90s")
 
         secret = get("secret/password", name)
         assert secret["data"] == {"key": "dmFsdWU="}
@@ -213,6 +213,7 @@ def test_the_volumes_of_a_lost_node_go_to_another(bench, is_deleted):
     old = directory(cluster, "db")
     file = take(cluster["s1"])
 
+    cluster.suspect_quickly(a1)
     a1.power_off()
     if is_deleted:
         cluster.kubectl("delete", "node", "a1")
@@ -230,8 +231,7 @@ def test_the_volumes_of_a_lost_node_go_to_another(bench, is_deleted):
 
 @pytest.mark.long
 def test_files_pass_between_this_release_and_the_last(bench):
-    if not (released := os.environ.get("SKIFF_RELEASE_0_2")):
-        pytest.skip("needs release 0.2")
+    released = require_variable("SKIFF_RELEASE_0_2")
     cluster = Cluster(bench, agents=1, binary=released)
     s1 = cluster["s1"]
     deploy(cluster, "db")

@@ -73,6 +73,7 @@ def test_the_report_shows_medians_a_failed_peer_and_a_busy_host(tmp_path):
     ("system", "jobs"),
     [("skiff", ["idle", "replicas", "update", "power-cut"]), ("swarm", ["idle"]), ("kubernetes", ["idle"])],
 )
+@pytest.mark.alone
 def test_each_system_serves_and_leaves_the_hosts_sysctls(system, jobs):
     sysctls = [Path("/proc/sys", name) for name in ("vm/overcommit_memory", "kernel/panic", "kernel/panic_on_oops")]
     before = [sysctl.read_text() for sysctl in sysctls]

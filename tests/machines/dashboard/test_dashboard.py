@@ -30,6 +30,7 @@ def spread(name, replicas):
     return workload("Deployment", name, web_pod(topologySpreadConstraints=[constraint]), replicas=replicas)
 
 
+@pytest.mark.alone
 def test_the_map_follows_the_loss_of_a_node_and_of_the_leader(bench):
     cluster = Cluster(bench, servers=3, agents=3)
     cluster.apply(spread("web", 6), service("web", "10.43.0.80"))

@@ -39,7 +39,7 @@ def inspect(dashboard, name):
     dashboard.check_accessibility()
     for width, theme in ((360, "dark"), (1280, "light")):
         page.set_viewport_size({"width": width, "height": 800})
-        wait_until(f"{name} fits {width} px", lambda w=width: page.evaluate("document.body.scrollWidth") <= w, 10)
+        wait_until(f"{name} fits {width} px", lambda w=width: page.evaluate("document.body.scrollWidth") <= w)
         if directory:
             dashboard.set_theme(theme)
             dashboard.screenshot(f"{directory}/{name}-{width}.png", full_page=True)
@@ -253,6 +253,7 @@ def test_cordon_and_a_drain_that_waits_for_a_disruption_budget(cluster, dashboar
     assert cluster.get("/api/v1/nodes/a1")["spec"]["unschedulable"]
 
 
+@pytest.mark.alone
 def test_a_drill_shows_the_prediction_and_the_measurement_and_outlives_its_tab(cluster, dashboard):
     page = dashboard.page
     cluster.apply(workload("Deployment", "web", web_pod("a1")))

@@ -5,7 +5,6 @@ import gzip
 import http.client
 import http.server
 import json
-import os
 import subprocess
 import threading
 
@@ -13,6 +12,7 @@ import pytest
 
 from harness.bench import BINARY, ENVIRONMENT, run, wait_until
 from harness.browser import read_link
+from harness.tools import require_programs, require_root
 
 WEBSOCKET = {
     "Connection": "Upgrade",
@@ -87,8 +87,9 @@ def test_a_token_works_once_and_a_new_link_goes_only_to_the_terminal(port):
     assert port.call("/session", "POST", read_link(port.process).split("=")[1]).status == 200
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_the_token_in_the_command_line_of_the_browser_is_useless_to_another_user(port):
+    require_root()
+    require_programs("curl")
     token = wait_until("the browser starts", port.launch_file.read_text).split("=")[1]
     as_nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
     refused = run(*as_nobody, "curl", "-si", "-H", f"Origin: {port.origin}", "-d", token, f"{port.origin}/session")

@@ -9,7 +9,7 @@ from dashboard.test_dashboard_pages import inspect
 from harness.browser import Dashboard, expect
 from harness.storage import Database, StorageCluster
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 STATUS = "**/skiff/admin/storage"
 

@@ -10,13 +10,21 @@ from diagnostics.test_timeline import deploy_web, failover_of_a1, ingress_traffi
 from harness.bench import BINARY, Cluster
 from harness.browser import Dashboard, expect
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 
 class Demo(Dashboard):
     def __init__(self, bench):
         super().__init__(bench, None)
-        self._command = [BINARY, "demo", "--dashboard", "--no-open", "--dir", str(bench.dir / "demo")]
+        self._command = [
+            BINARY,
+            "demo",
+            "--no-time-limits",
+            "--dashboard",
+            "--no-open",
+            "--dir",
+            str(bench.dir / "demo"),
+        ]
 
 
 def test_the_page_follows_a_failover(bench):
@@ -80,6 +88,5 @@ def test_the_demo_has_a_caption_for_each_step(bench):
         demo.send_signal(signal.SIGINT)
         output = demo.stdout.read()
         print(output)
-        # The time limits are for a machine that does not also run a browser, and `tests/run demo` checks them.
-        assert not [line for line in output.splitlines() if "<-- FAILED" in line and " at most " not in line]
-        assert re.search(r"\b31 checks (passed|failed)", output)
+        assert "<-- FAILED" not in output
+        assert re.search(r"\b\d+ checks passed", output)

@@ -125,6 +125,7 @@ def check_annotations_stay_text(cluster, dashboard):
 
 
 def check_lost_node(cluster, dashboard):
+    cluster.suspect_quickly(cluster["a1"])
     cluster["a1"].power_off()
     dashboard.go("map")
     expect(on_map(dashboard, "a1", "db")).to_have_text("dbNode unreachable")

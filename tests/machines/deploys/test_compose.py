@@ -9,7 +9,7 @@ import shutil
 
 import pytest
 
-from harness.bench import BINARY, IMAGE, ROOT, Cluster, http_get, network_of, wait_until
+from harness.bench import BINARY, IMAGE, PATIENT_SECONDS, ROOT, Cluster, http_get, network_of, wait_until
 from manual.test_docs import wordpress_build_cache
 
 SHOP = """\
@@ -123,8 +123,8 @@ def test_a_project_is_built_started_in_order_updated_and_removed(bench):
     database = shop.pods("my_db")[0]["name"]
 
     # Another namespace reaches the published port, but not the database.
-    probe = "timeout 3 wget -qO /dev/null http://{}; echo status=$?"
-    script = "; ".join(probe.format(name) for name in ("web.shop:8080", "my-db.shop:5432"))
+    probe = "timeout {} wget -qO /dev/null http://{}; echo status=$?"
+    script = "; ".join([probe.format(PATIENT_SECONDS, "web.shop:8080"), probe.format(3, "my-db.shop:5432")])
     cluster.kubectl("run", "probe", f"--image={IMAGE}", "--restart=Never", "--", "sh", "-c", script)
     wait_until("the probe ends", lambda: cluster.pods()["probe"]["status"]["phase"] == "Succeeded")
     assert re.findall(r"status=(\d+)", cluster.kubectl("logs", "probe").stdout) == ["0", "143"]
@@ -185,6 +185,7 @@ def test_wordpress_runs_twice_and_survives_the_loss_of_a_node(bench):
             wait_until("the installer shows", lambda a=address: "weblog_title" in request(a, "/wp-admin/install.php"))
             form = f"weblog_title={name}&user_name=admin&admin_email=a@blog.example&admin_password=x&admin_password2=x"
             assert "Success!" in request(address, "/wp-admin/install.php?step=2", form)
+    cluster.suspect_quickly(cluster["a2"])
     cluster["a2"].power_off()
     with network_of(bench.pid):
         for name, address in addresses.items():

@@ -396,7 +396,7 @@ class Sequence:
             return docker["settled"] and all(self.known_difference(key, *values) for key, values in differing.items())
 
         try:
-            wait_until("Skiff and Docker agree", agree, timeout=30, pause=0.3)
+            wait_until("Skiff and Docker agree", agree, timeout=90, pause=0.3)
         except AssertionError as error:
             unknown = {key: values for key, values in differing.items() if not self.known_difference(key, *values)}
             lines = [f"  {key}: Skiff {ours!r}, Docker {theirs!r}" for key, (ours, theirs) in unknown.items()]
@@ -466,7 +466,7 @@ class Script(Sequence):
 def outcomes(module_bench, request):
     """Starts the selected sequences, a few at a time, and gives the future of each by seed."""
     if not has_docker():
-        pytest.skip(NEEDS_DOCKER)
+        pytest.fail(NEEDS_DOCKER, pytrace=False)
     hosts = Skiff(module_bench), Docker(module_bench)
     for name in VOLUME_IMAGES:
         archive = volume_image(module_bench, name)

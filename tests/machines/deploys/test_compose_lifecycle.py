@@ -6,19 +6,17 @@ import hashlib
 import http.client
 import http.server
 import json
-import os
 import tarfile
 import threading
 
 import pytest
 
-from harness.bench import BINARY, GATEWAY, IMAGE, Cluster, http_get, network_of, wait_until
+from harness.bench import BINARY, GATEWAY, IMAGE, PATIENT_SECONDS, Cluster, http_get, network_of, wait_until
 from harness.storage import StorageCluster
+from harness.tools import require_variable
 
 IDLE = "trap exit TERM; sleep 9999 & wait"
 SERVE = f"echo -n hello >/tmp/index.html; httpd -p 8080 -h /tmp; {IDLE}"
-# A busy host can delay heartbeats.
-PATIENT = ["--node-suspicion-timeout=30s"]
 
 
 def service(script=IDLE, **keys):
@@ -68,7 +66,7 @@ def build(cluster, tag, lines):
 
 
 def test_bind_mounts_keep_their_data(bench):
-    cluster = Cluster(bench, agents=0, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=0)
     mounts = ["./data:/data", "./app.ini:/app.ini", "cache:/cache"]
     for name, machine in (("node", cluster["s1"]), ("workstation", bench)):
         project = Project(cluster, name, {"app": service(volumes=mounts)}, machine, volumes={"cache": None})
@@ -87,8 +85,8 @@ def test_bind_mounts_keep_their_data(bench):
 @pytest.mark.long
 @pytest.mark.parametrize("release", ["SKIFF_RELEASE_0_2", "SKIFF_RELEASE_0_3"])
 def test_projects_of_earlier_releases_keep_their_data(bench, release):
-    old = os.environ.get(release) or pytest.skip(f"needs the binary of an earlier release in {release}")
-    cluster = Cluster(bench, agents=1, server_flags=PATIENT)
+    old = require_variable(release)
+    cluster = Cluster(bench, agents=1)
     build(cluster, "db:1", "VOLUME /db /library/inner /large/inner")
     mounts = ["./library:/library", "./large:/large", "named:/named", "/anonymous"]
     for name in ("updated", "removed"):
@@ -112,7 +110,7 @@ def test_projects_of_earlier_releases_keep_their_data(bench, release):
 
 @pytest.mark.long
 def test_a_state_that_cannot_run_stops_nothing(bench):
-    cluster = Cluster(bench, agents=1, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=1)
     project = Project(cluster, "shop", {"db": service(volumes=["data:/data"])}, volumes={"data": None})
     cluster.kubectl("cordon", "s1")
     project("up")
@@ -140,7 +138,7 @@ def test_a_state_that_cannot_run_stops_nothing(bench):
 
 @pytest.mark.long
 def test_everyday_commands_and_restart_policies(bench):
-    cluster = Cluster(bench, agents=0, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=0)
     dockerfile = "RUN printf 'root:x:0:0::/:/bin/sh\\nweb:x:7:7::/:/bin/sh\\n' >/etc/passwd\nVOLUME /db\nENV RELEASE="
     build(cluster, "app:1", dockerfile + "1")
     out = {"volumes": ["./out:/out"]}
@@ -210,7 +208,7 @@ def test_everyday_commands_and_restart_policies(bench):
 
 @pytest.mark.long
 def test_a_restarted_container_keeps_its_files_and_image(bench):
-    cluster = Cluster(bench, agents=0, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=0)
     build(cluster, "app:1", "ENV RELEASE=1")
     counting = f"echo -n $$RELEASE. >>/starts; {IDLE}"
     services = {
@@ -247,7 +245,7 @@ def test_a_restarted_container_keeps_its_files_and_image(bench):
 
 @pytest.mark.long
 def test_files_outside_volumes_last_until_docker_would_replace_the_container(bench):
-    cluster = Cluster(bench, agents=0, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=0)
     machine = cluster["s1"]
     app = service(f"echo -n x >>/starts; {IDLE}", env_file="env", volumes=["./app.ini:/app.ini:ro"])
     project = Project(cluster, "shop", {"app": app})
@@ -291,7 +289,7 @@ def test_files_outside_volumes_last_until_docker_would_replace_the_container(ben
 
 @pytest.mark.long
 def test_services_start_again_on_the_node_that_has_their_files(bench):
-    cluster = Cluster(bench, agents=1, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=1)
     counting = "echo -n x >>/starts; cat /starts; echo"
     services = {"web": service(f"{counting}; {IDLE}", scale=2), "job": service(counting, restart="no")}
     project = Project(cluster, "shop", services)
@@ -360,7 +358,7 @@ def registry(bench):
 @pytest.mark.long
 def test_pull_brings_a_new_image_to_every_node(bench):
     flags = [f"--insecure-registry={GATEWAY}:5000"]
-    cluster = Cluster(bench, agents=1, server_flags=PATIENT + flags, agent_flags=flags)
+    cluster = Cluster(bench, agents=1, server_flags=flags, agent_flags=flags)
     placed = {name: {"placement": {"constraints": [f"node.hostname=={name}"]}} for name in ("s1", "a1")}
     project = Project(
         cluster, "shop", {name: service(image=f"{GATEWAY}:5000/app", deploy=placed[name]) for name in placed}
@@ -383,7 +381,7 @@ def test_pull_brings_a_new_image_to_every_node(bench):
 
 @pytest.mark.long
 def test_networking_follows_docker(bench):
-    cluster = Cluster(bench, agents=1, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=1)
     network = {"default": {"name": "front"}}
     labels = {
         "routers.site.rule": "Host(`site.example`)",
@@ -421,7 +419,7 @@ def test_networking_follows_docker(bench):
     assert "Name:" in second.sh("web", "nslookup -type=a vpn. 127.0.0.11")
 
     def status(path, **headers):
-        with contextlib.closing(http.client.HTTPConnection(machine.address, timeout=5)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(machine.address, timeout=PATIENT_SECONDS)) as connection:
             connection.request("GET", path, headers={"Host": "site.example", **headers})
             return connection.getresponse().status
 
@@ -438,13 +436,13 @@ def test_networking_follows_docker(bench):
 
     second("down")
     with network_of(cluster["s1"].pid):
-        assert http_get("127.0.0.1", 8002) == "hello"
+        assert http_get("127.0.0.1", 8002, timeout=PATIENT_SECONDS) == "hello"
     assert "repaired" not in cluster["s1"].log()
 
 
 @pytest.mark.long
 def test_a_tenant_deploys_without_access_to_the_host(bench):
-    cluster = Cluster(bench, agents=0, server_flags=PATIENT)
+    cluster = Cluster(bench, agents=0)
     build(cluster, "db:1", "VOLUME /db")
     cluster.kubectl("create", "namespace", "team")
     cluster.kubectl("label", "namespace", "team", "pod-security.kubernetes.io/enforce=baseline")
@@ -470,6 +468,7 @@ def test_a_tenant_deploys_without_access_to_the_host(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_an_unchanged_file_survives_a_machine_on_replicated_storage(bench):
     cluster = StorageCluster(bench, servers=1, agents=2)
     services = {"db": service(volumes=["data:/data", "logs:/logs"]), "reader": service(volumes=["data:/data:ro"])}

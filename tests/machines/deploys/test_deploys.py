@@ -5,7 +5,18 @@ import json
 import pytest
 
 from deploys.test_compose import Project
-from harness.bench import BINARY, IMAGE, Cluster, Traffic, http_get, service, wait_until, web_pod, workload
+from harness.bench import (
+    BINARY,
+    IMAGE,
+    PATIENT_SECONDS,
+    Cluster,
+    Traffic,
+    http_get,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+)
 
 ROLLBACK = "skiff.dev/rollback-on-failure"
 RELOAD = "skiff.dev/roll-on-config-change"
@@ -71,7 +82,9 @@ def test_a_broken_atomic_deploy_fails_no_request_and_restores_everything(cluster
     assert "second" not in diff and "c2Vjb25k" not in diff
     skiff(cluster, "diff", core("ConfigMap", "web", typo=1), code=2)
 
-    with Traffic(cluster["s1"].service_pid(), lambda: http_get("10.43.0.80", timeout=20), pause=0.01) as traffic:
+    with Traffic(
+        cluster["s1"].service_pid(), lambda: http_get("10.43.0.80", timeout=PATIENT_SECONDS), pause=0.01
+    ) as traffic:
         output = skiff(cluster, "apply --atomic", *bad, code=1)
         traffic.wait_for_successes()
     assert traffic.failures == []
@@ -110,7 +123,7 @@ def test_wait_stops_at_a_hopeless_state(cluster, name, container, causes):
         skiff(cluster, f"apply -n {name}", core("Namespace", name), *quota)
         wait_until("the quota counts", lambda: live(cluster, "-n", name, "quota", name).get("status"))
 
-    output = skiff(cluster, f"apply --atomic --timeout 60s -n {name}", core("Namespace", name), item, code=1)
+    output = skiff(cluster, f"apply --atomic --timeout 5m -n {name}", core("Namespace", name), item, code=1)
     assert all(cause in output for cause in causes) and "timed out" not in output
     assert (live(cluster, "namespace", name) is not None) == bool(quota)
 
@@ -218,7 +231,7 @@ def test_compose_up_explains_and_undoes_an_unhealthy_service(cluster):
 
     assert up(web=web, old=base, once={**base, "restart": "no"}).returncode == 0
     address = project.address("web")
-    with Traffic(cluster["s1"].service_pid(), lambda: http_get(*address, timeout=20)) as traffic:
+    with Traffic(cluster["s1"].service_pid(), lambda: http_get(*address, timeout=PATIENT_SECONDS)) as traffic:
         result = up(web={**web, "command": "sh -c 'echo stuck; sleep 999'"}, new={**base, "volumes": ["data:/data"]})
         traffic.wait_for_successes()
 

@@ -60,12 +60,13 @@ def at_debug_level(server):
 
 def test_log_level_changes_on_one_machine_or_all(cluster):
     server = cluster["s1"]
+    offset = len(server.log())
     server.skiff("log-level", "debug", "--machine", "a1")
     assert at_debug_level(server) == {"a1/agent", "a1/data-plane"}
 
     cluster.apply(pod("traced", nodeName="a1"))
     wait_until("a1 logs the pod", lambda: re.search("DEBUG.*pod=default/traced", cluster["a1"].log()))
-    assert " DEBUG " not in server.log()
+    assert " DEBUG " not in server.log()[offset:]
 
     server.skiff("log-level", "debug")
     for arguments, error in [(["degub"], "is not a level"), (["info", "--machine=a9"], "the cluster has a1, s1")]:
@@ -173,6 +174,7 @@ def test_bundle_explains_five_faults(bench):
     }
     for name, cause in causes.items():
         wait_for_event(cluster, name, cause)
+    cluster.suspect_quickly(cluster["a1"])
     cluster["a1"].power_off()
     wait_until("a1 is suspected", lambda: conditions(cluster.get("/api/v1/nodes/a1")).get(SUSPECTED) == "True")
     wait_until("the timeline has it", lambda: "a1" in cluster["s1"].skiff("timeline").stdout)

@@ -6,20 +6,31 @@ import socket
 
 import pytest
 
-from harness.bench import IMAGE, Cluster, network_of, service, wait_until, web_pod, workload
+from harness.bench import GATEWAY, IMAGE, Cluster, network_of, service, wait_until, web_pod, workload
 
 SECRET = "hunter2"
 
 
-@pytest.fixture(scope="module")
-def cluster(module_bench):
+def start_cluster(bench):
     # A host whose disk is nearly full would be a true cause for warnings.
     flags = ["--image-gc-high-threshold=100", "--eviction-hard=memory.available<1Mi"]
-    # So would a host that is too busy to run an agent for a second.
-    server_flags = [*flags, "--node-suspicion-timeout=30s"]
-    cluster = Cluster(module_bench, agents=1, server_flags=server_flags, agent_flags=flags)
+    cluster = Cluster(bench, agents=1, server_flags=flags, agent_flags=flags)
     cluster.kubectl("cordon", "s1")
     return cluster
+
+
+@pytest.fixture(scope="module")
+def running(module_bench):
+    return start_cluster(module_bench)
+
+
+@pytest.fixture
+def cluster(running):
+    """The file's cluster, without pods."""
+    running.wait_for_agent(running["a1"])
+    yield running
+
+    running.kubectl("delete", "pods", "--all")
 
 
 def pod(name, spec):
@@ -57,7 +68,8 @@ def failing_tasks(machine):
     return {task["name"]: task["lastError"] for task in tasks if task["state"] == "Failing"}
 
 
-def test_routine_work_logs_each_stop_and_deletion_once_and_no_warning(cluster):
+def test_routine_work_logs_each_stop_and_deletion_once_and_no_warning(bench):
+    cluster = start_cluster(bench)
     a1 = cluster["a1"]
     storage = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
     once = {"restartPolicy": "Never", "containers": [{"name": "main", "image": IMAGE, "command": ["true"]}]}
@@ -76,8 +88,8 @@ def test_routine_work_logs_each_stop_and_deletion_once_and_no_warning(cluster):
     cluster.apply(*objects)
     for command in ("status", "restart", "status"):
         cluster.kubectl("-n", "shop", "rollout", command, "deployment/web")
-    cluster.kubectl("-n", "shop", "wait", "--for=condition=Complete", "job/once")
-    cluster.kubectl("-n", "shop", "wait", "--for=condition=Ready", "pod/db")
+    cluster.kubectl("-n", "shop", "wait", "--for=condition=Complete", "job/once", "--timeout=90s")
+    cluster.kubectl("-n", "shop", "wait", "--for=condition=Ready", "pod/db", "--timeout=90s")
     cluster.kubectl("delete", "namespace", "shop")
     wait_until("the volume is deleted", lambda: not cluster.get("/api/v1/persistentvolumes")["items"])
     wait_until("all pods are removed", lambda: len(lines(a1, "pod=shop/", "removing the pod with its files")) == 6)
@@ -154,6 +166,8 @@ def test_each_failure_leaves_one_line_with_its_cause(cluster):
             pod("huge", {**web_with(resources={"requests": {"cpu": "10000"}}), "nodeName": "a1"}),
         )
         wait_for_lines(a1, "pod=default/hung", 'volume="scratch"', 'still waiting for the NFS server "files.test"')
+
+    a1.resolv_conf.write_text(f"nameserver {GATEWAY}\n")
 
     for reason in ("Unhealthy", "FailedMount"):
         wait_until(f"{reason} repeats", lambda r=reason: any(event["count"] > 2 for event in cluster.events(r)))

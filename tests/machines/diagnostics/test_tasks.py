@@ -37,7 +37,7 @@ def start_with_faults(bench):
     """Restarts a cluster's server with a store that fails each task that the returned file does not list."""
     with open(BINARY, "rb") as binary:
         if b"SKIFF_STORE_FAULTS" not in binary.read():
-            pytest.skip("needs a dev build")
+            pytest.fail(f"this test needs a dev build, which {BINARY} is not", pytrace=False)
     wrapper = bench.dir / "skiff-with-faults"
     wrapper.write_text(f'#!/bin/sh\nSKIFF_STORE_FAULTS=/var/lib/exempt exec {BINARY} "$@"\n')
     wrapper.chmod(0o755)

@@ -112,6 +112,7 @@ def test_a_watch_sends_the_changes_that_its_user_may_see(bench):
         assert all("third" not in names(report) for report in reports)
 
 
+@pytest.mark.alone
 def test_a_failover_survives_the_leader_and_a_restart(bench):
     cluster = Cluster(bench, servers=3, agents=1)
     deploy_web(cluster)
@@ -177,6 +178,7 @@ def test_users_see_only_their_namespace(bench):
     cluster.apply(cart, workload("Deployment", "web", web_pod(nodeName="a1")))
     tenant = tenant_kubeconfig(cluster, "shop")
     wait_until("both pods exist", lambda: len(cluster.get("/api/v1/pods")["items"]) == 2)
+    cluster.suspect_quickly(cluster["a1"])
     cluster["a1"].power_off()
     wait_until("all is recorded", lambda: failover_of_a1(cluster) and len(incidents(cluster, "rollout")) == 2)
 

@@ -7,7 +7,7 @@ import pytest
 from harness.bench import Cluster, wait_until, web_pod, workload
 from installation.test_install import fails, status
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 
 @pytest.fixture

@@ -79,8 +79,8 @@ def test_the_original_is_deleted_after_its_toleration(cluster):
     }
     cluster.apply(workload("Deployment", "web", web_pod("a1", tolerations=[toleration])))
     [original] = cluster.wait_for_pods(1)
+    begun = time.monotonic()
     with cluster["a1"].paused():
-        begun = time.monotonic()
         wait_until("the original is deleted", lambda: "deletionTimestamp" in cluster.pods()[original]["metadata"])
         assert time.monotonic() - begun > 6
         [spare] = set(cluster.pods()) - {original}

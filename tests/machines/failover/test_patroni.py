@@ -5,16 +5,15 @@ it reaches all replicas.
 """
 
 import json
-import os
-import shutil
 import time
 from pathlib import Path
 
 import pytest
 
 from harness.bench import Cluster, run, wait_until, workload, write_image
+from harness.tools import require_programs, require_variable
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 IMAGE = "patroni:test"
 OUTAGE_SECONDS = 300
@@ -49,9 +48,8 @@ while sleep 0.5; do psql -qc 'insert into writes default values' && echo ok || e
 
 def image():
     """The archive of an image of Debian's Patroni and PostgreSQL, built once."""
-    if not os.environ.get("SKIFF_TOOLS") or not shutil.which("mmdebstrap"):
-        pytest.skip("needs mmdebstrap and a cache directory in SKIFF_TOOLS")
-    archive = Path(os.environ["SKIFF_TOOLS"], "patroni.tar")
+    require_programs("mmdebstrap")
+    archive = Path(require_variable("SKIFF_TOOLS"), "patroni.tar")
     if not archive.exists():
         layer = archive.with_suffix(".layer.tar")
         run(Path(__file__).parents[2] / "tools/patroni-root", layer, timeout=3600)

@@ -8,7 +8,7 @@ import pytest
 from harness import preload
 from harness.bench import Cluster, run, wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 SLOW_SYNC = """
 #define _GNU_SOURCE

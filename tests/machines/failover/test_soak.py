@@ -13,7 +13,9 @@ import pytest
 
 from harness.bench import BINARY, Cluster, Traffic, http_get, resolve, service, web_pod, workload
 
-pytestmark = pytest.mark.long
+OPERATIONS = int(os.environ.get("SKIFF_SOAK_OPERATIONS", "200"))
+
+pytestmark = [pytest.mark.long, pytest.mark.alone, pytest.mark.timeout(300 + 20 * OPERATIONS)]
 
 
 def restart(machine, _):
@@ -78,7 +80,7 @@ def test_no_operation_stops_a_container(bench):
     processes = cluster.web_servers()
     client = next(pid for (machine, pod), pid in processes.items() if machine == "a1" and pod.startswith("daemon"))
 
-    for step in range(int(os.environ.get("SKIFF_SOAK_OPERATIONS", "200"))):
+    for step in range(OPERATIONS):
         operation, machine = chance.choice(HARMLESS + DISRUPTIVE), chance.choice(cluster.machines)
         seconds = chance.choice([0.3, 1.5, 3, 7])
         what = f"seed {seed}, step {step}: {operation.__name__} of {machine.name}, {seconds} s"

@@ -21,11 +21,12 @@ from harness.bench import BINARY, KUBECTL, SUBNET, conditions, is_ready, wait_un
 from harness.systemd_machine import SystemdMachine
 from installation.test_install import fails, join_flags, status
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 DATA = "/var/lib/skiff"
 DATABASES = {"local": 30001, "recreated": 30002, "hostpath": 30003, "fenced": 30004}
 TIMEOUT = 150
+OPERATIONS = int(os.environ.get("SKIFF_SOAK_OPERATIONS", "300"))
 
 
 class SoakMachine(SystemdMachine):
@@ -344,9 +345,9 @@ def steps(chance):
         yield from chance.sample(kinds, len(kinds))
 
 
+@pytest.mark.timeout(600 + 60 * OPERATIONS)
 def test_no_fault_or_mistake_loses_a_write(bench):
     seed = int(os.environ.get("SKIFF_SOAK_SEED", "1"))
-    count = int(os.environ.get("SKIFF_SOAK_OPERATIONS", "300"))
     site = Site(bench, seed)
 
     with contextlib.ExitStack() as stack:
@@ -354,7 +355,7 @@ def test_no_fault_or_mistake_loses_a_write(bench):
             stack.enter_context(writer)
         site.check()
 
-        for number, step in zip(range(count), steps(site.random), strict=False):
+        for number, step in zip(range(OPERATIONS), steps(site.random), strict=False):
             print(f"{time.strftime('%T')} seed {seed}, step {number}: {step.__name__}", flush=True)
             step(site)
             site.check()
@@ -378,16 +379,18 @@ def test_a_node_that_is_deleted_twice_gets_its_full_lease_again(bench):
             stack.enter_context(writer)
         site.check()
 
-        bench.run(*kubectl, "cordon", "s1", "s2", "s3")
-        site.admin.skiff("delete", "pod", "fenced-0")
-        site.check()
-        bench.run(*kubectl, "uncordon", "s1", "s2", "s3")
-
         for _ in range(2):
+            # The pod has left a1 if the agent took longer than a lease to join again.
+            if site.get("pods")["fenced-0"]["spec"]["nodeName"] != "a1":
+                bench.run(*kubectl, "cordon", "s1", "s2", "s3")
+                site.admin.skiff("delete", "pod", "fenced-0")
+                site.check()
+                bench.run(*kubectl, "uncordon", "s1", "s2", "s3")
+
             # Longer than the grace period of a new pod, and than the wait for a lease.
             time.sleep(11)
-            if site.get("pods")["fenced-0"]["spec"]["nodeName"] != "a1":
-                pytest.skip("the agent joined again too slowly to keep the pod")
+            assert site.get("pods")["fenced-0"]["spec"]["nodeName"] == "a1"
+
             site.admin.skiff("delete", "node", "a1")
             site.agent.advice("token")
             site.join(site.agent)

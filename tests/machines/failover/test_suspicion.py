@@ -8,6 +8,7 @@ import pytest
 
 from harness.bench import (
     SUSPECTED,
+    SUSPICION_TIMEOUT,
     Cluster,
     Traffic,
     conditions,
@@ -24,7 +25,6 @@ from harness.bench import (
 pytestmark = pytest.mark.alone
 
 SERVER_PATH = "tcp dport 6443"
-TIMEOUT = "skiff.dev/suspicion-timeout"
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,7 @@ def cluster(running):
     yield running
     running.kubectl("delete", "deployments,statefulsets,pods,events,pdb,hpa,quota", "--all", "--wait=false")
     running.kubectl("delete", "services", "--field-selector=metadata.name!=kubernetes")
-    running.kubectl("annotate", "nodes", "--all", f"{TIMEOUT}-")
+    running.kubectl("annotate", "nodes", "--all", f"{SUSPICION_TIMEOUT}-")
     running.wait_for_pods(0)
 
 
@@ -152,7 +152,7 @@ def test_a_node_that_lost_only_the_servers_keeps_serving_while_its_fenced_pod_mo
     cluster.wait_for_pods(3)
     wait_until("the pod has a lease", lambda: conditions(cluster.pods()["db-0"]).get("skiff.dev/Leased") == "True")
     # This leaves the probes time on a busy machine.
-    cluster.kubectl("annotate", "node", "a1", f"{TIMEOUT}=3s")
+    cluster.kubectl("annotate", "node", "a1", f"{SUSPICION_TIMEOUT}=3s")
 
     with cluster["a1"].dropping(SERVER_PATH):
         wait_until("the fenced pod moves", lambda: {m for m, pod in cluster.web_servers() if pod == "db-0"} - {"a1"})
@@ -190,9 +190,8 @@ def test_the_standard_signals_change_after_the_grace_period_and_the_return_drops
     cluster.wait_for_pods(2)
 
     with Traffic(client, lambda: http_get("10.43.0.102"), pause=0.005) as traffic:
-        traffic.failures.clear()
+        begun = time.monotonic()
         with cluster["a1"].dropping(SERVER_PATH):
-            begun = time.monotonic()
             wait_until("the pod is not Ready", lambda: conditions(cluster.pods()["db-0"])["Ready"] == "False", 90)
             assert time.monotonic() - begun > 45
             wait_until("the node is tainted", lambda: cluster.get("/api/v1/nodes/a1")["spec"].get("taints"))
@@ -213,7 +212,6 @@ def test_a_rebooted_node_gets_no_traffic_before_its_pod_is_ready(cluster):
     cluster["a1"].power_off()
     wait_until("the spare serves", lambda: endpoint_nodes(cluster, "web") - {"a1"})
     with Traffic(client, lambda: http_get("10.43.0.103")) as traffic:
-        traffic.failures.clear()
         cluster["a1"].boot().start()
         cluster.wait_for_pods(2)
     assert not traffic.failures
@@ -221,9 +219,9 @@ def test_a_rebooted_node_gets_no_traffic_before_its_pod_is_ready(cluster):
 
 @pytest.mark.long
 def test_a_node_with_a_longer_timeout_rides_out_stalls(cluster):
-    cluster.kubectl("annotate", "node", "a2", f"{TIMEOUT}=soon")
+    cluster.kubectl("annotate", "node", "a2", f"{SUSPICION_TIMEOUT}=soon")
     wait_until("the value is reported", lambda: cluster.events("InvalidSuspicionTimeout"))
-    cluster.kubectl("annotate", "node", "a2", f"{TIMEOUT}=15s", "--overwrite")
+    cluster.kubectl("annotate", "node", "a2", f"{SUSPICION_TIMEOUT}=15s", "--overwrite")
 
     for _ in range(3):
         with cluster["a2"].partitioned():

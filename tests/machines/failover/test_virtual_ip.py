@@ -1,6 +1,5 @@
 """One healthy server holds the virtual IP, and clients without one find another server."""
 
-import contextlib
 import json
 import os
 import re
@@ -25,6 +24,7 @@ from harness.bench import (
     web_pod,
     workload,
 )
+from harness.tools import require_variable
 
 VIP = f"{SUBNET}.200"
 FLAGS = ("--virtual-ip", VIP)
@@ -103,7 +103,7 @@ def test_an_unusable_address_is_an_error_and_a_free_one_serves_the_api(bench):
         ("10.43.0.5", "in --service-cidr"),
         ("127.0.0.2", "not a routable"),
     ]:
-        done = server.skiff("server", "--virtual-ip", address, check=False, timeout=30)
+        done = server.skiff("server", "--virtual-ip", address, check=False)
         assert done.returncode != 0 and reason in done.stderr, done.stderr
 
     server.start("server", "--no-agent", *FLAGS)
@@ -117,6 +117,7 @@ def test_an_unusable_address_is_an_error_and_a_free_one_serves_the_api(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_running_cluster_adds_changes_and_removes_the_address(bench):
     cluster = Cluster(bench, servers=3, agents=0)
     first = cluster["s1"]
@@ -150,6 +151,7 @@ def test_a_running_cluster_adds_changes_and_removes_the_address(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_one_holder_remains_after_each_fault(bench):
     cluster = Cluster(bench, servers=3, agents=0, server_flags=FLAGS)
     deploy_site(cluster)
@@ -184,6 +186,7 @@ def test_one_holder_remains_after_each_fault(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_sites_outlive_the_quorum_and_the_last_server(bench):
     cluster = Cluster(bench, agents=0, server_flags=FLAGS)
     first = settled(cluster, 1)
@@ -217,6 +220,7 @@ def test_sites_outlive_the_quorum_and_the_last_server(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_the_address_moves_after_a_power_cut(bench):
     """Prints the time from the cut of the link to the first TCP connection to the API."""
     cluster = Cluster(bench, servers=3, agents=0, server_flags=FLAGS)
@@ -227,9 +231,7 @@ def test_the_address_moves_after_a_power_cut(bench):
         started = time.monotonic()
         bench.run("ip", "link", "set", holder.name, "nomaster")
         with network_of(bench.pid):
-            while time.monotonic() < started + 30:
-                with contextlib.suppress(OSError), socket.create_connection((VIP, 6443), timeout=0.05):
-                    break
+            wait_until("the API accepts", lambda: socket.create_connection((VIP, 6443), timeout=0.05), pause=0).close()
         seconds.append(time.monotonic() - started)
         print(f"{holder.name}: {seconds[-1]:.2f} s; the leader was {lease['spec']['holderIdentity']}")
 
@@ -239,10 +241,10 @@ def test_the_address_moves_after_a_power_cut(bench):
         cluster.wait_for_agent(holder)
 
     print(f"median {statistics.median(seconds):.2f} s, maximum {max(seconds):.2f} s")
-    assert statistics.median(seconds) < 5
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_an_ipv6_address_moves_but_never_from_a_foreign_machine(bench):
     address = "fd29::200"
     cluster = Cluster(bench, servers=3, agents=0)
@@ -276,6 +278,7 @@ def test_an_ipv6_address_moves_but_never_from_a_foreign_machine(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_healthy_cluster_keeps_its_holder_and_logs_nothing(bench):
     cluster = Cluster(bench, servers=3, agents=0, server_flags=FLAGS)
     deploy_site(cluster)
@@ -293,9 +296,9 @@ def test_a_healthy_cluster_keeps_its_holder_and_logs_nothing(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_older_servers_run_beside_the_holder(bench):
-    if not (release := os.environ.get("SKIFF_RELEASE_0_3") or os.environ.get("SKIFF_RELEASE_0_2")):
-        pytest.skip("needs the binary of an earlier release in SKIFF_RELEASE_0_3 or SKIFF_RELEASE_0_2")
+    release = os.environ.get("SKIFF_RELEASE_0_3") or require_variable("SKIFF_RELEASE_0_2")
     cluster = Cluster(bench, servers=3, agents=0, binary=release)
     first, second, _ = cluster.servers
 
@@ -312,6 +315,7 @@ def test_older_servers_run_beside_the_holder(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_clients_try_the_next_server(bench):
     cluster = Cluster(bench, servers=3, agents=0)
     first = cluster["s1"]

@@ -9,6 +9,7 @@ import pytest
 
 from harness import preload
 from harness.bench import IMAGE, Cluster, wait_until, web_pod, workload
+from harness.tools import fail_without
 from nodes.test_kubelet import kubelet_get
 
 pytestmark = pytest.mark.long
@@ -18,7 +19,7 @@ JOBS = "/apis/batch/v1/namespaces/default/jobs"
 
 @pytest.fixture
 def cluster(bench):
-    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None) or pytest.skip("needs libfaketime")
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None) or fail_without("libfaketime")
     binary = preload.wrapper(
         bench,
         library,
@@ -72,6 +73,7 @@ def assert_works(cluster):
 
 
 @pytest.mark.parametrize("offset", ["-1400d", "-5h", "+3d", "+400d"])
+@pytest.mark.alone
 def test_a_server_loses_and_starts_nothing(cluster, offset):
     server = cluster["s1"]
     in_twelve_hours = f"--schedule=0 {(time.gmtime().tm_hour + 12) % 24} * * *"

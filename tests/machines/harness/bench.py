@@ -7,6 +7,7 @@ power cut.
 import base64
 import contextlib
 import ctypes
+import fcntl
 import hashlib
 import http.client
 import io
@@ -36,6 +37,8 @@ GATEWAY = f"{SUBNET}.1"
 CLUSTER_DNS = "10.43.0.10"
 SUSPECTED = "skiff.dev/Suspected"
 SUSPICION_TIMEOUT = "skiff.dev/suspicion-timeout"
+# The timeout of a request that must succeed at its first attempt, even on a saturated host.
+PATIENT_SECONDS = 30
 # A variable reaches the servers of `skiff up` too, and earlier releases ignore it.
 LONG_FAILURE_TIMEOUTS = {"SKIFF_NODE_SUSPICION_TIMEOUT": "30s"}
 
@@ -85,6 +88,17 @@ def run(*command, check=True, input=None, timeout=120):
     if check and done.returncode != 0:
         raise CommandFailed(f"{' '.join(command)} exited with {done.returncode}: {done.stdout}{done.stderr}")
     return done
+
+
+@contextlib.contextmanager
+def locked(directory):
+    """Makes the workers take turns at filling a cache that they share."""
+    descriptor = os.open(directory, os.O_DIRECTORY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 @contextlib.contextmanager
@@ -150,6 +164,8 @@ class Traffic:
     def __enter__(self):
         self._thread.start()
         self.wait_for_successes(1)
+        # The first requests may have come before the routes.
+        self.failures.clear()
         return self
 
     def __exit__(self, *_):
@@ -491,6 +507,7 @@ class Cluster:
         )
         with network_of(self.bench.pid), contextlib.closing(connection):
             connection.request("GET", path)
+            connection.sock.settimeout(PATIENT_SECONDS)
             response = connection.getresponse()
             body = response.read()
         if response.status != 200:

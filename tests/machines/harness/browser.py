@@ -1,14 +1,14 @@
 """Runs `skiff dashboard` and a headless Chromium on the operator's machine of a bench."""
 
 import contextlib
+import importlib.util
 import os
 import re
 import shutil
 import subprocess
 
-import pytest
-
 from harness.bench import BINARY, ENVIRONMENT, ROOT, network_of
+from harness.tools import fail_without
 
 CHROMIUM = os.environ.get("SKIFF_CHROMIUM") or shutil.which("chromium")
 AXE = ROOT / "cli/dashboard/web/node_modules/axe-core/axe.min.js"
@@ -40,9 +40,10 @@ class Dashboard:
         self._command = [BINARY, "dashboard", "--no-open", "--kubeconfig", str(kubeconfig), *flags]
 
     def __enter__(self):
-        playwright = pytest.importorskip("playwright.sync_api", reason="needs tests/tools/install --long")
-        if not (CHROMIUM and AXE.exists()):
-            pytest.skip("needs Chromium and axe-core, from tests/tools/install --long")
+        if not (importlib.util.find_spec("playwright") and CHROMIUM and AXE.exists()):
+            fail_without("Playwright, Chromium and axe-core")
+        playwright = importlib.import_module("playwright.sync_api")
+
         with contextlib.ExitStack() as stack, network_of(self.bench.pid):
             self.process = subprocess.Popen(self._command, stdout=subprocess.PIPE, text=True, env=ENVIRONMENT)
             stack.enter_context(self.process)

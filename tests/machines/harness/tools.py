@@ -11,6 +11,11 @@ def fail_without(what):
     pytest.fail(f"this test needs {what}: {advice}", pytrace=False)
 
 
+def require_root():
+    if os.geteuid() != 0:
+        pytest.fail("this test needs root: use tests/run, or sudo after tests/tools/install", pytrace=False)
+
+
 def require_programs(*programs):
     """Each is a name in PATH or a path."""
     if missing := [str(program) for program in programs if not shutil.which(program)]:

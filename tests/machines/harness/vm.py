@@ -16,6 +16,7 @@ from harness.vm_image import image
 
 # Emulation is slow, and shares the CPU with other tests.
 TIMEOUT = 1200
+TEST_TIMEOUT = 3 * TIMEOUT
 
 _GUEST_UNIT = """[Service]
 ExecStart=/usr/bin/python3 /opt/vm_guest.py

@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from harness.bench import ROOT
+from harness.bench import ROOT, locked
 
 PACKAGES = (
     "linux-image-cloud-amd64,systemd-sysv,udev,dbus,kmod,iproute2,nftables,procps,python3,docker.io,ufw,firewalld"
@@ -37,10 +37,12 @@ def image(suite: str) -> Path:
     options = OPTIONS + SUITE_OPTIONS.get(suite, [])
     recipe = hashlib.sha256("\n".join(options).encode()).hexdigest()[:12]
     cached = tools / "vm" / f"{suite}-{recipe}"
-    if not cached.exists():
-        cached.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=cached.parent) as work:
-            build(suite, options, Path(work)).rename(cached)
+    cached.parent.mkdir(parents=True, exist_ok=True)
+
+    with locked(cached.parent):
+        if not cached.exists():
+            with tempfile.TemporaryDirectory(dir=cached.parent) as work:
+                build(suite, options, Path(work)).rename(cached)
     return cached
 
 

@@ -65,6 +65,7 @@ def test_a_renamed_machine_keeps_its_node_and_a_clone_is_rejected(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_one_of_two_clones_that_boot_together_runs(bench):
     cluster = Cluster(bench, agents=1)
     a1 = cluster["a1"]
@@ -80,6 +81,7 @@ def test_one_of_two_clones_that_boot_together_runs(bench):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_server_runs_on_one_machine(bench):
     cluster = Cluster(bench, servers=3, agents=0)
     s1, s2, s3 = cluster.servers

@@ -13,6 +13,7 @@ import pytest
 
 from harness.bench import BINARY, KUBECTL, ROOT, Traffic, http_get, run, wait_until
 from harness.systemd_machine import SystemdMachine
+from harness.tools import require_programs
 from installation.test_install import join_flags, main_pid, state, status
 from manual.test_docs import wordpress_build_cache
 from upgrades.test_upgrade_command import release_of, running
@@ -64,8 +65,7 @@ class Workstation:
 @pytest.fixture
 def package(bench):
     """The package of the binary under test, which is left beside it as `skiff` without debug information."""
-    if missing := [name for name in ("dpkg", "man", "curl") if not shutil.which(name)]:
-        pytest.skip(f"needs {', '.join(missing)}")
+    require_programs("dpkg", "man", "curl", "strip")
     run("strip", "-o", bench.dir / "skiff", BINARY)
     architecture = run("dpkg", "--print-architecture").stdout.strip()
     run(ROOT / ".ci/package", architecture, bench.dir, bench.dir / "skiff", timeout=SLOW)
@@ -253,6 +253,7 @@ def test_the_package_restarts_the_service_only_when_it_is_installed(bench, packa
     assert main_pid(machine, "server") not in (0, pid)
 
 
+@pytest.mark.alone
 def test_the_package_has_manuals_and_completions_and_runs_the_demo(bench, package):
     machine = bench.boot("laptop", SystemdMachine)
     machine.sh(f"dpkg -i {package}; umount {ROOT}")
@@ -263,7 +264,5 @@ def test_the_package_has_manuals_and_completions_and_runs_the_demo(bench, packag
         _skiff skiff res backup; echo "${COMPREPLY[@]}" """
     assert machine.run("bash", "-c", complete).stdout == "restore\n"
     machine.sh("cd /usr/share; grep -q restore zsh/vendor-completions/_skiff; grep -q restore fish/vendor*/skiff.fish")
-    demo = machine.sh("cd; skiff demo", check=False, timeout=SLOW)
-    print(demo.stdout, demo.stderr)
-    # Its limits on times and timeouts need an idle machine; `tests/run demo` checks those.
-    assert "ok   its restart count: 1" in demo.stdout and "FAIL the demo ran to completion" not in demo.stdout
+    demo = machine.sh("cd; skiff demo --no-time-limits", timeout=SLOW)
+    assert "ok   its restart count: 1" in demo.stdout

@@ -1,13 +1,13 @@
 """Cluster-wide settings, and installations that fail or are removed in the wrong order."""
 
 import json
-import os
 import re
 
 import pytest
 
 from harness.bench import BINARY, Cluster, wait_until
 from harness.systemd_machine import SystemdMachine
+from harness.tools import require_variable
 from installation.test_install import fails, join_flags
 
 RANGES = ["--cluster-cidr", "10.52.0.0/16", "--service-cidr", "10.53.0.0/16"]
@@ -91,9 +91,8 @@ def test_settings_change_with_a_restart(bench):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("SKIFF_PREVIOUS" not in os.environ, reason="needs the previous release in SKIFF_PREVIOUS")
 def test_servers_that_disagree_migrate_to_the_first_ranges(bench):
-    previous = os.environ["SKIFF_PREVIOUS"]
+    previous = require_variable("SKIFF_PREVIOUS")
     cluster = Cluster(bench, agents=0, server_flags=RANGES, binary=previous)
     s1 = cluster["s1"]
     s2 = bench.boot("s2")

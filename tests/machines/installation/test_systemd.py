@@ -1,22 +1,21 @@
 """The shipped units on Debian 12 and 13, with real systemd and cgroup v2, beside Docker and ufw or firewalld.
 
 A virtual machine runs both units: the server on the host, and the agent in a network namespace behind the host's
-firewall. The cluster starts on the previous release, so the tests of one machine run in order.
+firewall. The cluster starts on the previous release.
 """
 
 import contextlib
 import json
-import os
-import shutil
 import tempfile
 from pathlib import Path
 
 import pytest
 
 from harness.bench import BINARY, IMAGE, run, service, web_pod, workload
-from harness.vm import VirtualMachine
+from harness.tools import require_variable, require_virtual_machines
+from harness.vm import TEST_TIMEOUT, VirtualMachine
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(TEST_TIMEOUT)]
 
 SUITES = {"debian12": "bookworm", "debian13": "trixie"}
 NODES = ("server", "agent")
@@ -46,26 +45,25 @@ ExecStart=nsenter --net=/run/netns/agent /usr/local/bin/skiff agent --server ${S
 """
 
 
-@pytest.fixture(scope="module")
-def boot(module_bench):
+@pytest.fixture
+def boot(bench):
     """Boots a machine for the length of a `with` block. Its log appears in the report of a failed test."""
-    previous = os.environ.get("SKIFF_PREVIOUS")
-    tools = ("qemu-system-x86_64", "mmdebstrap", "strip")
-    if not previous or os.uname().machine != "x86_64" or not all(map(shutil.which, tools)):
-        pytest.skip(f"needs x86_64, $SKIFF_PREVIOUS and {', '.join(tools)}")
+    require_virtual_machines()
+    previous = require_variable("SKIFF_PREVIOUS")
+
     # Each agent copies its binary into memory, which is slow under emulation.
     for name, binary in {"skiff": BINARY, "skiff-previous": previous}.items():
-        run("strip", "-o", module_bench.dir / name, binary)
-    files = {name: module_bench.dir / name for name in ("skiff", "skiff-previous", module_bench.image().name)}
+        run("strip", "-o", bench.dir / name, binary)
+    files = {name: bench.dir / name for name in ("skiff", "skiff-previous", bench.image().name)}
 
     @contextlib.contextmanager
     def boot(release, **options):
-        with tempfile.TemporaryDirectory(dir=module_bench.dir) as directory:
-            vm = module_bench.machines[directory] = VirtualMachine(Path(directory), SUITES[release], files, **options)
+        with tempfile.TemporaryDirectory(dir=bench.dir) as directory:
+            vm = bench.machines[directory] = VirtualMachine(Path(directory), SUITES[release], files, **options)
             try:
                 yield vm
             finally:
-                module_bench.machines.pop(directory).power_off()
+                bench.machines.pop(directory).power_off()
 
     return boot
 
@@ -126,7 +124,7 @@ def start_previous_release(vm):
     assert_serves(vm, "old")
 
 
-@pytest.fixture(scope="module", params=[f"{release}-{firewall}" for release in SUITES for firewall in FIREWALLS])
+@pytest.fixture(params=[f"{release}-{firewall}" for release in SUITES for firewall in FIREWALLS])
 def vm(request, boot):
     """A server and an agent of the previous release, each with a pod of the DaemonSet `old`."""
     release, firewall = request.param.split("-")
@@ -136,7 +134,7 @@ def vm(request, boot):
         yield vm
 
 
-def test_upgrade_adopts_pods_inside_the_units_cgroup(vm):
+def check_upgrade_adopts_pods_inside_the_units_cgroup(vm):
     before = web_pids(vm, "old")
     # Docker sets its DROP policy only if it is the one that turns forwarding on, as it is at boot.
     vm.sh(f"{FIREWALLS[vm.firewall][0]}; systemctl enable --now docker; iptables -P FORWARD DROP")
@@ -149,7 +147,7 @@ def test_upgrade_adopts_pods_inside_the_units_cgroup(vm):
     assert {cgroup_of(vm, pid).split("/")[2] for pid in before} == {f"skiff-{node}.service" for node in NODES}
 
 
-def test_new_pods_live_outside_the_unit(vm):
+def check_new_pods_live_outside_the_unit(vm):
     apply(vm, web_daemon_set("new"), service("new", "10.43.0.102"))
     assert_serves(vm, "new")
     for pid in web_pids(vm, "new"):
@@ -159,10 +157,7 @@ def test_new_pods_live_outside_the_unit(vm):
         assert vm.sh(f"prlimit -p {pid} --nofile -o SOFT,HARD --noheadings").split() == ["1048576"] * 2
 
 
-@pytest.mark.parametrize(
-    "action", ["systemctl restart skiff-server skiff-agent", "kill -9 {pids}"], ids=["restart", "crash"]
-)
-def test_units_restart_and_pods_keep_their_processes_and_limits(vm, action):
+def check_units_restart_and_pods_keep_their_processes_and_limits(vm, action):
     before = {app: web_pids(vm, app) for app in ("old", "new")}
     main_pids = {node: vm.sh(f"systemctl show -P MainPID skiff-{node}") for node in NODES}
     vm.sh(action.format(pids=" ".join(main_pids.values())))
@@ -176,14 +171,14 @@ def test_units_restart_and_pods_keep_their_processes_and_limits(vm, action):
             assert vm.sh(f"cat /sys/fs/cgroup{cgroup_of(vm, pid)}/memory.max") == str(MEMORY_LIMIT)
 
 
-def test_container_of_an_adopted_pod_can_restart(vm):
+def check_container_of_an_adopted_pod_can_restart(vm):
     before = web_pids(vm, "old")
     vm.sh(f"kill -9 {' '.join(before)}")
     vm.until("the containers are gone", f"! ps -p {','.join(before)}")
     assert_serves(vm, "old")
 
 
-def test_memory_limit_covers_swap(vm):
+def check_memory_limit_covers_swap(vm):
     vm.sh("fallocate -l 512M /swap; chmod 600 /swap; mkswap /swap; swapon /swap")
     command = ["dd", "if=/dev/zero", "of=/dev/null", "bs=200M", "count=1"]
     container = {"name": "c", "image": IMAGE, "command": command, "resources": {"limits": {"memory": "32Mi"}}}
@@ -193,12 +188,22 @@ def test_memory_limit_covers_swap(vm):
     assert vm.until("the pod exits", reason) == "OOMKilled"
 
 
-def test_reboot_brings_pods_services_and_dns_back(vm):
+def check_reboot_brings_pods_services_and_dns_back(vm):
     vm.reboot()
     assert_firewalls_active(vm)
     for app in ("old", "new"):
         assert_serves(vm, app)
     assert_agents_connected(vm)
+
+
+def test_pods_outlive_an_upgrade_restarts_and_crashes_and_return_after_a_reboot(vm):
+    check_upgrade_adopts_pods_inside_the_units_cgroup(vm)
+    check_new_pods_live_outside_the_unit(vm)
+    for action in ("systemctl restart skiff-server skiff-agent", "kill -9 {pids}"):
+        check_units_restart_and_pods_keep_their_processes_and_limits(vm, action)
+    check_container_of_an_adopted_pod_can_restart(vm)
+    check_memory_limit_covers_swap(vm)
+    check_reboot_brings_pods_services_and_dns_back(vm)
 
 
 def test_up_works_from_a_login_scope_without_the_cpu_controller(boot):

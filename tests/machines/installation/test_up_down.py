@@ -1,13 +1,13 @@
 """`skiff up` and `skiff down` on a developer's machine."""
 
 import json
-import os
 import sys
 
 import pytest
 
 from harness.bench import BINARY, GATEWAY, IMAGE, KUBECTL, http_get, network_of, service, wait_until, web_pod, workload
 from harness.systemd_machine import SystemdMachine
+from harness.tools import require_variable
 
 FOLDER = "/var/lib/skiff/local"
 # Listens at its first argument, and resolves every name to its second.
@@ -95,7 +95,7 @@ def test_nodes_and_pods_use_a_loopback_resolver_and_pass_the_firewall(bench, lap
 @pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"])
 @pytest.mark.long
 def test_cluster_of_the_previous_release_is_recognised(laptop, variable):
-    previous = os.environ.get(variable) or pytest.skip(f"needs ${variable}")
+    previous = require_variable(variable)
     laptop.run(previous, "up", "--agents", "1")
     laptop.sh(f"echo mine >{FOLDER}/thesis.txt")
     laptop.sh(f"cp {FOLDER}/kubeconfig /var/lib/copy")

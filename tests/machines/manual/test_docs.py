@@ -6,17 +6,18 @@ from a stand-in for Docker Hub. test_docs_console.py runs the ```console blocks.
 
 import os
 import re
-import shutil
 
 import pytest
 
-from harness.bench import BINARY, KUBECTL, ROOT, run
+from harness.bench import BINARY, KUBECTL, ROOT, locked, run
 from harness.docker_hub import USE_AS_MIRROR, docker_hub
 from harness.manual import PAGES, TIMEOUT_SECONDS, blocks
+from harness.tools import require_programs, require_variable
 
 pytestmark = pytest.mark.long
 
 SH_PAGES = [page for page in PAGES if page.startswith(("tutorials/", "tasks/")) and blocks(page, "sh")]
+FAILOVER_PAGES = ("tutorials/failover", "tutorials/wordpress")
 PROGRAMS = ("curl", "jq", "openssl", "nft")
 
 # Overlays discard whatever a page writes to the repository, /etc or /tmp.
@@ -47,22 +48,26 @@ def wordpress_build_cache():
     The cache is shared with the WordPress scenario. Filling it needs the Debian mirror, so that happens outside the
     machine, and only after a Dockerfile has changed.
     """
-    debian = os.environ.get("SKIFF_DEBIAN") or pytest.skip("needs $SKIFF_DEBIAN, from tests/tools/install --long")
+    debian = require_variable("SKIFF_DEBIAN")
     build = (BINARY, "build", "--quiet", f"--data-dir={debian}/builds", "--tag")
-    run(*build, "debian:bookworm-slim", f"{debian}/base", timeout=TIMEOUT_SECONDS)
-    for name in ("mariadb", "wordpress"):
-        run(*build, f"skiff.local/{name}:1", ROOT / "manifests/wordpress" / name, timeout=TIMEOUT_SECONDS)
-    run(ROOT / "tests/tools/debian-base", f"{debian}/trixie", "trixie", timeout=TIMEOUT_SECONDS)
-    run(*build, "debian:trixie-slim", f"{debian}/trixie", timeout=TIMEOUT_SECONDS)
-    run(*build, "ceph:cache", "-", input=run(BINARY, "storage", "dockerfile").stdout, timeout=TIMEOUT_SECONDS)
+    with locked(debian):
+        run(*build, "debian:bookworm-slim", f"{debian}/base", timeout=TIMEOUT_SECONDS)
+        for name in ("mariadb", "wordpress"):
+            run(*build, f"skiff.local/{name}:1", ROOT / "manifests/wordpress" / name, timeout=TIMEOUT_SECONDS)
+
+        run(ROOT / "tests/tools/debian-base", f"{debian}/trixie", "trixie", timeout=TIMEOUT_SECONDS)
+        run(*build, "debian:trixie-slim", f"{debian}/trixie", timeout=TIMEOUT_SECONDS)
+        run(*build, "ceph:cache", "-", input=run(BINARY, "storage", "dockerfile").stdout, timeout=TIMEOUT_SECONDS)
+
     return f"mkdir -p /var/lib/skiff/build; mount --bind '{debian}/builds' /var/lib/skiff/build\n"
 
 
-@pytest.mark.parametrize("page", SH_PAGES)
+@pytest.mark.parametrize(
+    "page", [pytest.param(page, marks=pytest.mark.alone) if page in FAILOVER_PAGES else page for page in SH_PAGES]
+)
 def test_commands_succeed(page, bench):
     commands = "\n".join(blocks(page, "sh"))
-    if missing := [name for name in PROGRAMS if re.search(rf"\b{name} ", commands) and not shutil.which(name)]:
-        pytest.skip(f"needs {', '.join(missing)}")
+    require_programs(*(name for name in PROGRAMS if re.search(rf"\b{name} ", commands)))
 
     setup = PRELUDE
     if "manifests/wordpress/" in commands:
@@ -80,6 +85,7 @@ def test_commands_succeed(page, bench):
         assert not (machine.data_dir / "local").exists(), "the tutorial must end with `skiff down`"
 
 
+@pytest.mark.alone
 def test_storage_demo(bench):
     setup = PRELUDE + wordpress_build_cache()
     dockerfile = (ROOT / "manifests/demo/storage/Dockerfile").read_text()
@@ -87,7 +93,9 @@ def test_storage_demo(bench):
     run(BINARY, "build", cache, "--tag", "postgres:cache", "-", input=dockerfile, timeout=TIMEOUT_SECONDS)
 
     machine = bench.boot("laptop")
-    status = machine.spawn("bash", "-ec", setup + "skiff demo --storage --dir /var/lib/demo").wait(TIMEOUT_SECONDS)
+    status = machine.spawn("bash", "-ec", setup + "skiff demo --storage --no-time-limits --dir /var/lib/demo").wait(
+        TIMEOUT_SECONDS
+    )
 
     print(machine.log())
     assert status == 0

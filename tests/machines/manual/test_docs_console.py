@@ -5,7 +5,6 @@ describes: more machines, the reader's own files, a failure. Every block must ru
 """
 
 import json
-import os
 import re
 
 import pytest
@@ -13,6 +12,7 @@ import pytest
 from harness.bench import BINARY, GATEWAY, ROOT, SUBNET, run, wait_until, workload
 from harness.docker_hub import docker_hub
 from harness.manual import ADMIN_KUBECONFIG, PAGES, Reader, blocks
+from harness.tools import require_programs
 
 pytestmark = pytest.mark.long
 
@@ -28,7 +28,7 @@ CANNOT_RUN = [
     ("tasks/ingress", "helm install", "needs Traefik's chart and image"),
     ("tasks/monitoring", "helm install", "needs the chart and images of kube-prometheus-stack"),
     ("tasks/replicated-storage", "skiff storage enable", "needs a Debian mirror; the WordPress tutorial runs it"),
-    ("tasks/replicated-storage", "skiff storage add", "needs five machines and disks; see test_storage.py"),
+    ("tasks/replicated-storage", "skiff storage add", "needs five machines; see test_storage_maintenance.py"),
     ("tasks/backup-restore", "skiff storage disable", "needs replicated storage; see test_storage_data.py"),
     ("tasks/volumes", "--class replicated", "needs replicated storage; see test_storage_data.py"),
     ("tasks/compose", "--storage-class", "needs replicated storage; see test_compose_lifecycle.py"),
@@ -64,10 +64,9 @@ def test_procedure_succeeds(page, bench):
     assert not set(reader.remaining) & set(runnable_blocks(page)), "add these blocks to the page's procedure"
 
 
-@pytest.mark.parametrize(("page", "text", "reason"), CANNOT_RUN)
-def test_block_that_cannot_run(page, text, reason):
-    assert sum(text in block for block in blocks(page, "console")) == 1
-    pytest.skip(f"{page}: the block with `{text}` {reason}")
+def test_each_exception_names_one_block():
+    for page, text, _ in CANNOT_RUN:
+        assert sum(text in block for block in blocks(page, "console")) == 1, (page, text)
 
 
 def procedure(page):
@@ -388,7 +387,6 @@ def inspection(reader):
 
 @procedure("reference/store")
 def store(reader):
-    if not os.path.exists("/usr/bin/etcdctl"):
-        pytest.skip("needs etcdctl")
+    require_programs("/usr/bin/etcdctl")
     reader.run(reader.machine("single"), "greeting")
     reader.run_remaining(reader.machine("replicated"))

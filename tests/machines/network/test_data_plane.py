@@ -3,7 +3,6 @@
 import contextlib
 import http.client
 import os
-import shutil
 import signal
 import socket
 import sys
@@ -14,6 +13,7 @@ import pytest
 from harness.bench import (
     CLUSTER_DNS,
     IMAGE,
+    PATIENT_SECONDS,
     Cluster,
     Traffic,
     http_get,
@@ -42,7 +42,7 @@ while True:
 
 
 @pytest.fixture(scope="module")
-def cluster(module_bench):
+def running(module_bench):
     cluster = Cluster(module_bench, agents=1)
     backend = {"service": {"name": "web", "port": {"number": 80}}}
     ingress = {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web"}}
@@ -57,6 +57,15 @@ def cluster(module_bench):
     return cluster
 
 
+@pytest.fixture
+def cluster(running):
+    """The file's cluster, with one data plane on a1 and every agent connected."""
+    running.wait_for_agent(running["a1"])
+    running.wait_for_nodes()
+    wait_until("one data plane runs", lambda: len(data_planes(running["a1"])) == 1)
+    return running
+
+
 def data_planes(machine):
     return [pid for pid, words in machine.processes().items() if words[:1] == ["skiff-dataplane"]]
 
@@ -66,13 +75,13 @@ def client_pod(machine):
 
 
 def resolve_web():
-    if resolve(WEB_NAME, timeout=10) != WEB_IP:
+    if resolve(WEB_NAME, timeout=PATIENT_SECONDS) != WEB_IP:
         raise OSError("wrong address")
 
 
-def resolve_from(machine, name=WEB_NAME):
+def resolve_from(machine, name=WEB_NAME, **options):
     with network_of(client_pod(machine)):
-        return resolve(name)
+        return resolve(name, **options)
 
 
 def wait_for_agent(cluster, machine, starts):
@@ -86,11 +95,8 @@ def no_failed_request(cluster, machine, pause=0.05):
     """Queries the machine's DNS from a pod and its Ingress from outside. Yields a function that waits for both."""
     with (
         Traffic(client_pod(machine), resolve_web, pause) as dns,
-        Traffic(cluster.bench.pid, lambda: http_get(machine.address, timeout=10), pause) as ingress,
+        Traffic(cluster.bench.pid, lambda: http_get(machine.address, timeout=PATIENT_SECONDS), pause) as ingress,
     ):
-        # The first requests may have come before the routes.
-        dns.failures.clear()
-        ingress.failures.clear()
 
         def are_answered():
             dns.wait_for_successes()
@@ -143,7 +149,7 @@ def test_an_upgrade_drops_no_request(cluster):
     upgraded = cluster.bench.dir / "skiff-upgraded"
     cluster.bench.run("cp", a1.binary, upgraded)
     with no_failed_request(cluster, a1, pause=0.002), network_of(cluster.bench.pid):
-        kept_alive = http.client.HTTPConnection(a1.address, timeout=10)
+        kept_alive = http.client.HTTPConnection(a1.address, timeout=PATIENT_SECONDS)
 
         def is_asked_to_reconnect():
             try:
@@ -156,7 +162,7 @@ def test_an_upgrade_drops_no_request(cluster):
 
         assert not is_asked_to_reconnect()
         a1.stop()
-        with socket.create_connection((a1.address, 80), timeout=10) as slow:
+        with socket.create_connection((a1.address, 80), timeout=PATIENT_SECONDS) as slow:
             slow.sendall(b"GET / HTTP/1.1\r\n")
             a1.start(binary=upgraded)
             wait_until("the old process drains", is_asked_to_reconnect)
@@ -200,7 +206,6 @@ def test_an_endpoint_leaves_the_proxy_before_its_pod_is_stopped(cluster):
     cluster.wait_for_pods(1, "web")
 
 
-@pytest.mark.skipif(not shutil.which("nft"), reason="needs nftables")
 def test_dns_works_beside_a_resolver_on_the_wildcard_address(cluster):
     a1 = cluster["a1"]
     a1.stop()
@@ -213,10 +218,10 @@ def test_dns_works_beside_a_resolver_on_the_wildcard_address(cluster):
     a1.resolv_conf.write_text("nameserver 127.0.0.1\n")
     a1.start()
     wait_until("cluster names resolve", lambda: resolve_from(a1) == WEB_IP)
-    assert resolve_from(a1, "outside.test") == "192.0.2.1"
+    assert resolve_from(a1, "outside.test", timeout=PATIENT_SECONDS) == "192.0.2.1"
     with network_of(a1.pid):
-        assert resolve(WEB_NAME) == WEB_IP
-    with network_of(client_pod(a1)), socket.create_connection((CLUSTER_DNS, 53), timeout=10) as tcp:
+        assert resolve(WEB_NAME, timeout=PATIENT_SECONDS) == WEB_IP
+    with network_of(client_pod(a1)), socket.create_connection((CLUSTER_DNS, 53), timeout=PATIENT_SECONDS) as tcp:
         tcp.sendall(bytes.fromhex("001f 0001 0100 0001 0000 0000 0000") + b"\7cluster\5local\0\0\6\0\1")
         assert tcp.recv(512)[2:4] == b"\0\1"
 
@@ -230,3 +235,4 @@ def test_dns_works_beside_a_resolver_on_the_wildcard_address(cluster):
 
     a1.resolv_conf.write_text(f"nameserver {cluster['s1'].address}\n")
     wait_until("the new resolver is used", lambda: resolve_from(a1, "outside.test") == "192.0.2.2")
+    cluster.kubectl("delete", "pod", "lookup")

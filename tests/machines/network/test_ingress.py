@@ -5,7 +5,6 @@ import contextlib
 import http.client
 import io
 import json
-import os
 import ssl
 import tarfile
 from pathlib import Path
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from harness.bench import BINARY, Cluster, network_of, run, service, wait_until, web_pod, workload, write_image
+from harness.tools import require_variable
 
 pytestmark = pytest.mark.long
 
@@ -143,9 +143,7 @@ def test_gateway_install_accepts_upstreams_crds_and_policy(bench):
 
 
 def test_older_node_never_serves_a_protected_route_openly(bench):
-    if not os.environ.get("SKIFF_PREVIOUS"):
-        pytest.skip("needs the previous release in SKIFF_PREVIOUS")
-    cluster = Cluster(bench, agents=1, binary=os.environ["SKIFF_PREVIOUS"])
+    cluster = Cluster(bench, agents=1, binary=require_variable("SKIFF_PREVIOUS"))
     new, old = cluster["s1"], cluster["a1"]
     new.restart(binary=BINARY)
     cluster.wait_for_agent(new)
@@ -157,9 +155,7 @@ def test_older_node_never_serves_a_protected_route_openly(bench):
 
 
 def traefik_image(bench):
-    binary = Path(os.environ.get("SKIFF_TRAEFIK", ""))
-    if not binary.is_file():
-        pytest.skip("needs Traefik in SKIFF_TRAEFIK")
+    binary = require_variable("SKIFF_TRAEFIK")
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w", dereference=True) as tar:
         tar.add(binary, "usr/bin/traefik")

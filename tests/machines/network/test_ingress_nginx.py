@@ -14,11 +14,13 @@ import subprocess
 import pytest
 
 from harness.bench import GATEWAY, ROOT, Cluster, run, wait_until
+from harness.tools import require_variable
 from network.http_cases import IDEMPOTENT, Case, generate
 from network.http_peers import PORTS, Client, backends
 from network.test_ingress import NGINX, ingress, named
 
-pytestmark = pytest.mark.long
+# The proxies' response timeout of a second is part of the comparison.
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 MANUAL = ROOT / "docs/reference/ingress-nginx.md"
 # The response timeout of each host, in seconds.
@@ -185,8 +187,7 @@ def differences(case, ours, theirs):
 
 
 def test_every_difference_from_nginx_is_listed(bench):
-    if not os.environ.get("SKIFF_NGINX"):
-        pytest.skip("needs nginx in SKIFF_NGINX")
+    require_variable("SKIFF_NGINX")
     first, last = map(int, os.environ.get("SKIFF_NGINX_SEEDS", "0-9999").split("-"))
     cluster = Cluster(bench, agents=0)
     publish(cluster)

@@ -25,8 +25,6 @@ def pod(name, node):
 
 def boot_behind_load_balancer(cluster, name):
     """A machine that reaches the servers only at GATEWAY:443, which leads to each in turn."""
-    if not shutil.which("nft"):
-        pytest.skip("needs nftables")
     count = len(cluster.servers)
     backends = ", ".join(f"{n} : {server.address}" for n, server in enumerate(cluster.servers))
     rules = f"""table ip balancer {{
@@ -61,9 +59,9 @@ def test_a_bad_server_address_fails_at_once(cluster):
         (f"{s1.address}:2380", "no Skiff server responds"),
     ]:
         flags = ["--server", address, "--token", token, "--node-name=new", "--data-dir=/var/lib/new"]
-        done = cluster["a1"].skiff("agent", *flags, check=False, timeout=30)
+        done = cluster["a1"].skiff("agent", *flags, check=False)
         assert done.returncode == 1 and expected in done.stderr and address in done.stderr, done.stderr
-    done = cluster["a1"].skiff("server", "--join", s1.address, "--data-dir=/var/lib/new", check=False, timeout=30)
+    done = cluster["a1"].skiff("server", "--join", s1.address, "--data-dir=/var/lib/new", check=False)
     assert "--join needs --token" in done.stderr
 
 
@@ -127,7 +125,9 @@ def test_a_server_follows_its_address_and_keeps_its_pods(cluster):
     cluster.apply(pod("staying", "s1"), service("staying", "10.43.0.102"))
     cluster.wait_for_pods(1, "staying")
     before = cluster.web_servers()
+    old_address = s1.address
     renumber(s1, 42)
+    cluster.kubeconfig.write_text(cluster.kubeconfig.read_text().replace(old_address, s1.address))
     wait_until("the Node has the new address", lambda: node_address(cluster, "s1") == s1.address)
     a1.stop()
     a1.start("agent", "--server", s1.address)
@@ -138,6 +138,7 @@ def test_a_server_follows_its_address_and_keeps_its_pods(cluster):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_an_agent_reaches_every_server_through_a_load_balancer(bench):
     cluster = Cluster(bench, servers=3, agents=0)
     hidden = boot_behind_load_balancer(cluster, "hidden")

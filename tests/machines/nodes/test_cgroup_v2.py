@@ -4,15 +4,15 @@ import contextlib
 import json
 import os
 import re
-import shutil
 from pathlib import Path
 
 import pytest
 
 from harness.bench import BINARY, BUSYBOX, run
-from harness.vm import VirtualMachine
+from harness.tools import require_virtual_machines
+from harness.vm import TEST_TIMEOUT, VirtualMachine
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(TEST_TIMEOUT)]
 
 # Like the image docker:dind, it moves to a child cgroup and delegates every controller.
 START_DOCKER = """cd /sys/fs/cgroup; mkdir init; echo 0 >init/cgroup.procs
@@ -44,9 +44,7 @@ tar -cf /tmp/dind.tar manifest.json config.json layer.tar
 @contextlib.contextmanager
 def boot(bench, name, program):
     """A machine with `program` in /opt. Its log is printed for the report of a failed test."""
-    tools = ("qemu-system-x86_64", "mmdebstrap", "strip")
-    if os.uname().machine != "x86_64" or not all(map(shutil.which, tools)):
-        pytest.skip(f"needs x86_64 and {', '.join(tools)}")
+    require_virtual_machines()
 
     # The runtime copies its binary into memory, which is slow under emulation.
     run("strip", "-o", bench.dir / name, program)
@@ -63,7 +61,7 @@ def boot(bench, name, program):
 def test_rust_tests(bench, name):
     built = [path for path in Path(BINARY).parent.glob(f"deps/{name}-*") if not path.suffix]
     if not built:
-        pytest.skip(f"needs the test program: cargo test --workspace --test {name} --no-run")
+        pytest.fail(f"this test needs the test program: cargo test --workspace --test {name} --no-run", pytrace=False)
 
     with boot(bench, name, max(built, key=os.path.getmtime)) as vm:
         # /tmp is in memory on Debian 13.

@@ -68,6 +68,7 @@ def test_only_pod_logs_are_swept_from_the_logs_folder(cluster):
     server.start()
     wait_until("the log of the unknown pod is removed", lambda: not stale.parents[1].exists())
     assert mine.exists()
+    cluster.wait_for_agent(server)
 
 
 def test_image_commands_reject_a_folder_with_other_files_under_their_names(cluster):

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 import pytest
 
 from harness.bench import IMAGE, ROOT, SUBNET, Cluster, network_of, wait_until, web_pod, workload
+from harness.tools import require_variable
 
 MONITORING = ROOT / "manifests/monitoring"
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -132,8 +133,11 @@ def test_kubectl_top_works_while_metrics_server_is_down(cluster):
     wait_until("usage is reported", lambda: "a1" in cluster.kubectl("top", "nodes").stdout)
     assert f'aggregator_unavailable_apiservice{{name="{name}"}} 1' in cluster.kubectl("get", "--raw", "/metrics").stdout
 
+    cluster.kubectl("patch", "apiservice", name, "--type=merge", "-p", '{"spec": {"service": null}}')
+
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_watch_reports_renewals_until_the_node_is_silent(cluster):
     def renewed():
         return datetime.fromisoformat(cluster.get(f"{LEASES}/a1")["spec"]["renewTime"])
@@ -166,10 +170,6 @@ def test_a_lease_is_deleted_with_its_node(bench):
     cluster["a1"].power_off()
     cluster.kubectl("delete", "node", "a1")
     wait_until("it is deleted", lambda: [lease["metadata"]["name"] for lease in cluster.get(LEASES)["items"]] == ["s1"])
-
-
-def tool(variable):
-    return os.environ.get(variable) or pytest.skip(f"needs {variable} from tests/tools/install --long")
 
 
 def program_pod(name, directory, command, mounts=(), **spec):
@@ -215,8 +215,8 @@ def scrape_job(name, role, path):
 
 @pytest.mark.long
 def test_prometheus_has_every_standard_target_up(cluster):
-    programs = tool("SKIFF_PROMETHEUS")
-    cluster.bench.run(tool("SKIFF_PROMTOOL"), "check", "rules", "--lint-fatal", MONITORING / "rules.yaml")
+    programs = require_variable("SKIFF_PROMETHEUS")
+    cluster.bench.run(require_variable("SKIFF_PROMTOOL"), "check", "rules", "--lint-fatal", MONITORING / "rules.yaml")
     jobs = [scrape_job("apiserver", "endpoints", f"/metrics{path}") for path in ("", "/slis")]
     paths = ("", "/cadvisor", "/probes", "/resource", "/slis")
     jobs += [scrape_job("kubelet", "node", f"/metrics{path}") for path in paths]
@@ -252,11 +252,11 @@ def test_prometheus_has_every_standard_target_up(cluster):
 
     wait_until("all targets are up", all_up)
     for selector in STANDARD_METRICS:
-        wait_until(f"{selector} has series", lambda s=selector: query(s), 15)
+        wait_until(f"{selector} has series", lambda s=selector: query(s))
     for panel in json.loads((MONITORING / "dashboard.json").read_text())["panels"]:
         expression = panel["targets"][0]["expr"].replace("$__rate_interval", "1m")
         # This cluster has no scheduled backups.
-        wait_until(f"{expression} has series", lambda e=expression: query(e) or "backup" in e, 15)
+        wait_until(f"{expression} has series", lambda e=expression: query(e) or "backup" in e)
     rules = [rule for group in api("rules")["groups"] for rule in group["rules"]]
     assert {(rule["health"], rule["state"]) for rule in rules} == {("ok", "inactive")}, rules
     cluster.kubectl("delete", "pod/prometheus", "apiservice/v1.absent.example")
@@ -278,7 +278,7 @@ action(type="omfile" file="/tmp/collected" template="line")
     "flags", [(), ("--cgroup", "second", "--data-dir", "/var/lib/second")], ids=["host", "private"]
 )
 def test_rsyslog_collects_lines_with_pod_labels(bench, flags):
-    packages, cluster = tool("SKIFF_RSYSLOG"), Cluster(bench, agents=1, agent_flags=flags)
+    packages, cluster = require_variable("SKIFF_RSYSLOG"), Cluster(bench, agents=1, agent_flags=flags)
     command = [
         "sh",
         "-c",
@@ -307,7 +307,7 @@ def test_rsyslog_collects_lines_with_pod_labels(bench, flags):
 
 @pytest.mark.long
 def test_kube_scheduler_runs_as_a_second_scheduler_and_fails_over(cluster):
-    programs = tool("SKIFF_KUBERNETES")
+    programs = require_variable("SKIFF_KUBERNETES")
     election = {"leaderElect": True, "resourceName": "second", "resourceNamespace": "default"}
     config = {"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration"}
     config |= {"profiles": [{"schedulerName": "second"}], "leaderElection": election}

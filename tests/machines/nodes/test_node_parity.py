@@ -11,7 +11,18 @@ import tarfile
 
 import pytest
 
-from harness.bench import IMAGE, Cluster, http_get, network_of, resolve, service, wait_until, web_pod, workload
+from harness.bench import (
+    IMAGE,
+    PATIENT_SECONDS,
+    Cluster,
+    http_get,
+    network_of,
+    resolve,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+)
 
 # Answers every query that reaches an IPv6 address of its machine with 192.0.2.6.
 RESOLVER = """
@@ -47,7 +58,7 @@ def final_status(cluster, name):
 
 
 def health(machine, path="/healthz"):
-    connection = http.client.HTTPConnection(machine.address, 10256, timeout=5)
+    connection = http.client.HTTPConnection(machine.address, 10256, timeout=PATIENT_SECONDS)
     with network_of(machine.bench.pid), contextlib.closing(connection):
         connection.request("GET", path)
         return connection.getresponse().status
@@ -126,7 +137,7 @@ def test_a_local_traffic_policy_exempts_the_node_and_its_pods(cluster, internal)
     for client in [a1.pid, *wait_until("the client runs", a1.web_servers).values()]:
         with network_of(client):
             assert wait_until("the node port responds", lambda: http_get(a1.address, port)).startswith("web-")
-            assert http_get("192.0.2.80").startswith("web-")
+            assert http_get("192.0.2.80", timeout=PATIENT_SECONDS).startswith("web-")
     with network_of(cluster.bench.pid), pytest.raises(TimeoutError):
         http_get(a1.address, port, timeout=0.3)
 

@@ -1,4 +1,4 @@
-"""The commands and volumes of replicated storage, with real Ceph. The long tests share one cluster, in this order."""
+"""The commands and volumes of replicated storage, with real Ceph."""
 
 import contextlib
 import json
@@ -8,7 +8,7 @@ import time
 import pytest
 
 from harness.bench import SUBNET, Cluster, conditions, run, wait_until, web_pod, workload
-from harness.storage import CEPH_IMAGE, StorageCluster, claim
+from harness.storage import StorageCluster, claim
 
 SNAPSHOTS = "/apis/snapshot.storage.k8s.io/v1/namespaces/default/volumesnapshots"
 # Longer than a fencing lease and the move that would follow it.
@@ -101,53 +101,34 @@ def daemons(cluster, *programs):
     return {pid for processes in running for pid, words in processes if words and words[0] in programs}
 
 
-@pytest.fixture(scope="module")
-def idle_cluster(module_bench):
-    return StorageCluster(module_bench, agents=1, enable=False)
-
-
-@pytest.fixture(scope="module")
-def disk(idle_cluster):
-    path = idle_cluster.bench.dir / "disk"
-    run("truncate", "-s", "3G", path)
-    device = run("losetup", "--find", "--show", path).stdout.strip()
-    yield device
-    run("losetup", "--detach", device)
-
-
-@pytest.fixture(scope="module")
-def cluster(idle_cluster):
-    idle_cluster.enable()
-    return idle_cluster
-
-
-@pytest.fixture(scope="module")
-def writer(cluster):
-    """It runs on a node without daemons, and its file `kept` must survive all tests."""
+def start_writer(cluster):
+    """It runs on the node without daemons, and its file `kept` must survive the test."""
     writer = Writer(cluster, "main", prefer="a1")
+    assert writer.pod()["spec"]["nodeName"] == "a1"
     writer.sh("echo kept >/scratch/kept; sync /scratch/kept")
     return writer
 
 
-@pytest.mark.long
-def test_enable_checks_machines_and_disks(idle_cluster, disk):
-    enable = ["storage", "enable", "--image", CEPH_IMAGE, "--node", "s1,s2"]
-    assert "needs three machines" in rejection(idle_cluster, *enable)
-    assert 'no node "s9"' in rejection(idle_cluster, *enable, "--node=s9")
-    assert "can spare" in rejection(idle_cluster, *enable, "--node=s3", "--size=900Ti")
-    assert "not a block device" in rejection(idle_cluster, *enable, "--disk=s3=/dev/null")
+@pytest.fixture(scope="module")
+def running(module_bench):
+    return StorageCluster(module_bench, agents=1)
 
-    for make, signature in [(f"mkfs.ext4 -q {disk}", "ext4"), (f"mkswap {disk}", "swap")]:
-        run("sh", "-c", make)
-        before = run("sh", "-c", f"head -c 4M {disk} | sha256sum").stdout
-        assert f"has a signature ({signature})" in rejection(idle_cluster, *enable, f"--disk=s3={disk}")
-        assert run("sh", "-c", f"head -c 4M {disk} | sha256sum").stdout == before
-        run("wipefs", "--all", disk)
-    assert idle_cluster.status()["health"] == "Disabled"
 
-    # The next test repeats the command with the right image.
-    wrong = ["--node=s1,s2,s3", "--size=3Gi", "--image=skiff.local/typo:1", "--timeout=8s"]
-    assert "skiff.local/typo:1" in rejection(idle_cluster, "storage", "enable", *wrong)
+@pytest.fixture
+def cluster(running):
+    """The file's cluster, healthy and without volumes."""
+    running.wait_for_nodes()
+    running.wait_for_health()
+    yield running
+
+    running.kubectl("delete", "deployments,statefulsets,pvc,events", "--all")
+    wait_until("the volumes are deleted", lambda: not running.get("/api/v1/persistentvolumes")["items"])
+    wait_until("their space is free", lambda: running.status()["reservedBytes"] == 0)
+
+
+@pytest.fixture
+def writer(cluster):
+    return start_writer(cluster)
 
 
 @pytest.mark.long
@@ -255,6 +236,7 @@ def test_rolling_update_stays_with_its_volume(cluster):
 
 @pytest.mark.long
 @pytest.mark.parametrize("names", [["a1"], ["s1", "s2", "s3"], ["s1", "s2", "s3", "a1"]], ids="-".join)
+@pytest.mark.alone
 def test_outage_of_skiff_stops_no_pod(cluster, writer, names):
     uid = writer.pod()["metadata"]["uid"]
     before = writer.processes()
@@ -274,6 +256,7 @@ def test_outage_of_skiff_stops_no_pod(cluster, writer, names):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_isolated_pod_freezes_and_resumes_if_it_was_not_moved(cluster, writer):
     pod = writer.pod()
     before = writer.processes()
@@ -292,6 +275,7 @@ def test_isolated_pod_freezes_and_resumes_if_it_was_not_moved(cluster, writer):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_isolated_pod_is_frozen_before_it_moves_unless_it_opts_out(cluster, writer):
     patient = Writer(cluster, "patient", prefer="a1", annotations={"skiff.dev/failover": "wait"})
     waiting = patient.processes()
@@ -312,6 +296,7 @@ def test_isolated_pod_is_frozen_before_it_moves_unless_it_opts_out(cluster, writ
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_pod_restarts_when_its_client_crashes(cluster, writer):
     before = writer.processes()
     clients = daemons(cluster, "qemu-storage-daemon")
@@ -327,6 +312,7 @@ def test_pod_restarts_when_its_client_crashes(cluster, writer):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_clean_shutdown_keeps_unsynced_writes(cluster, writer):
     machine = cluster[writer.pod()["spec"]["nodeName"]]
     writer.sh("echo unsynced >/scratch/late")
@@ -343,79 +329,7 @@ def test_clean_shutdown_keeps_unsynced_writes(cluster, writer):
 
 
 @pytest.mark.long
-def test_update_restarts_every_daemon_and_no_pod(cluster, writer):
-    before = daemons(cluster, "ceph-mon", "ceph-osd")
-    process = writer.processes()
-
-    failure = rejection(cluster, "storage", "update", "--image=busybox:test", "--timeout=8s")
-    assert "ceph-mon: not found" in failure and f"--image {CEPH_IMAGE}" in failure
-    assert daemons(cluster, "ceph-mon", "ceph-osd") == before
-
-    cluster.skiff("build", "--push", "-t", "ceph:next", "-", input=f"FROM {CEPH_IMAGE}\nLABEL version=next\n")
-    update = cluster["s1"].spawn(cluster["s1"].binary, "storage", "update", "--image=ceph:next", "--timeout=4m")
-    while update.poll() is None:
-        assert len(daemons(cluster, "ceph-mon", "ceph-osd")) >= 5
-        time.sleep(0.2)
-
-    assert update.returncode == 0
-    assert not daemons(cluster, "ceph-mon", "ceph-osd") & before
-    writer.wait_for_writes()
-    assert writer.processes() == process
-
-
-@pytest.mark.long
-def test_dead_machine_blocks_maintenance_until_it_is_replaced(cluster, writer, disk):
-    cluster.kubectl("cordon", "s3")
-    assert "kubectl uncordon s3" in rejection(cluster, "drain", "s2")
-    cluster.kubectl("uncordon", "s3")
-
-    cluster.power_off(cluster["s3"])
-    assert "--replace s3" in str(cluster.wait_for_health("Degraded")["problems"])
-    assert "fewer than two copies" in rejection(cluster, "drain", "s2")
-    assert "replicated volumes stop" in cluster.skiff("drill").stdout
-    assert "three machines must remain" in rejection(cluster, "storage", "remove", "s3")
-
-    cluster.skiff("storage", "add", "a1", "--replace", "s3", "--disk", disk, timeout=300)
-    machines = cluster.wait_for_health()["machines"]
-    assert [(one["node"], one["monitor"]) for one in machines] == [("s1", True), ("s2", True), ("a1", True)]
-
-    cluster.power_on(cluster["s3"])
-    wait_until("s3 deletes its stale copy", lambda: not list(cluster["s3"].data_dir.glob("agent/storage/daemons/*")))
-    writer.pod()
-    assert writer.sh("cat /scratch/kept") == "kept"
-
-
-@pytest.mark.long
-def test_lost_disk_is_reported_and_replaced(cluster, writer):
-    cluster.power_off(cluster["s2"])
-    run("rm", "-r", cluster["s2"].data_dir / "agent/storage")
-    cluster.power_on(cluster["s2"])
-
-    wait_until("the loss is reported", lambda: "add s2 --replace s2" in str(cluster.status()["problems"]))
-    assert not list(cluster["s2"].data_dir.glob("agent/storage/daemons/*"))
-    assert "fewer than two copies" in rejection(cluster["a1"], "uninstall")
-
-    cluster.skiff("storage", "add", "s2", "--replace", "s2", timeout=300)
-    assert all(machine["monitor"] for machine in cluster.wait_for_health()["machines"])
-    writer.pod()
-    assert writer.sh("cat /scratch/kept") == "kept"
-
-
-@pytest.mark.long
-def test_add_and_remove_a_running_machine(cluster, writer, disk):
-    process = writer.processes()
-
-    cluster.skiff("storage", "add", "s3", timeout=300)
-    assert len(cluster.status()["machines"]) == 4
-    cluster.skiff("storage", "remove", "a1", timeout=300)
-
-    assert {one["node"] for one in cluster.wait_for_health()["machines"] if one["monitor"]} == {"s1", "s2", "s3"}
-    wait_until("the disk is empty again", lambda: not run("wipefs", "--no-act", disk).stdout)
-    writer.wait_for_writes()
-    assert writer.processes() == process
-
-
-@pytest.mark.long
+@pytest.mark.alone
 def test_machine_returns_without_its_image_layers(cluster, writer):
     cluster.power_off(cluster["s3"])
     run("rm", "-r", *cluster["s3"].data_dir.glob("agent/images/layers/*"))
@@ -427,6 +341,7 @@ def test_machine_returns_without_its_image_layers(cluster, writer):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_machine_returns_with_another_address(cluster, writer):
     cluster.power_off(cluster["s3"])
     cluster.wait_for_health("Degraded")
@@ -439,6 +354,7 @@ def test_machine_returns_with_another_address(cluster, writer):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_ceph_starts_without_the_api(cluster, writer):
     cluster.power_off(*cluster.machines)
 
@@ -455,18 +371,3 @@ def test_ceph_starts_without_the_api(cluster, writer):
 
     cluster.power_on(cluster["a1"])
     assert wait_until("the pod runs", lambda: writer.sh("cat /scratch/kept"), 120) == "kept"
-
-
-@pytest.mark.long
-def test_disable_waits_for_the_last_volume_and_leaves_nothing(cluster, writer):
-    assert "the claim default/main" in rejection(cluster, "storage", "disable", "--yes")
-    writer.delete()
-    wait_until("the volume is deleted", lambda: not cluster.get("/api/v1/persistentvolumes")["items"])
-
-    cluster.skiff("storage", "disable", "--yes")
-    wait_until("Ceph's pods are gone", lambda: not cluster.get("/api/v1/namespaces/kube-system/pods")["items"])
-    assert not any((machine.data_dir / "agent/storage").exists() for machine in cluster.machines)
-    assert "replicated" not in cluster.kubectl("get", "storageclass,csidriver,volumesnapshotclass").stdout
-
-    cluster.enable()
-    Writer(cluster, "again").wait_for_writes()

@@ -16,8 +16,6 @@ from volumes.test_volumes import FINGERPRINT, in_volume, listed, pod_with, rejec
 pytestmark = pytest.mark.long
 
 FLAGS = ["--backup-incremental", "--backup-interval=0", "--backup-no-images"]
-# A busy host can delay heartbeats, and a suspected node takes neither pods nor volumes.
-PATIENT = [*FLAGS, "--node-suspicion-timeout=30s"]
 HOOKS = {
     "pre.hook.backup.velero.io/command": '["sh", "-c", "echo pre >/db/hook; test ! -e /db/fail"]',
     "post.hook.backup.velero.io/command": '["sh", "-c", "echo post >/db/hook"]',
@@ -41,7 +39,7 @@ rbd.RBD().remove(pool, "skiff-deleted-clone", on_progress=lambda *_: os._exit(0)
 
 
 def small_cluster(bench, **options):
-    return StorageCluster(bench, servers=1, agents=2, server_flags=PATIENT, **options)
+    return StorageCluster(bench, servers=1, agents=2, server_flags=FLAGS, **options)
 
 
 def shell(cluster, script, name="db", namespace="default"):

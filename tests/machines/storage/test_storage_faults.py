@@ -22,6 +22,7 @@ from harness.storage import Database, StorageCluster
 from harness.storage_machine import DiskMachine, filled
 
 MIB = 1 << 20
+COUNT = int(os.environ.get("SKIFF_FAULTS", 100))
 # Takes memory until the kernel kills it, which must happen long before the loop ends.
 MEMORY_HOG = "import time\nheld = [time.sleep(0.05) or b'x' * (4 << 20) for _ in range(512)]"
 
@@ -222,8 +223,9 @@ def schedule(generator):
 
 
 @pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.timeout(600 + 120 * COUNT)
 def test_no_acknowledged_commit_is_lost_and_no_stale_writer_is_acknowledged(bench):
-    count = int(os.environ.get("SKIFF_FAULTS", 100))
     seed = int(os.environ.get("SKIFF_FAULT_SEED", 1))
     cluster = StorageCluster(bench, kind=DiskMachine)
     orders = Database(cluster, "orders", prefer="s1")
@@ -231,8 +233,8 @@ def test_no_acknowledged_commit_is_lost_and_no_stale_writer_is_acknowledged(benc
 
     with CommitLog(orders) as orders_log, CommitLog(users) as users_log:
         scenario = Scenario(cluster, {orders: orders_log, users: users_log}, seed)
-        for number, fault in enumerate(itertools.islice(schedule(scenario.random), count), 1):
-            print(f"{time.strftime('%T')} seed {seed}, {number}/{count} {fault.__name__}: ", end="", flush=True)
+        for number, fault in enumerate(itertools.islice(schedule(scenario.random), COUNT), 1):
+            print(f"{time.strftime('%T')} seed {seed}, {number}/{COUNT} {fault.__name__}: ", end="", flush=True)
             started = time.monotonic()
             target = fault(scenario)
             ended = time.monotonic()

@@ -3,24 +3,16 @@
 The copies stay on the namespace machines, so qemu emulates only the agent, the kernel's client and PostgreSQL.
 """
 
-import os
-import shutil
-
 import pytest
 
 from harness.bench import BINARY, GATEWAY, SUBNET, run, wait_until
 from harness.commit_log import CommitLog, Connection
 from harness.storage import Database, StorageCluster
 from harness.storage_machine import DiskMachine
-from harness.vm import TIMEOUT, VirtualMachine
+from harness.tools import require_virtual_machines
+from harness.vm import TEST_TIMEOUT, TIMEOUT, VirtualMachine
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.skipif(
-        os.uname().machine != "x86_64" or not all(map(shutil.which, ["qemu-system-x86_64", "mmdebstrap"])),
-        reason="needs x86-64, qemu and mmdebstrap",
-    ),
-]
+pytestmark = [pytest.mark.long, pytest.mark.alone, pytest.mark.timeout(TEST_TIMEOUT)]
 
 NODE = "vm"
 ADDRESS = f"{SUBNET}.50"
@@ -29,6 +21,7 @@ NETWORK = f"[Match]\nDriver=virtio_net\n[Network]\nAddress={ADDRESS}/24\nGateway
 
 @pytest.fixture(scope="module")
 def cluster(module_bench):
+    require_virtual_machines()
     return StorageCluster(module_bench, kind=DiskMachine)
 
 

@@ -6,9 +6,9 @@ import shutil
 import pytest
 
 from harness.bench import BINARY, IMAGE, Cluster, CommandFailed, run, wait_until, web_pod, workload
+from harness.tools import require_variable
 from network.test_ingress import NGINX, custom_resource, deploy_web, expect, ingress, named
 from upgrades import interface
-from upgrades.test_formats import release
 
 MIDDLEWARES = "traefik.ingress.kubernetes.io/router.middlewares"
 
@@ -73,14 +73,15 @@ def test_only_snippets_and_middlewares_that_can_restrict_access_close_a_route(cl
     for name, (_, status) in cases.items():
         expect(cluster["s1"], f"http://{name}.test/", status)
 
-    cluster.kubectl("wait", "--for=condition=Established", "crd/middlewares.traefik.io")
+    cluster.kubectl("wait", "--for=condition=Established", "crd/middlewares.traefik.io", "--timeout=90s")
     for spec, status in [({"compress": {}}, 200), ({"basicAuth": {"secret": "users"}}, 403)]:
         cluster.apply(named("traefik.io/v1alpha1", "Middleware", "edge", spec=spec))
         expect(cluster["s1"], "http://edge.test/", status)
 
 
 @pytest.mark.parametrize(("naming", "verb"), [("kubernetes", "POST"), ("legacy", "CREATE")])
-def test_a_create_can_count_once(cluster, naming, verb):
+def test_a_create_can_count_once(bench, naming, verb):
+    cluster = Cluster(bench, agents=0)
     cluster["s1"].stop()
     cluster["s1"].start("server", f"--metrics-verb-labels={naming}")
     wait_until("the API serves", lambda: cluster.kubectl("get", "--raw", "/readyz"))
@@ -93,7 +94,7 @@ def test_a_create_can_count_once(cluster, naming, verb):
 
 @pytest.mark.long
 def test_upgrade_and_rollback_name_the_objects_that_they_would_not_serve(bench):
-    old = release("SKIFF_RELEASE_0_2")
+    old = require_variable("SKIFF_RELEASE_0_2")
     for name, binary in {"old": old, "new": BINARY}.items():
         run("strip", "-o", bench.dir / name, binary)
     installed = shutil.copy(bench.dir / "old", bench.dir / "skiff")

@@ -4,15 +4,10 @@ $SKIFF_PREVIOUS is a release of format 2 (commit 41769933), $SKIFF_FORMAT_1 one 
 $SKIFF_RELEASE_0_2 is the last build of 0.2.0 (commit 73cae4fe).
 """
 
-import os
-
 import pytest
 
 from harness.bench import BINARY, IMAGE, Cluster, wait_until, web_pod, workload
-
-
-def release(variable):
-    return os.environ.get(variable) or pytest.skip(f"needs ${variable}")
+from harness.tools import require_variable
 
 
 def snapshot(folder):
@@ -47,7 +42,7 @@ def test_newer_format_is_rejected_before_anything_changes(module_bench, part, co
     machine.sh(f"rm -rf /var/lib/d; mkdir -p /var/lib/d/{part}; cd /var/lib/d; echo 3 >{part}/format")
     machine.sh("echo {} >/var/lib/d/skiff-cluster.json")
     before = snapshot(machine.var_lib), sorted(machine.var_lib.rglob("*"))
-    done = machine.skiff(*command.split(), "/var/lib/d", check=False, timeout=30)
+    done = machine.skiff(*command.split(), "/var/lib/d", check=False)
     assert done.returncode == 1 and "has format 3" in done.stderr
     assert (snapshot(machine.var_lib), sorted(machine.var_lib.rglob("*"))) == before
 
@@ -55,7 +50,7 @@ def test_newer_format_is_rejected_before_anything_changes(module_bench, part, co
 @pytest.mark.parametrize("variable", ["SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"])
 @pytest.mark.long
 def test_rollback_to_the_previous_release_loses_nothing(bench, variable):
-    previous = release(variable)
+    previous = require_variable(variable)
     cluster = Cluster(bench, agents=0, binary=previous)
     server = cluster["s1"]
     server.restart(binary=BINARY)
@@ -69,7 +64,7 @@ def test_rollback_to_the_previous_release_loses_nothing(bench, variable):
 @pytest.mark.parametrize("crashed", [False, True], ids=["clean", "after-crash"])
 @pytest.mark.long
 def test_format_1_release_cannot_open_an_upgraded_directory(bench, crashed):
-    old = release("SKIFF_FORMAT_1")
+    old = require_variable("SKIFF_FORMAT_1")
     cluster = Cluster(bench, agents=0, binary=old)
     server = cluster["s1"]
     cluster.kubectl("create", "secret", "generic", "s", "--from-literal=p=x")
@@ -84,20 +79,20 @@ def test_format_1_release_cannot_open_an_upgraded_directory(bench, crashed):
     server.stop()
 
     before = snapshot(server.data_dir / "server")
-    assert "newer version of Skiff" in server.run(old, "server", check=False, timeout=30).stderr
+    assert "newer version of Skiff" in server.run(old, "server", check=False).stderr
     assert snapshot(server.data_dir / "server") == before
     pods = server.web_servers()
-    assert "images.json" in server.run(old, "agent", "--server", "127.0.0.1:6443", check=False, timeout=30).stderr
+    assert "images.json" in server.run(old, "agent", "--server", "127.0.0.1:6443", check=False).stderr
     assert server.web_servers() == pods
 
 
 @pytest.mark.long
 def test_format_1_release_cannot_run_on_a_new_directory(bench):
-    old = release("SKIFF_FORMAT_1")
+    old = require_variable("SKIFF_FORMAT_1")
     cluster = Cluster(bench, agents=0)
     server = cluster["s1"]
     cluster.kubectl("create", "secret", "generic", "s", "--from-literal=p=x")
     server.stop()
-    assert "images.json" in server.run(old, "server", check=False, timeout=30).stderr
+    assert "images.json" in server.run(old, "server", check=False).stderr
     server.start()
     assert_keeps_secret_and_image(cluster)

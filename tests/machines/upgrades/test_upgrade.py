@@ -2,13 +2,14 @@
 
 import contextlib
 import json
-import os
 
 import pytest
 
 from harness.bench import BINARY, Cluster, Traffic, http_get, network_of, service, wait_until, web_pod, workload
+from harness.tools import require_variable
 
-pytestmark = pytest.mark.long
+# The earlier releases have only the default failure timeouts.
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 NODE_PORT = 30080
 RELEASES = ["SKIFF_FORMAT_1", "SKIFF_PREVIOUS", "SKIFF_RELEASE_0_2"]
@@ -65,9 +66,7 @@ def version(cluster, machine):
 @pytest.mark.parametrize(("order", "servers"), [("servers first", 1), ("agents first", 1), ("servers first", 3)])
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_upgrade_stops_no_pod(bench, release, order, servers):
-    if not os.environ.get(release):
-        pytest.skip(f"needs the binary of an earlier release in {release}")
-    cluster = Cluster(bench, servers=servers, binary=os.environ[release])
+    cluster = Cluster(bench, servers=servers, binary=require_variable(release))
     fill(cluster)
     all_pods = 14 + len(cluster.machines)
     # The oldest release has no controllers for StatefulSets and DaemonSets.

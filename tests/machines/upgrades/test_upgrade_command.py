@@ -1,6 +1,6 @@
 """`skiff upgrade`, from a machine that reaches only the first server. Only the last test has a service manager.
 
-The tests of one cluster run in order. A release is the binary under test with its name appended.
+A release is the binary under test with its name appended.
 """
 
 import contextlib
@@ -13,8 +13,21 @@ from pathlib import Path
 
 import pytest
 
-from harness.bench import BINARY, ENVIRONMENT, Cluster, Traffic, http_get, run, service, wait_until, web_pod, workload
+from harness.bench import (
+    BINARY,
+    ENVIRONMENT,
+    PATIENT_SECONDS,
+    Cluster,
+    Traffic,
+    http_get,
+    run,
+    service,
+    wait_until,
+    web_pod,
+    workload,
+)
 from harness.systemd_machine import SystemdMachine
+from harness.tools import require_variable
 from installation.test_install import join_flags, main_pid, run_pods
 
 INSTALLED = "/var/lib/bin/skiff"
@@ -141,7 +154,9 @@ def undisturbed(cluster):
     pods, address = cluster.web_servers(), cluster["a1"].address
     with contextlib.ExitStack() as stack:
         clients = [
-            stack.enter_context(Traffic(cluster.bench.pid, lambda p=port: http_get(address, p, timeout=20)))
+            stack.enter_context(
+                Traffic(cluster.bench.pid, lambda p=port: http_get(address, p, timeout=PATIENT_SECONDS))
+            )
             for port in (NODE_PORT, 80)
         ]
         for client in clients:
@@ -154,6 +169,7 @@ def undisturbed(cluster):
 
 
 def test_bad_files_change_nothing(cluster, release, tmp_path):
+    before = release_of(cluster["s1"].var_lib / "bin/skiff")
     head = release("first").read_bytes()
     (tmp_path / "truncated").write_bytes(head[:100_000])
     assert "truncated after 100000 bytes" in failure(cluster, tmp_path / "truncated")
@@ -169,7 +185,7 @@ def test_bad_files_change_nothing(cluster, release, tmp_path):
     assert "differs from --sha256" in failure(cluster, "/bin/true", "--sha256", "0" * 64)
     (tmp_path / "SHA256SUMS").write_text(f"{'0' * 64}  foreign\r\n")
     assert f"differs from {tmp_path}/SHA256SUMS" in failure(cluster, tmp_path / "foreign")
-    assert_runs(cluster, "first")
+    assert_runs(cluster, before)
 
 
 def test_only_cluster_admins_may_upgrade(cluster):
@@ -212,6 +228,7 @@ def test_the_only_server_recovers_from_a_binary_that_hangs(cluster, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_three_servers_are_upgraded_with_the_leader_last(bench, release):
     cluster = start_cluster(bench, release, 3)
     leader = re.search(r"^(s\d) +leader", cluster["s1"].skiff("member", "ls").stdout, re.MULTILINE)[1]
@@ -239,6 +256,7 @@ def test_a_crash_on_an_agent_rolls_back_the_servers_of_an_interrupted_run_too(be
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_killed_upgrade_excludes_others_and_then_resumes(bench, release):
     cluster = start_cluster(bench, release, 3)
     with undisturbed(cluster):
@@ -254,6 +272,7 @@ def test_a_killed_upgrade_excludes_others_and_then_resumes(bench, release):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_reboot_ends_a_trial_and_a_node_that_is_off_can_be_skipped(bench, release):
     cluster = start_cluster(bench, release, 1)
     agent = cluster["a1"]
@@ -274,8 +293,7 @@ def test_a_reboot_ends_a_trial_and_a_node_that_is_off_can_be_skipped(bench, rele
 
 @pytest.mark.long
 def test_a_release_without_the_command_is_named(bench, release):
-    if not (previous := os.environ.get("SKIFF_PREVIOUS")):
-        pytest.skip("needs the binary of an earlier release in SKIFF_PREVIOUS")
+    previous = require_variable("SKIFF_PREVIOUS")
     cluster = start_cluster(bench, release, 2)
     assert "install it by hand" in failure(cluster, previous)
     for name, expected in [("a1", "does not support"), ("s2", "by hand"), ("s1", "by hand")]:

@@ -19,7 +19,7 @@ from harness import postgres
 from harness.bench import BINARY, Cluster, wait_until, workload
 from volumes.test_volumes import claim, running_on
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 PORT = 30432
 PHASES = ["Copying", "Stopping", "Switched"]

@@ -16,8 +16,7 @@ FINGERPRINT = (
 
 @pytest.fixture(scope="module")
 def machines(module_bench):
-    # A busy host can delay heartbeats, and a suspected node takes neither pods nor volumes.
-    cluster = Cluster(module_bench, agents=1, server_flags=["--node-suspicion-timeout=30s"])
+    cluster = Cluster(module_bench, agents=1)
     for machine in cluster.machines:
         machine.sh(f"mkdir -p {VOLUMES}; mount -t tmpfs -o size=100M volumes {VOLUMES}")
     return cluster
@@ -241,3 +240,4 @@ def test_the_trash_gives_way_oldest_first_and_expires(cluster):
     wait_until("the rest expires", lambda: not a1.sh(f"ls {VOLUMES}/.trash").stdout)
     a1.stop()
     a1.start(*arguments)
+    cluster.wait_for_agent(a1)
