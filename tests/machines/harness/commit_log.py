@@ -82,14 +82,15 @@ def stale_commits(commits):
 
 
 class CommitLog:
-    """Inserts numbered rows through a node port of every machine, for the length of a `with` block.
+    """Inserts numbered rows through a node port of every server, for the length of a `with` block.
 
-    Times are those of `time.monotonic`.
+    With `addresses`, it connects to those instead. Times are those of `time.monotonic`.
     """
 
-    def __init__(self, database, pause=0.2):
+    def __init__(self, database, pause=0.2, addresses=()):
         self.commits = []
         self._database = database
+        self._addresses = addresses or [server.address for server in database.cluster.servers]
         self._pause = pause
         self._last_active = {}
         self._stop = threading.Event()
@@ -136,7 +137,7 @@ class CommitLog:
                 self._stop.wait(self._pause)
         del self._last_active[connection]
 
-    def _dial(self, machine):
+    def _dial(self, address):
         """Looks for a new server whenever the current connection is silent, without abandoning that connection."""
         current = None
         while not self._stop.wait(0.2):
@@ -144,7 +145,7 @@ class CommitLog:
                 continue
 
             with contextlib.suppress(OSError):
-                found = Connection(machine.bench.pid, machine.address, self._database.port, connect_timeout=0.2)
+                found = Connection(self._database.cluster.bench.pid, address, self._database.port, connect_timeout=0.2)
                 if current in self._last_active and found.server == current.server:
                     found.close()
                 else:
@@ -180,8 +181,8 @@ class CommitLog:
     def __enter__(self):
         self._database.query("create table if not exists commits (n bigint primary key)")
         self._numbers = itertools.count(time.time_ns())
-        for machine in self._database.cluster.servers:
-            self._spawn(self._dial, machine)
+        for address in self._addresses:
+            self._spawn(self._dial, address)
         self.wait_for_commit()
         return self
 

@@ -1,0 +1,79 @@
+"""A Compose project on its second day: edits, a failed deploy and `down` keep its data and its other services."""
+
+from deploys.test_compose_lifecycle import IDLE, Project, service
+from harness.bench import PATIENT_SECONDS, Cluster, Traffic, http_get, network_of, wait_until
+
+PORT = 8099
+HEALTHCHECK = {"test": "wget -qO- http://127.0.0.1:8080", "interval": "1s", "timeout": "10s", "retries": 60}
+
+
+def database():
+    """Serves its volume to the other services."""
+    script = f"httpd -p 8080 -h /data; {IDLE} # db"
+    return service(script, volumes=["data:/data"], restart="always")
+
+
+def site(greeting):
+    script = f"echo $$GREETING >/tmp/index.html; httpd -p 8080 -h /tmp; {IDLE} # web"
+    keys = {"ports": [f"{PORT}:8080"], "healthcheck": HEALTHCHECK, "depends_on": ["db"], "restart": "always"}
+    return service(script, environment={"GREETING": greeting}, **keys)
+
+
+def processes(machine, name):
+    """The pids of the shells whose script ends with the service's name."""
+    return {pid for pid, words in machine.processes().items() if words and words[-1].endswith(f"# {name}")}
+
+
+def test_a_project_keeps_its_data_and_untouched_services(bench):
+    cluster = Cluster(bench, agents=0)
+    machine = cluster["s1"]
+    project = Project(cluster, "shop", {"db": database(), "web": site("monday")}, volumes={"data": None})
+
+    def page():
+        return http_get(machine.address, PORT, timeout=PATIENT_SECONDS)
+
+    def wait_for_shop(greeting):
+        with network_of(bench.pid):
+            wait_until(f"the published port serves {greeting}", lambda: page() == greeting)
+        wait_until("web reads the orders from db", lambda: project.sh("web", "wget -qO- http://db:8080/orders") == "42")
+
+    def only_process(name):
+        return wait_until(f"{name} has one process", lambda: len(found := processes(machine, name)) == 1 and found)
+
+    project("up")
+    project.sh("db", "echo 42 >/data/orders")
+    wait_for_shop("monday")
+    first_database = only_process("db")
+
+    # An edit replaces only the edited service.
+    project.services["web"] = site("tuesday")
+    project("up")
+    wait_for_shop("tuesday")
+    assert only_process("db") == first_database
+    good_site = only_process("web")
+
+    # A release that crashes is undone with the service that came with it, and no visitor notices.
+    good_services = project.services
+    broken = {**site("wednesday"), "command": ["sh", "-c", "echo the migration failed; exit 1"]}
+    project.services = {**good_services, "web": broken, "cache": service(f"{IDLE} # cache", restart="always")}
+    with Traffic(bench.pid, page) as visitors:
+        failed = project("up", "--atomic", check=False)
+        visitors.wait_for_successes()
+    assert failed.returncode == 1 and "the migration failed" in failed.stderr, failed
+    assert visitors.failures == []
+
+    def deployed():
+        pods = cluster.get("/api/v1/namespaces/shop/pods")["items"]
+        return sorted(container["name"] for pod in pods for container in pod["spec"]["containers"])
+
+    wait_until("only the former pods are left", lambda: deployed() == ["db", "web"])
+    wait_for_shop("tuesday")
+    assert (only_process("db"), only_process("web")) == (first_database, good_site)
+
+    # Without --volumes, `down` stops everything and keeps the data.
+    project.services = good_services
+    project("down")
+    wait_until("all services stop", lambda: not any(processes(machine, name) for name in ("db", "web", "cache")))
+
+    project("up")
+    wait_for_shop("tuesday")

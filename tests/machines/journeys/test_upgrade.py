@@ -1,0 +1,27 @@
+"""`skiff upgrade` replaces the binary on every machine while pods keep running, and rolls a bad one back."""
+
+import re
+
+from upgrades import test_upgrade_command
+from upgrades.test_upgrade_command import assert_runs, failure, start_cluster, undisturbed, upgrade, without_agent_flag
+
+# The fixture.
+release = test_upgrade_command.release
+
+
+def test_a_good_release_is_installed_and_a_bad_one_is_rolled_back(module_bench, release):
+    cluster = start_cluster(module_bench, release, servers=1)
+
+    with undisturbed(cluster):
+        upgrade(cluster, release("second"))
+        assert_runs(cluster, "second")
+
+        # This release works on the server, which therefore has it installed by the time the agent crashes.
+        message = failure(cluster, release("broken", without_agent_flag))
+        assert re.search(r"^server s1: upgraded$.*upgrading node a1: the new binary exited", message, re.M | re.S)
+        assert_runs(cluster, "second")
+
+    # Both machines still start pods.
+    former = set(cluster.pods())
+    cluster.kubectl("delete", "pods", "--all")
+    assert not former & set(cluster.wait_for_pods(2))
