@@ -10,7 +10,7 @@ import os
 import shlex
 from pathlib import Path
 
-from harness.bench import BINARY, KUBECTL, ROOT, Machine, wait_until
+from harness.bench import BINARY, ENVIRONMENT, KUBECTL, LONG_FAILURE_TIMEOUTS, ROOT, Machine, wait_until
 from harness.tools import require_variable
 
 SYSTEMD = "/usr/lib/systemd/systemd"
@@ -59,6 +59,9 @@ class SystemdMachine(Machine):
         os.setxattr(self.dir / "usr/upper/local", "trusted.overlay.opaque", b"y")
         for path, text in {**FILES, "etc/machine-id": os.urandom(16).hex() + "\n"}.items():
             (root / path).write_text(text)
+        # Only the services get these: `skiff install` would copy them from its environment into the configuration.
+        timeouts = " ".join(f"{name}={ENVIRONMENT[name]}" for name in LONG_FAILURE_TIMEOUTS if name in ENVIRONMENT)
+        (root / "etc/systemd/system.conf.d/timeouts.conf").write_text(f"[Manager]\nDefaultEnvironment={timeouts}\n")
         for link in ("bin", "sbin", "lib", "lib64"):
             (root / link).symlink_to(f"usr/{link}")
         (root / "var/run").symlink_to("/run")

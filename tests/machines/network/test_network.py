@@ -27,10 +27,9 @@ REPAIRED = "repaired the node's network"
 STORE = "/var/lib/skiff/server/store"
 
 
-@pytest.fixture(scope="module")
-def cluster(module_bench):
+def start_cluster(bench):
     """s1 and a1, each with a pod of the DaemonSet `web`; on a1 also the pod `closed`, which a NetworkPolicy isolates."""
-    cluster = Cluster(module_bench, agents=1)
+    cluster = Cluster(bench, agents=1)
     only_this_range = {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}], "ports": [{"port": 80, "endPort": 90}]}
     policy = {"podSelector": {"matchLabels": {"app": "closed"}}, "ingress": [only_this_range]}
     cluster.apply(
@@ -45,13 +44,18 @@ def cluster(module_bench):
     return cluster
 
 
+@pytest.fixture(scope="module")
+def cluster(module_bench):
+    return start_cluster(module_bench)
+
+
 def pod_on(machine):
     return next(pid for name, pid in machine.web_servers().items() if name.startswith("web-"))
 
 
 def reaches_both_pods(pid, address, port=80):
     with network_of(pid):
-        return len({http_get(address, port, timeout=1) for _ in range(6)}) == 2
+        return len({http_get(address, port) for _ in range(6)}) == 2
 
 
 def is_blocked(pid, address, port):
@@ -127,10 +131,8 @@ def assert_doctor_finds_no_fault(cluster):
 def test_changes_by_other_software_are_repaired_and_logged_once(cluster, damage, logged):
     assert_repaired(cluster["a1"], damage, logged)
 
-
-def test_traffic_flows_after_the_repairs(cluster):
     wait_for_traffic(cluster)
-    assert cluster.events("NetworkRepaired")
+    wait_until("an event reports a repair", lambda: cluster.events("NetworkRepaired"))
 
 
 def test_own_changes_and_foreign_tables_cause_no_repair(cluster):
@@ -142,6 +144,8 @@ def test_own_changes_and_foreign_tables_cause_no_repair(cluster):
     cluster.kubectl("delete", "deployment/brief", "service/brief")
     cluster.wait_for_pods(0, "brief")
     assert REPAIRED not in a1.log()[offset:]
+
+    a1.sh("ip route delete 192.0.2.0/24")
 
 
 def test_tables_are_restored_by_an_agent_that_has_not_reached_a_server(cluster):
@@ -269,7 +273,8 @@ def test_doctor_finds_a_rule_that_drops_only_forwarded_traffic(cluster):
 
 
 @pytest.mark.long
-def test_auto_falls_back_to_vxlan_when_the_network_checks_source_addresses(cluster):
+def test_auto_falls_back_to_vxlan_when_the_network_checks_source_addresses(bench):
+    cluster = start_cluster(bench)
     s1, a1 = cluster.machines
     for machine in cluster.machines:
         machine.sh("for device in eth0 default; do echo 1 >/proc/sys/net/ipv4/conf/$device/rp_filter; done")
