@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from upgrades import test_upgrade_command
 from upgrades.test_upgrade_command import assert_runs, failure, start_cluster, undisturbed, upgrade, without_agent_flag
 
@@ -9,6 +11,7 @@ from upgrades.test_upgrade_command import assert_runs, failure, start_cluster, u
 release = test_upgrade_command.release
 
 
+@pytest.mark.timeout(600)
 def test_a_good_release_is_installed_and_a_bad_one_is_rolled_back(module_bench, release):
     cluster = start_cluster(module_bench, release, servers=1)
 
