@@ -151,6 +151,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn a_copy_has_the_metadata_links_and_holes_of_its_source() {
+        skiff_test_support::require_root();
+
         let [source, target] = ["source", "target"].map(skiff_test_support::temp_dir);
         let create = "mkdir d; echo x >d/a; ln d/a b; ln -s /missing link; mkfifo -m 666 fifo; touch empty
             truncate -s 1M holes; echo x >>holes; truncate -s 2M holes; chown -hR 7:8 .; chmod 4711 b";

@@ -86,7 +86,7 @@ pub fn stalled_joins_are_limited(local: &Local) -> anyhow::Result<()> {
             .map(|_| {
                 let mut client = client.clone();
                 let asks = async move { client.session(tokio_stream::pending::<pb::FromAgent>()).await.err() };
-                tokio::spawn(tokio::time::timeout(Duration::from_secs(30), asks))
+                tokio::spawn(tokio::time::timeout(skiff_test_support::TIMEOUT, asks))
             })
             .collect();
         let mut codes = Vec::new();

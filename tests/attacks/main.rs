@@ -1,6 +1,8 @@
 //! Security tests: every row of `docs/reference/security.md`, run against a real cluster with that credential or with
-//! none. Each test is an attack that must fail, paired with an action that the same credential may perform, so that a
+//! none. Each attack must fail, and is paired with an action that the same credential may perform, so that a
 //! cluster that denies everything does not pass.
+//!
+//! The attacks of one kind of attacker share a test, because they share a cluster.
 
 mod anonymous;
 mod container;
@@ -26,64 +28,87 @@ mod local;
 #[allow(dead_code, reason = "shared with the scenarios; only partly used here")]
 #[path = "../scenarios/pods.rs"]
 mod pods;
+#[allow(dead_code, reason = "shared with the scenarios; only partly used here")]
+#[path = "../scenarios/tools.rs"]
+mod tools;
 
-use libtest_mimic::{Arguments, Failed, Trial};
-use local::{Local, Shared};
+use anyhow::Context as _;
+use local::{Local, Shape};
+use skiff_test_support::require_root;
 
 /// One server and two agents: a node to compromise, and another one.
-static CLUSTER: Shared = Shared::new("attacks", 1, 2);
+const CLUSTER: Shape = Shape { servers: 1, agents: 2, has_default_timeouts: false };
 
 type Attack = fn(&Local) -> anyhow::Result<()>;
 
-const ATTACKS: &[(&str, Attack)] = &[
-    ("anonymous: can read only health endpoints", anonymous::sees_health_only),
-    ("anonymous: gRPC allows only size-limited joins", anonymous::may_only_join),
-    ("anonymous: stalled join requests are limited", anonymous::stalled_joins_are_limited),
-    ("anonymous: request data stays out of metrics", anonymous::writes_no_metrics),
-    ("anonymous: slow and oversized headers are limited", slow_clients::slow_and_huge),
-    ("a user: cannot impersonate without permission", impersonation::without_permission),
-    ("a user: can impersonate only permitted identities", impersonation::with_limited_permission),
-    ("a user: resourceNames also restricts watches", users::a_watch_of_one_name),
-    ("a user: a token for another audience is rejected", users::audiences),
-    ("a user: writing a missing object needs create permission", users::creating),
-    ("a user: only administrators can access encryption keys", users::encryption_keys),
-    ("a user: the timeline shows only their namespace", users::timeline),
-    ("a user: cannot grant permissions they lack", users::granting),
-    ("a user: deleting a token's Secret revokes it", users::kept_tokens),
-    ("a stolen node: API requests are restricted", node::requests),
-    ("a stolen node: its session is restricted", node::session),
-    ("a stolen node: loses access after removal", node::removed),
-    ("a local user: cannot read keys, Secrets or images", local_user::reads_nothing),
-    ("a local user: sees no token in process arguments", local_user::sees_no_token),
-    ("an archive: path traversal is blocked", images::hostile_names),
-    ("an object: huge numbers do not crash controllers", objects::huge_numbers),
-    ("an object: is retained if its owner kind is unknown", objects::unknown_owners),
-    ("an object: Secret data stays out of logs, events and arguments", objects::planted),
-];
-
-/// Attacks that need an image with real programs.
-const WITH_PROGRAMS: &[(&str, Attack)] = &[("a container: cannot escape isolation", container::stays_inside)];
-
-fn main() {
+fn on_cluster(attacks: Attack) -> anyhow::Result<()> {
+    require_root();
     skiff_identity::install_crypto();
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "the attack tests need root to create namespaces");
-        eprintln!("ignored: the attack tests need root to create namespaces");
-    }
-    let trial = |(name, attack): &(&str, Attack)| {
-        let attack = *attack;
-        Trial::test(*name, move || CLUSTER.with(attack).map_err(|e| Failed::from(format!("{e:#}"))))
-            .with_ignored_flag(!root)
-    };
-    let programs = root && busybox::is_available();
-    let mut trials: Vec<Trial> = ATTACKS.iter().map(trial).collect();
-    trials.extend(WITH_PROGRAMS.iter().map(|attack| trial(attack).with_ignored_flag(!programs)));
-    let mut arguments = Arguments::from_args();
-    arguments.test_threads.get_or_insert(1);
-    let stolen_server = || server::removed().map_err(|e| Failed::from(format!("{e:#}")));
-    trials.push(Trial::test("a stolen server: loses access after removal", stolen_server).with_ignored_flag(!root));
-    let conclusion = libtest_mimic::run(&arguments, trials);
-    CLUSTER.end();
-    conclusion.exit();
+
+    CLUSTER.run(attacks)
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_anonymous_client() -> anyhow::Result<()> {
+    on_cluster(|local| {
+        anonymous::sees_health_only(local).context("can read only health endpoints")?;
+        anonymous::may_only_join(local).context("gRPC allows only size-limited joins")?;
+        anonymous::stalled_joins_are_limited(local).context("stalled join requests are limited")?;
+        anonymous::writes_no_metrics(local).context("request data stays out of metrics")?;
+        slow_clients::slow_and_huge(local).context("slow and oversized headers are limited")
+    })
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_user() -> anyhow::Result<()> {
+    on_cluster(|local| {
+        impersonation::without_permission(local).context("cannot impersonate without permission")?;
+        impersonation::with_limited_permission(local).context("can impersonate only permitted identities")?;
+        users::a_watch_of_one_name(local).context("resourceNames also restricts watches")?;
+        users::audiences(local).context("a token for another audience is rejected")?;
+        users::creating(local).context("writing a missing object needs create permission")?;
+        users::encryption_keys(local).context("only administrators can access encryption keys")?;
+        users::timeline(local).context("the timeline shows only their namespace")?;
+        users::granting(local).context("cannot grant permissions they lack")?;
+        users::kept_tokens(local).context("deleting a token's Secret revokes it")
+    })
+}
+
+#[test]
+#[ignore = "needs root and busybox"]
+fn a_stolen_node() -> anyhow::Result<()> {
+    on_cluster(|local| {
+        busybox::image(local)?;
+
+        node::requests(local).context("API requests are restricted")?;
+        node::session(local).context("its session is restricted")?;
+        node::removed(local).context("loses access after removal")
+    })
+}
+
+#[test]
+#[ignore = "needs root and busybox"]
+fn a_local_user_or_a_workload() -> anyhow::Result<()> {
+    on_cluster(|local| {
+        busybox::image(local)?;
+
+        local_user::reads_nothing(local).context("a local user: cannot read keys, Secrets or images")?;
+        local_user::sees_no_token(local).context("a local user: sees no token in process arguments")?;
+        images::hostile_names(local).context("an archive: path traversal is blocked")?;
+        objects::huge_numbers(local).context("an object: huge numbers do not crash controllers")?;
+        objects::unknown_owners(local).context("an object: is retained if its owner kind is unknown")?;
+        objects::planted(local).context("an object: Secret data stays out of logs, events and arguments")?;
+        container::stays_inside(local).context("a container: cannot escape isolation")
+    })
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_stolen_server() -> anyhow::Result<()> {
+    require_root();
+    skiff_identity::install_crypto();
+
+    server::removed().context("loses access after removal")
 }

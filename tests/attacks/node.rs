@@ -233,7 +233,7 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         }
         let mut answers = client.session(tokio_stream::wrappers::ReceiverStream::new(receive)).await?.into_inner();
         let answer = loop {
-            let message = tokio::time::timeout(std::time::Duration::from_secs(20), answers.message()).await??;
+            let message = tokio::time::timeout(skiff_test_support::TIMEOUT, answers.message()).await??;
             match message.context("the session closed before the token response")?.message {
                 Some(Down::Token(answer)) if answer.id == 7 => break answer,
                 _ => {}

@@ -59,8 +59,7 @@ pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
             }
             let watch = format!("{}?watch=1&timeoutSeconds={number}", pods::PODS);
             // The response may be long-running, but it must start or be rejected.
-            let begun =
-                tokio::time::timeout(std::time::Duration::from_secs(5), api.stream(&watch, "application/json")).await;
+            let begun = tokio::time::timeout(skiff_test_support::TIMEOUT, api.stream(&watch, "application/json")).await;
             ensure!(begun.is_ok(), "{watch}: no response");
             let options = format!("{}/no-such-pod?gracePeriodSeconds={number}", pods::PODS);
             ensure!(api.delete(&options, &json!({})).await.is_err(), "{options}");

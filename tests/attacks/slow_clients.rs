@@ -4,15 +4,12 @@
 use crate::local::{Local, block_on};
 use anyhow::ensure;
 use skiff_client::Api;
-use skiff_test_support::faster_than;
+use skiff_test_support::TIMEOUT;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-
-/// Longer than the server's timeout for the first request's headers.
-const TIMEOUT: Duration = Duration::from_secs(45);
 
 async fn connect_anonymous(address: &str, ca: &str) -> anyhow::Result<TlsStream<TcpStream>> {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(skiff_identity::client(ca, None)?));
@@ -36,7 +33,7 @@ pub fn slow_and_huge(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let address = format!("127.0.0.1:{}", cluster.host.port());
     let api: &Api = &cluster.api;
-    let measure = async || {
+    block_on(async {
         // Some send nothing, and some send slowly.
         let mut held = Vec::new();
         for _ in 0..50 {
@@ -63,13 +60,12 @@ pub fn slow_and_huge(local: &Local) -> anyhow::Result<()> {
             "a head without end: {}",
             String::from_utf8_lossy(&said)
         );
-        let began = std::time::Instant::now();
         api.get("/api/v1/namespaces/default").await?;
-        let took = began.elapsed();
+        ensure!(!held[1].is_finished(), "another client was served only after the first slow one was disconnected");
+
         for held in held {
             held.await??;
         }
-        Ok(took)
-    };
-    block_on(faster_than(Duration::from_secs(5), "another client's request", measure))
+        Ok(())
+    })
 }

@@ -3,6 +3,8 @@
 //!
 //! `SKIFF_SIM_SEEDS` sets the number of seeds. `SKIFF_SIM_SEED` replays one with a full trace.
 
+#![cfg(simulation)]
+
 mod controller;
 mod node;
 #[path = "../../controller/store/tests/sim/rng.rs"]

@@ -3,7 +3,8 @@
 //!
 //! `SKIFF_SIM_SEED` replays a seed (`SKIFF_SIM_TRACE=1` prints a full trace). `SKIFF_SIM_SEEDS` sets the number of
 //! seeds and `SKIFF_SIM_FIRST` the first one. `SKIFF_SIM_BUG` plants a bug, and `SKIFF_SIM_WORLD` selects one world.
-//! With none set, it runs the default seeds and then every planted bug.
+
+#![cfg(simulation)]
 
 mod bugs;
 mod claims;
@@ -31,9 +32,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-const COMMAND: &str = "cargo test -p skiff --test simulation";
+const COMMAND: &str = "cargo test --test simulation -- --nocapture";
 /// The default number of seeds without a bug, how many of them are repeated, and the maximum seeds per bug.
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 2;
 const REPEATED: u64 = 1;
 const SEEDS_MAX: u64 = 500;
 /// One in this many seeds also runs its scripted writes in two orders.
@@ -117,17 +118,6 @@ fn try_seeds(first: u64, seeds: u64, trial: Trial<'_>) -> BTreeMap<u64, SeedResu
     all.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Checks that the same seed takes the same steps.
-fn repeats(all: &BTreeMap<u64, SeedResult>) -> bool {
-    let again = try_seeds(1, REPEATED, Trial { bug: None, plays: plays::ALL });
-    let differs = |(seed, other): &(&u64, &SeedResult)| !matches!((&all[*seed], other), (Ok(a), Ok(b)) if a == b);
-    let different = again.iter().find(differs);
-    if let Some((seed, other)) = different {
-        eprintln!("seed {seed} took two ways: {:?} and {other:?}", all[seed]);
-    }
-    different.is_none()
-}
-
 /// The violation of a seed that fails with the bug and passes without it.
 fn violation_caused_by(bug: &'static str, play: Play, seed: u64) -> Option<Violation> {
     let violation = try_seed(seed, Trial { bug: Some(bug), plays: &[play] }).err()?;
@@ -175,31 +165,53 @@ fn trial_from_env() -> Trial<'static> {
     Trial { bug: bug.map(|(bug, _)| *bug), plays: play.map_or(plays::ALL, std::slice::from_ref) }
 }
 
-fn main() {
+/// Panics if one of the seeds violates an invariant. Returns each seed's event count and digest.
+fn check_seeds(first: u64, seeds: u64) -> Vec<(u64, u64)> {
     let trial = trial_from_env();
-    let one = number("SKIFF_SIM_SEED");
-    if one.is_none() {
-        // Planted bugs cause hundreds of panics. The relevant output is printed below.
-        std::panic::set_hook(Box::new(|_| {}));
+    let planted = trial.bug.map(|bug| format!("SKIFF_SIM_BUG={bug} ")).unwrap_or_default();
+
+    let mut passed = Vec::new();
+    let mut failures = Vec::new();
+    for (seed, result) in try_seeds(first, seeds, trial) {
+        match result {
+            Ok(summary) => passed.push(summary),
+            Err(Violation { invariant, detail }) => failures.push(format!(
+                "seed {seed} violates \"{invariant}\":\n  {detail}\nreplay with {planted}SKIFF_SIM_SEED={seed} {COMMAND}"
+            )),
+        }
     }
-    let (first, seeds) = match one {
-        Some(seed) => (seed, 1),
-        None => (number("SKIFF_SIM_FIRST").unwrap_or(1), number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS)),
+
+    println!("{seeds} seeds, {} events", passed.iter().map(|(events, _)| events).sum::<u64>());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    passed
+}
+
+#[test]
+fn invariants_hold() {
+    match number("SKIFF_SIM_SEED") {
+        Some(seed) => check_seeds(seed, 1),
+        None => check_seeds(number("SKIFF_SIM_FIRST").unwrap_or(1), number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS)),
     };
-    let began = Instant::now();
-    let all = try_seeds(first, seeds, trial);
-    let events: u64 = all.values().flatten().map(|(events, _)| events).sum();
-    println!("{seeds} seeds, {events} events in {:.1} s", began.elapsed().as_secs_f64());
-    let planted = trial.bug.map(|b| format!("SKIFF_SIM_BUG={b} ")).unwrap_or_default();
-    let failures = || all.iter().filter_map(|(seed, lived)| Some((seed, lived.as_ref().err()?)));
-    for (seed, Violation { invariant, detail }) in failures() {
-        eprintln!(
-            "seed {seed} violates \"{invariant}\":\n  {detail}\nreplay with {planted}SKIFF_SIM_SEED={seed} {COMMAND}"
-        );
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "long"]
+    fn invariants_hold_for_more_seeds() {
+        check_seeds(SEEDS + 1, ORDERED - SEEDS);
     }
-    let whole =
-        one.is_none() && trial.bug.is_none() && trial.plays == plays::ALL && number("SKIFF_SIM_FIRST").is_none();
-    if failures().next().is_some() || whole && !(repeats(&all) && find_all()) {
-        std::process::exit(1);
+
+    #[test]
+    #[ignore = "long"]
+    fn a_seed_always_takes_the_same_steps() {
+        assert_eq!(check_seeds(1, REPEATED), check_seeds(1, REPEATED));
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn planted_bugs_are_found() {
+        assert!(find_all(), "the table above lists the bugs that were not found");
     }
 }

@@ -3,14 +3,13 @@
 
 use crate::support::*;
 use anyhow::{Context as _, ensure};
-use std::time::{Duration, Instant};
 
 pub const TESTS: &[Test] = &[
     ("one grows to three and five and shrinks again under load", || Box::pin(grow_and_shrink())),
     ("a learner is added, started and promoted with etcdctl", || Box::pin(learner())),
     ("all voters are replaced at once under load", || Box::pin(replaced())),
     ("changes that would lose quorum are rejected", || Box::pin(no_majority())),
-    ("a rolling restart waits for no election", || Box::pin(rolling_restart())),
+    ("alone::a rolling restart waits for no election", || Box::pin(rolling_restart())),
     ("a member rejoins at another address", || Box::pin(moved())),
 ];
 
@@ -169,20 +168,19 @@ async fn rolling_restart() -> anyhow::Result<()> {
     let mut servers = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?;
     let endpoints: Vec<_> = servers.iter().map(|s| s.endpoint().to_owned()).collect();
     let load = Load::start(&endpoints.iter().map(String::as_str).collect::<Vec<_>>());
-    let mut gaps = Vec::new();
     for _ in 0..5 {
-        servers = leader_first(servers).await?;
         load.more(50).await?;
-        let begun = Instant::now();
+        servers = leader_first(servers).await?;
+        let term = servers[0].term().await?;
+
         let plan = servers.remove(0).terminate().await?;
+        let next_term = servers[0].term().await?.max(servers[1].term().await?);
+        ensure!(next_term > term, "the leader exited before it transferred leadership");
+
         load.more(20).await?;
-        gaps.push(load.longest_gap(begun));
         servers.push(plan.start().await?);
     }
     load.check(&endpoints.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-    gaps.sort_unstable();
-    // An election starts after at least 500 ms without heartbeats. One restart in five may be slow due to machine load.
-    ensure!(gaps[3] < Duration::from_millis(500), "the longest times without an acknowledgement: {gaps:?}");
     Ok(())
 }
 

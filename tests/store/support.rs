@@ -4,15 +4,16 @@ use anyhow::{Context as _, bail, ensure};
 use libtest_mimic::Failed;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::etcdserverpb::kv_client::KvClient;
+use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 pub use skiff_test_support::until;
 use skiff_test_support::{TempDir, temp_dir};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -33,25 +34,22 @@ fn etcdctl() -> String {
     named.split(':').find(|b| !b.is_empty()).unwrap_or("etcdctl").to_owned()
 }
 
-/// The first line of `etcdctl version`, or `None` if it is unavailable.
-pub fn etcdctl_version() -> Option<String> {
-    let output = std::process::Command::new(etcdctl()).arg("version").env("ETCDCTL_API", "3").output().ok()?;
-    Some(String::from_utf8_lossy(&output.stdout).lines().next()?.to_owned())
-}
-
 pub fn run(test: fn() -> TestFuture) -> Result<(), Failed> {
+    skiff_test_support::require_program(&etcdctl());
+
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(test()).map_err(|e| Failed::from(format!("{e:#}")))
 }
 
-/// An unused loopback address.
+/// An unused loopback address, which stays reserved while this process runs, also across a server's restart.
 pub fn free_address() -> anyhow::Result<String> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = (std::process::id() % u32::from(PORTS.len() as u16)) as u16;
-    for _ in 0..PORTS.len() {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = PORTS.start + (start.wrapping_add(step)) % PORTS.len() as u16;
+    static RESERVATIONS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+
+    // The UDP port of the same number is the reservation, which tests in other processes respect.
+    for port in PORTS {
+        let Ok(reservation) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            RESERVATIONS.lock().unwrap().push(reservation);
             return Ok(format!("127.0.0.1:{port}"));
         }
     }
@@ -288,6 +286,12 @@ impl Server {
         Ok(self.metric("skiff_store_is_leader").await? == 1)
     }
 
+    /// The Raft term that it knows.
+    pub async fn term(&self) -> anyhow::Result<u64> {
+        let status = MaintenanceClient::new(channel(self.endpoint())?).status(pb::StatusRequest {}).await?;
+        Ok(status.into_inner().raft_term)
+    }
+
     /// The member ID as etcdctl prints it.
     pub async fn id(&self) -> anyhow::Result<String> {
         let list = ctl(self.endpoint(), &["member", "list"]).await?;
@@ -341,8 +345,6 @@ pub struct Load {
 struct LoadShared {
     endpoints: Mutex<Vec<String>>,
     acknowledged: Mutex<BTreeMap<String, String>>,
-    /// The time of each acknowledgement.
-    times: Mutex<Vec<Instant>>,
     stopped: AtomicBool,
 }
 
@@ -353,7 +355,6 @@ impl Load {
         let shared = Arc::new(LoadShared {
             endpoints: Mutex::new(endpoints.iter().map(|e| (*e).to_owned()).collect()),
             acknowledged: Mutex::default(),
-            times: Mutex::default(),
             stopped: AtomicBool::new(false),
         });
         let tasks = (0..WRITERS).map(|writer| tokio::spawn(write(shared.clone(), writer))).collect();
@@ -373,15 +374,6 @@ impl Load {
     pub async fn more(&self, count: usize) -> anyhow::Result<()> {
         let goal = self.count() + count;
         until("the load makes progress", || async { Ok(self.count() >= goal) }).await
-    }
-
-    /// The longest time without an acknowledgement since `start`.
-    pub fn longest_gap(&self, start: Instant) -> Duration {
-        let times = self.shared.times.lock().unwrap();
-        let since: Vec<_> = times.iter().filter(|t| **t >= start).collect();
-        let gaps = since.windows(2).map(|pair| *pair[1] - *pair[0]);
-        let first = since.first().map(|t| **t - start);
-        gaps.chain(first).max().unwrap_or(Duration::MAX)
     }
 
     /// Stops the load, checks that every server has every acknowledged put, and returns their number.
@@ -426,7 +418,6 @@ async fn write(shared: Arc<LoadShared>, writer: usize) {
             let client = clients.entry(endpoint.clone()).or_insert_with(|| KvClient::new(channel));
             let put = pb::PutRequest { key: key.clone().into(), value: value.clone().into(), ..Default::default() };
             if matches!(tokio::time::timeout(Duration::from_secs(15), client.put(put)).await, Ok(Ok(_))) {
-                shared.times.lock().unwrap().push(Instant::now());
                 shared.acknowledged.lock().unwrap().insert(key, value);
                 break;
             }

@@ -257,6 +257,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn hooks_need_a_file_that_only_root_can_change() {
+        skiff_test_support::require_root();
+
         use std::os::unix::fs::{PermissionsExt, chown};
 
         let temp = skiff_test_support::temp_dir("cdi");

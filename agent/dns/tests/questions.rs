@@ -3,14 +3,14 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use skiff_dns::{Server, Zone};
-use skiff_test_support::faster_than;
+use skiff_test_support::{require_program, until, with_stopped_clock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -83,13 +83,8 @@ async fn serves_zone_and_forwards_other_names() {
 async fn fails_immediately_without_upstreams() {
     let (_keep, zone) = watch::channel(zone("cluster.local", "web", "10.43.0.9"));
     let server = Server::start(loopback(), vec![], zone).await.unwrap();
-    let measure = async || {
-        let start = Instant::now();
-        let response = query_udp(server.addresses()[0], "example.com.").await;
-        assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
-        Ok(start.elapsed())
-    };
-    faster_than(Duration::from_secs(1), "the query", measure).await.unwrap();
+    let response = with_stopped_clock(query_udp(server.addresses()[0], "example.com.")).await;
+    assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
 
     let taken =
         Server::start(server.addresses().to_vec(), vec![], watch::channel(Arc::new(Zone::new("x", None))).1).await;
@@ -176,13 +171,17 @@ async fn unresponsive_upstream_is_tried_last() {
 
 #[tokio::test]
 async fn detects_and_reports_forwarding_loop() {
-    let own = SocketAddr::from(([127, 53, 0, 1], 10_000 + std::process::id() as u16 % 10_000));
+    // The address must be known before the server starts, so it is one that no other process uses.
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let own = SocketAddr::from(([127, 64 + high, middle, low], 10_053));
     let zone = watch::channel(zone("cluster.local", "web", "10.43.0.9")).1;
-    let (server, begun) = (Server::start(vec![own], vec![own.into()], zone).await.unwrap(), Instant::now());
-    while !server.upstream_errors().concat().contains("creating a loop") {
+    let server = Server::start(vec![own], vec![own.into()], zone).await.unwrap();
+
+    let is_reported = async || {
         assert_eq!(query_udp(own, "example.com.").await.metadata.response_code, ResponseCode::ServFail);
-        assert!(begun.elapsed() < TIMEOUT, "{:?}", server.upstream_errors());
-    }
+        Ok(server.upstream_errors().concat().contains("creating a loop"))
+    };
+    until("the loop to be reported", is_reported).await.unwrap();
 }
 
 #[tokio::test]
@@ -200,6 +199,8 @@ async fn repeated_query_sees_zone_update() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs dig (bind9-dnsutils)"]
 async fn dig_parses_responses() {
+    require_program("dig");
+
     let (_far, outside) = start(zone("outside.test", "far", "192.0.2.7"), &[]).await;
     let (_near, at) = start(zone("cluster.local", "web", "10.43.0.9"), &[outside.to_string()]).await;
     let check = |words: &str, expect: &[&str]| {

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use skiff_local::{Direction, Host, LocalConfig, NodeSpec, cgroups, registry, supervisor_main};
-use skiff_test_support::{temp_dir, until_blocking};
+use skiff_test_support::{require_root, temp_dir, until_blocking};
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
@@ -24,17 +24,13 @@ fn main() {
         Some("serve") => serve(&args[2], args[3].parse().unwrap()),
         Some("hold") => hold(&args[2], Path::new(&args[3])),
         _ => {
-            let root = nix::unistd::geteuid().is_root();
-            if !root {
-                assert!(std::env::var("CI").as_deref() != Ok("true"), "the local cluster's tests need root");
-                eprintln!("ignored: the local cluster's tests need root");
-            }
             let test = |name: &str, run: fn()| {
                 Trial::test(name, move || -> Result<(), Failed> {
+                    require_root();
                     run();
                     Ok(())
                 })
-                .with_ignored_flag(!root)
+                .with_ignored_flag(true)
             };
             let trials = vec![
                 test("nodes_connect_and_partitions_drop_packets", nodes_connect_and_partitions_drop_packets),
@@ -170,8 +166,9 @@ fn the_api_follows_live_servers() {
     assert_eq!(stream.read(&mut bytes).unwrap(), 2);
     assert_eq!(&bytes[..2], b"s2");
     host.cut("s2", Direction::Both).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    assert!(matches!(stream.read(&mut bytes), Ok(0) | Err(_)));
+    stream.set_read_timeout(Some(skiff_test_support::TIMEOUT)).unwrap();
+    let read = stream.read(&mut bytes).map_err(|error| error.kind());
+    assert!(matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset)), "{read:?}");
     until_blocking("s1 responds again", || Ok(greet(api).is_ok_and(|answer| answer == "s1"))).unwrap();
     let status = host.status().unwrap();
     assert_eq!(status.nodes.len(), 2);

@@ -1,4 +1,4 @@
-//! Runs real kubectl binaries against a server with fake containers. Ignored if no kubectl is found.
+//! Runs real kubectl binaries against a server with fake containers.
 //!
 //! Every available version runs with its own cache: those in `SKIFF_KUBECTL` (colon-separated paths), or else `kubectl`
 //! in `PATH` and each `kubectl.1.NN` or `kubectl-1.NN` in `PATH` or next to it. `SKIFF_HOLD=1` only starts the server,
@@ -10,6 +10,7 @@ mod backend;
 mod boat;
 mod support;
 
+use anyhow::Context as _;
 use libtest_mimic::{Arguments, Failed, Trial};
 use skiff_apiserver::ApiLimits;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::Command;
 
 /// Timeout of one command.
-const COMMAND_MAX: Duration = Duration::from_secs(30);
+const COMMAND_MAX: Duration = skiff_test_support::TIMEOUT;
 
 /// One kubectl of this machine.
 #[derive(Clone, Debug)]
@@ -47,8 +48,8 @@ impl Binary {
     }
 }
 
-/// All available kubectl binaries, oldest first.
-fn binaries() -> Vec<Binary> {
+/// All available kubectl binaries, oldest first. There is at least one.
+fn binaries() -> anyhow::Result<Vec<Binary>> {
     let mut paths: Vec<PathBuf> = Vec::new();
     if let Some(named) = std::env::var_os("SKIFF_KUBECTL") {
         paths.extend(std::env::split_paths(&named));
@@ -66,10 +67,13 @@ fn binaries() -> Vec<Binary> {
         }
         paths.retain(|p| p.is_file());
     }
-    let mut all: Vec<Binary> = paths.into_iter().filter_map(Binary::at).collect();
+    anyhow::ensure!(!paths.is_empty(), "this test needs kubectl, in PATH or in SKIFF_KUBECTL");
+
+    let open = |path: &PathBuf| Binary::at(path.clone()).with_context(|| format!("{} does not run", path.display()));
+    let mut all = paths.iter().map(open).collect::<anyhow::Result<Vec<_>>>()?;
     all.sort_by_key(Binary::minor);
     all.dedup_by(|a, b| a.version == b.version);
-    all
+    Ok(all)
 }
 
 struct Kubectl {
@@ -413,19 +417,18 @@ async fn hold(binary: &Binary) -> anyhow::Result<()> {
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::from_args();
     let runtime = || tokio::runtime::Runtime::new().map_err(Failed::from);
-    if std::env::var_os("SKIFF_HOLD").is_some() {
-        let newest = binaries().pop().ok_or_else(|| anyhow::anyhow!("there is no kubectl here"))?;
-        return tokio::runtime::Runtime::new()?.block_on(hold(&newest));
-    }
-    let binaries = binaries();
-    let required = std::env::var_os("CI").is_some_and(|v| v == "true");
-    let Some(newest) = binaries.last().cloned() else {
-        eprintln!("kubectl: {}: there is no kubectl here", if required { "failed" } else { "ignored" });
-        let trial = Trial::test("kubectl", || Err("there is no kubectl here".into())).with_ignored_flag(!required);
-        libtest_mimic::run(&arguments, vec![trial]).exit();
+    let binaries = match binaries() {
+        Ok(binaries) => binaries,
+        Err(error) => {
+            let trial = Trial::test("kubectl", move || Err(error.into())).with_ignored_flag(true);
+            libtest_mimic::run(&arguments, vec![trial]).exit();
+        }
     };
-    let versions: Vec<&str> = binaries.iter().map(|b| b.version.as_str()).collect();
-    println!("kubectl versions: {}", versions.join(", "));
+    let newest = binaries.last().context("there is no kubectl")?;
+    if std::env::var_os("SKIFF_HOLD").is_some() {
+        return tokio::runtime::Runtime::new()?.block_on(hold(newest));
+    }
+
     macro_rules! trial {
         ($name:expr, $binary:expr, |$b:ident| $run:expr) => {{
             let $b = $binary.clone();
@@ -433,6 +436,7 @@ fn main() -> anyhow::Result<()> {
                 let $b = &$b;
                 runtime()?.block_on($run).map_err(|e| Failed::from(format!("{e:#}")))
             })
+            .with_ignored_flag(true)
         }};
     }
     let mut trials = vec![

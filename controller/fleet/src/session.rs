@@ -322,7 +322,7 @@ mod tests {
             .await
         });
         let mut next = async || {
-            let message = tokio::time::timeout(PROGRESS_INTERVAL * 10, heard.recv()).await.unwrap().unwrap().unwrap();
+            let message = skiff_test_support::soon(heard.recv()).await.unwrap().unwrap();
             match message.message.unwrap() {
                 pb::to_agent::Message::Objects(update) => {
                     let update = object_updates::Reassembler::default().push(update).unwrap().unwrap();
@@ -335,12 +335,12 @@ mod tests {
         };
         assert_eq!(next().await, "welcome 10.42.0.0/24");
         assert_eq!(next().await, "4 n1 whole=true");
+        let begun = Instant::now();
         feed(vec![object("nodes", "n2", 5), FeedEvent::Reached(5)]).await;
         assert_eq!(next().await, "5 n2 whole=false");
-        let begun = Instant::now();
         feed(vec![object("namespaces", "other", 6), FeedEvent::Reached(6)]).await;
         assert_eq!(next().await, "6  whole=false");
-        assert!(begun.elapsed() >= PROGRESS_INTERVAL / 2, "not at each revision");
+        assert!(begun.elapsed() >= PROGRESS_INTERVAL, "not at each revision");
         assert!(
             tokio::time::timeout(PROGRESS_INTERVAL * 2, next()).await.is_err(),
             "no update is sent without a change"

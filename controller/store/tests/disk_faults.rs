@@ -2,15 +2,15 @@
 //! names the file and offset, and never serve wrong data or lose an acknowledged write. The table is in
 //! `docs/internals/fault-tests.md`.
 
+#![cfg(simulation)]
+
 use skiff_store::simulation::{Disk, MemoryDisk, ReadResult, next_record};
 use skiff_store::{Config, Error, KeyRange, Op, RangeRequest, Revision, Store, Txn};
+use skiff_test_support::{TIMEOUT, soon, until};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-
-/// Generous enough for a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An in-memory disk with switchable faults.
 #[derive(Default, Clone)]
@@ -256,17 +256,11 @@ async fn writes_resume_after_disk_is_freed() {
         let store = store.clone();
         async move { put(&store, "waits", "yes").await }
     });
-    let begun = Instant::now();
-    while !matches!(tokio::time::timeout(TIMEOUT, put(&store, "refused", "yes")).await, Ok(Err(Error::NoSpace))) {
-        assert!(begun.elapsed() < TIMEOUT, "puts are rejected");
-    }
+    let is_rejected = async || Ok(matches!(soon(put(&store, "refused", "yes")).await, Err(Error::NoSpace)));
+    until("puts to be rejected", is_rejected).await.unwrap();
     assert_eq!(all(&store).await[..2], expected(2), "reads go on");
     disk.full.store(false, Ordering::Relaxed);
-    let begun = Instant::now();
-    while tokio::time::timeout(TIMEOUT, put(&store, "again", "yes")).await.expect("a response").is_err() {
-        assert!(begun.elapsed() < TIMEOUT, "the store recovers automatically");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the store to recover", async || Ok(soon(put(&store, "again", "yes")).await.is_ok())).await.unwrap();
     let waited = tokio::time::timeout(TIMEOUT, waits).await.expect("a response").unwrap();
     delete(&store, "key-01").await.unwrap();
     let found = all(&store).await;

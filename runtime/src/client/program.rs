@@ -153,6 +153,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn a_copy_on_disk_is_read_only_and_outlives_its_program() {
+        skiff_test_support::require_root();
+
         let temp = skiff_test_support::temp_dir("program");
         let program = temp.path().join("installed");
         let dir = temp.path().join("a:b,c");

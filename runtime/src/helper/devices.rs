@@ -155,9 +155,11 @@ mod tests {
     #[test]
     #[ignore = "needs root and cgroup v2"]
     fn v2_program_filters_devices() {
+        skiff_test_support::require_root();
+
         let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
         let root = roots.into_iter().find(|root| root.join("cgroup.controllers").exists());
-        let root = root.expect("cgroup v2 is mounted");
+        let root = root.expect("this test needs a mounted cgroup v2 hierarchy");
         let name = format!("skiff-devices-{}", std::process::id());
         let group = Cgroup { unified: true, dirs: vec![(String::new(), root.join(&name))] };
         group.create().unwrap();

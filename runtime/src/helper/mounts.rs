@@ -468,6 +468,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn mount_point_is_resolved_once() {
+        skiff_test_support::require_root();
+
         let temp = skiff_test_support::temp_dir("mounts");
         let dir = temp.path().join("dir");
         for name in ["root/a/m", "root/decoy/m", "source"] {

@@ -118,6 +118,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn bpf_and_perfmon_capabilities_allow_their_calls() {
+        skiff_test_support::require_root();
+
         for (cap, call) in [(Capability::CAP_BPF, libc::SYS_bpf), (Capability::CAP_PERFMON, libc::SYS_perf_event_open)]
         {
             let answer = std::thread::spawn(move || {

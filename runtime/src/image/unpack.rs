@@ -421,6 +421,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn confines_layers_and_converts_whiteouts() {
+        skiff_test_support::require_root();
+
         let temp = skiff_test_support::temp_dir("unpack");
         let dir = temp.path().join("dir");
         let target = dir.join("layer");
@@ -450,6 +452,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn rejects_malicious_names() {
+        skiff_test_support::require_root();
+
         let temp = skiff_test_support::temp_dir("hostile");
         let dir = temp.path().join("dir");
         let target = dir.join("layer");
@@ -495,6 +499,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn a_file_capability_with_a_line_feed_is_kept() {
+        skiff_test_support::require_root();
+
         let temp = skiff_test_support::temp_dir("xattr");
         let dir = temp.path().to_owned();
         // CAP_DAC_OVERRIDE and CAP_FOWNER.
@@ -510,6 +516,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn a_whiteout_spares_its_own_layer_in_any_order() {
+        skiff_test_support::require_root();
+
         let mut entries = [".wh.file", "file", ".wh.dir", "dir/new"].map(|name| (name, EntryType::Regular, "x"));
         for _ in 0..2 {
             let temp = skiff_test_support::temp_dir("whiteout");
@@ -524,6 +532,8 @@ mod tests {
     #[test]
     #[ignore = "needs root and GNU tar"]
     fn unpacks_every_sparse_format_of_gnu_tar() {
+        skiff_test_support::require_root();
+
         use std::os::unix::fs::FileExt;
 
         let source = skiff_test_support::temp_dir("sparse");

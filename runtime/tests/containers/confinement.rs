@@ -206,7 +206,7 @@ fn the_default_filter_covers_32_bit_programs() -> Result<(), Failed> {
             (spec.args, spec.security.seccomp_unconfined) = (vec!["/p".into()], seccomp_unconfined);
             match fixture.run(&pod, spec).await {
                 Err(failed) if failed.message().is_some_and(|text| text.contains("exec format error")) => {
-                    eprintln!("skipped: this kernel runs no 32-bit programs");
+                    return Err("this test needs a kernel that runs 32-bit programs".into());
                 }
                 result => equal(result?.0.exit_code, expect)?,
             }

@@ -49,16 +49,7 @@ pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> R
 }
 
 pub fn shell_image() -> Result<ImageBuilder, Failed> {
-    let found: Vec<(PathBuf, String)> = PROGRAMS
-        .iter()
-        .filter_map(|name| {
-            let place = ["/bin", "/usr/bin", "/sbin", "/usr/sbin"]
-                .iter()
-                .map(|dir| Path::new(dir).join(name))
-                .find(|path| path.exists());
-            place.map(|place| (place, format!("/bin/{name}")))
-        })
-        .collect();
+    let found = PROGRAMS.map(|name| (skiff_test_support::require_program(name), format!("/bin/{name}")));
     let programs: Vec<(&Path, &str)> = found.iter().map(|(host, inside)| (host.as_path(), inside.as_str())).collect();
     let config = ImageConfig { env: vec!["PATH=/bin".into()], cmd: vec!["sh".into()], ..ImageConfig::default() };
     Ok(ImageBuilder::from_host_binaries(&programs)?

@@ -20,8 +20,6 @@ use libtest_mimic::{Arguments, Trial};
 fn main() {
     skiff_runtime::maybe_run_helper();
     let arguments = Arguments::from_args();
-    let root = nix::unistd::Uid::effective().is_root();
-    let missing = !root && std::env::var_os("CI").is_none();
     let mut trials = Vec::new();
     let tables: [&[Test]; _] = [
         confinement::TESTS,
@@ -37,10 +35,11 @@ fn main() {
         user_namespaces::TESTS,
     ];
     for (name, test) in tables.into_iter().flatten() {
-        trials.push(Trial::test(*name, test).with_ignored_flag(missing));
-    }
-    if missing {
-        eprintln!("ignored: containers need root");
+        let run = || {
+            skiff_test_support::require_root();
+            test()
+        };
+        trials.push(Trial::test(*name, run).with_ignored_flag(true));
     }
     libtest_mimic::run(&arguments, trials).exit();
 }

@@ -1,15 +1,22 @@
-//! What the tests of all crates share: waiting for a state, seeded random numbers and temporary directories.
+//! What the tests of all crates share: waiting for a state, prerequisites, comparisons with recordings, seeded random
+//! numbers and temporary directories.
 //!
 //! This crate depends on no other crate of the workspace, so every layer can use it as a dev-dependency.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+mod clock;
+mod differences;
+mod prerequisites;
 mod random;
 mod wait;
 
+pub use clock::with_stopped_clock;
+pub use differences::Comparison;
+pub use prerequisites::{require_dir, require_program, require_root, require_variable};
 pub use random::Random;
 pub use tempfile::TempDir;
-pub use wait::{Outcome, Wait, faster_than, soon, until, until_blocking};
+pub use wait::{Outcome, TIMEOUT, Wait, soon, until, until_blocking};
 
 /// Creates a directory that is removed, with its content, when the result is dropped.
 ///

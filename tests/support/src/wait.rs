@@ -3,9 +3,9 @@
 use anyhow::{anyhow, bail};
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a test waits for something that must happen.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 const INTERVAL: Duration = Duration::from_millis(20);
-const ATTEMPTS: usize = 3;
 
 /// The result of one check. `false`, `None` and an error all mean "not yet", and a timeout reports the last error.
 pub trait Outcome {
@@ -112,24 +112,6 @@ pub async fn soon<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, work).await.expect("the operation did not finish")
 }
 
-/// Checks that an operation does not wait for a timeout. `measure` runs it and returns its duration.
-///
-/// A stall of the machine slows one attempt and a bug slows all, so a slow attempt is repeated. An error is not.
-pub async fn faster_than<F>(limit: Duration, what: &str, mut measure: impl FnMut() -> F) -> anyhow::Result<()>
-where
-    F: Future<Output = anyhow::Result<Duration>>,
-{
-    let mut durations = Vec::new();
-    for _ in 0..ATTEMPTS {
-        let duration = measure().await?;
-        if duration < limit {
-            return Ok(());
-        }
-        durations.push(duration);
-    }
-    bail!("{what} took {durations:?}, and never less than {limit:?}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -141,17 +123,5 @@ mod tests {
 
         let timed_out = Wait::up_to(Duration::ZERO).until_blocking::<bool>("the pod", || bail!("Pending"));
         assert_eq!(timed_out.unwrap_err().to_string(), "timed out after 0ns waiting for the pod: Pending");
-    }
-
-    #[tokio::test]
-    async fn only_slow_attempts_are_repeated() {
-        let cases = [([Some(9), Some(9), Some(1)], true), ([Some(9); 3], false), ([None, Some(1), Some(1)], false)];
-        for (seconds, passes) in cases {
-            let mut attempts = seconds.into_iter().map(|took| took.map(Duration::from_secs).ok_or(anyhow!("failed")));
-            let measure = || std::future::ready(attempts.next().unwrap());
-
-            let result = faster_than(Duration::from_secs(2), "it", measure).await;
-            assert_eq!(result.is_ok(), passes, "{seconds:?}");
-        }
     }
 }

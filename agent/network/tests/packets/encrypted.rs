@@ -52,6 +52,8 @@ fn wait_for_response(from: &File, to: (IpAddr, u16)) {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn never_sends_plaintext_between_nodes() {
+    skiff_test_support::require_program("nft");
+
     let [one, two] = two_nodes("sealed", Overlay::Wireguard).await;
     sh(&one.namespace, "ip route add default via 172.31.9.2; ip route add default via fd31::2");
     let uplink = || skiff_netlink::route::Rt::open().unwrap().link("up0").unwrap().unwrap().mac.unwrap();
@@ -107,6 +109,8 @@ async fn never_sends_plaintext_between_nodes() {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn blocks_service_access_from_underlay_after_flush() {
+    skiff_test_support::require_program("nft");
+
     let [one, two] = two_nodes("underlay", Overlay::Wireguard).await;
     let web = pod(&one, "web", vec![]).await;
     serve(&web.namespace, 8080, SECRET);
@@ -128,6 +132,9 @@ impl Drop for Foreign {
 #[tokio::test]
 #[ignore = "needs root, wireguard-go and wireguard-tools"]
 async fn interoperates_with_wireguard_go() {
+    skiff_test_support::require_program("wireguard-go");
+    skiff_test_support::require_program("wg");
+
     let [one, two] = of_families("foreign", Overlay::Wireguard, "6", "4").await;
     two.network.teardown().await.unwrap();
     let device = format!("go{}", std::process::id());
@@ -187,5 +194,7 @@ async fn black_hole(overlay: Overlay, mtu: u32) {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn detects_mtu_black_hole_and_notifies_pods() {
+    skiff_test_support::require_program("nft");
+
     tokio::join!(black_hole(Overlay::Auto, 1400), black_hole(Overlay::Vxlan, 1350));
 }

@@ -32,6 +32,8 @@ fn request_from(namespace: &File, source: IpAddr, to: (IpAddr, u16)) -> String {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn loopback_host_port_is_served_to_the_node_only() {
+    skiff_test_support::require_program("nft");
+
     for (families, localhost) in [("46", "127.0.0.1"), ("64", "::1")] {
         let [one, two] = of_families("loopback", Overlay::Auto, families, families).await;
         let localhost: IpAddr = localhost.parse().unwrap();

@@ -9,7 +9,7 @@ use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_
 use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort};
 use skiff_network::{Network, Overlay, PodNetworkOptions, Protocol, ServiceState};
 
-use crate::nodes::{TestPod, of_families, pod, pod_with_options, request, serve, two_nodes};
+use crate::nodes::{TestPod, of_families, pod, pod_with_options, request, serve, sh, two_nodes};
 use crate::{SERVICE, service};
 
 #[tokio::test]
@@ -64,8 +64,10 @@ async fn affinity_survives_a_restart_and_expires() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "needs root and tc"]
 async fn limits_bandwidth_and_ignores_pod_router_advertisements() {
+    skiff_test_support::require_program("tc");
+
     let [one, _two] = of_families("rates", Overlay::Auto, "4", "4").await;
     let wishes = PodNetworkOptions {
         ingress_bandwidth: Some(16_000_000),
@@ -82,7 +84,10 @@ async fn limits_bandwidth_and_ignores_pod_router_advertisements() {
         begun.elapsed().as_millis()
     };
     let (received, sent) = (megabyte_ms(&free, &held), megabyte_ms(&held, &free));
-    assert!((450..3500).contains(&received) && (900..7000).contains(&sent), "{received} and {sent} ms");
+    assert!(received >= 450 && sent >= 900, "{received} and {sent} ms");
+    // A busy machine can slow a transfer down, so the kernel's settings show that the rates are not too low.
+    let queues = [&one.namespace, &*held.namespace].map(|namespace| sh(namespace, "tc qdisc show")).concat();
+    assert!(queues.contains("rate 16Mbit") && queues.contains("rate 8Mbit"), "{queues}");
     let hears = netns::inside_file(&one.namespace, || {
         let wires = std::fs::read_dir("/proc/sys/net/ipv6/conf").unwrap().flatten();
         let wires = wires.filter(|device| device.file_name().to_string_lossy().starts_with("sk"));

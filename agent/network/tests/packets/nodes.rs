@@ -86,6 +86,8 @@ pub async fn two_nodes(test: &str, overlay: Overlay) -> [Node; 2] {
 
 /// Like [`two_nodes`], with these IP families for machines and pods.
 pub async fn of_families(test: &str, overlay: Overlay, machines: &str, pods: &str) -> [Node; 2] {
+    skiff_test_support::require_root();
+
     let spaces = [netns::create().unwrap(), netns::create().unwrap()];
     netns::inside_file(&spaces[0], || {
         let one = VethEnd { name: "up0", mac: None, namespace: None };

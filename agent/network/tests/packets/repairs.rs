@@ -38,6 +38,8 @@ async fn survives(overlay: Overlay, damages: &[(&str, &str)]) {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn vxlan_is_repaired() {
+    skiff_test_support::require_program("nft");
+
     let damages = [
         ("nft flush ruleset", "table ip6 skiff"),
         ("ip link delete skiff.vx", "device skiff.vx"),
@@ -52,6 +54,8 @@ async fn vxlan_is_repaired() {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn wireguard_and_its_guard_are_repaired() {
+    skiff_test_support::require_program("nft");
+
     let damages = [
         ("nft flush chain ip skiff-encrypted out", "table ip skiff-encrypted"),
         ("ip link delete skiff.wg", "device skiff.wg"),
@@ -62,6 +66,8 @@ async fn wireguard_and_its_guard_are_repaired() {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn tables_flushed_while_stopped_return_without_a_server() {
+    skiff_test_support::require_program("nft");
+
     let [one, _two] = two_nodes("flushed", Overlay::Auto).await;
     let (closed, client, web) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&one, "pod-c", vec![]).await);
@@ -82,6 +88,8 @@ async fn tables_flushed_while_stopped_return_without_a_server() {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn listed_ruleset_loads_again() {
+    skiff_test_support::require_program("nft");
+
     use skiff_network::policies::allowed::{Peers, Ports};
     let [one, _two] = two_nodes("reload", Overlay::Auto).await;
     let host_ports = [None, "127.0.0.1".parse().ok()].into_iter().zip(81..).map(|(host_ip, host_port)| {

@@ -31,6 +31,8 @@ fn nft(node: &Node, command: &str) -> String {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn ten_thousand_services() {
+    skiff_test_support::require_program("nft");
+
     let [one, _two] = two_nodes("thousands", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     (1..=40).for_each(|port| serve(&b.namespace, port, &port.to_string()));
@@ -48,6 +50,8 @@ async fn ten_thousand_services() {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn nft_lists_our_table_and_others_are_untouched() {
+    skiff_test_support::require_program("nft");
+
     let [one, _two] = two_nodes("judged", Overlay::Auto).await;
     nft(&one, "add table ip theirs; add chain ip theirs services; add rule ip theirs services tcp dport 9 drop");
     let (theirs, mut state) = (nft(&one, "list table ip theirs"), ServiceState::default());
@@ -85,6 +89,8 @@ async fn nft_lists_our_table_and_others_are_untouched() {
 #[tokio::test]
 #[ignore = "needs root and nft"]
 async fn ports_with_few_endpoints_need_no_map_and_balance_evenly() {
+    skiff_test_support::require_program("nft");
+
     let [one, two] = two_nodes("maps", Overlay::Auto).await;
     let server = pod(&one, "pod-a", vec![]).await;
     (1..=4).for_each(|port| serve(&server.namespace, port, &port.to_string()));

@@ -34,9 +34,9 @@ fn reaches_the_service(from: &File) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "it needs a kernel with SCTP: tests/other-kernel/tests runs it"]
+#[ignore = "needs root and a kernel with SCTP"]
 async fn associations_are_forwarded_or_rejected() {
-    open().expect("a kernel with SCTP");
+    open().expect("this test needs a kernel with SCTP; tests/other-kernel/tests runs it");
     let [one, two] = two_nodes("sctp", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-b", vec![]).await);
     let server = netns::inside_file(&a.namespace, open).unwrap().unwrap();

@@ -311,6 +311,8 @@ async fn wait(watcher: Option<&Watcher>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     async fn text(mut receiver: mpsc::Receiver<io::Result<Bytes>>) -> String {
         let mut text = String::new();
@@ -350,13 +352,12 @@ mod tests {
 
     #[tokio::test]
     async fn following_through_a_rotation() {
-        use std::sync::atomic::{AtomicBool, Ordering};
         let temp = skiff_test_support::temp_dir("logs");
         let dir = temp.path();
         let path = dir.join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
         fs::write(&path, line("a")).unwrap();
-        let is_live = std::sync::Arc::new(AtomicBool::new(true));
+        let is_live = Arc::new(AtomicBool::new(true));
         let seen = is_live.clone();
         let mut receiver = stream(path.clone(), LogRange { follow: true, ..LogRange::default() }, move || {
             seen.load(Ordering::Relaxed)
@@ -377,8 +378,9 @@ mod tests {
         let path = dir.join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
         fs::write(&path, line("a")).unwrap();
-        let begun = std::time::Instant::now();
-        let is_live = move || begun.elapsed() < Duration::from_millis(100);
+        let has_exited = Arc::new(AtomicBool::new(false));
+        let seen = has_exited.clone();
+        let is_live = move || !seen.load(Ordering::Relaxed);
         let mut receiver = stream(path.clone(), LogRange { follow: true, ..LogRange::default() }, is_live);
         assert_eq!(&receiver.recv().await.unwrap().unwrap()[..], b"a\n");
         // On one thread the reader does not run before the next await.
@@ -389,6 +391,7 @@ mod tests {
             fs::rename(&path, dir.join("0.log.1")).unwrap();
             fs::write(&path, line(text)).unwrap();
         }
+        has_exited.store(true, Ordering::Relaxed);
         assert_eq!(text(receiver).await, "b\nc\nd\n");
     }
 

@@ -18,14 +18,13 @@ use skiff_pods::{
     TokenRequest, TokenSource,
 };
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore, Runtime, RuntimeConfig, boottime_ms};
+use skiff_test_support::{TIMEOUT, require_program, require_root};
 use skiff_volumes::{Cluster, KubeletDir, VolumeManager};
 use tokio::sync::{mpsc, watch};
 
 pub const IMAGE: &str = "localhost/shell:v1";
 const PROGRAMS: [&str; 14] =
     ["sh", "cat", "head", "ls", "sleep", "stty", "id", "touch", "rm", "stat", "readlink", "mkdir", "mount", "mknod"];
-/// Longer than any operation takes on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Node {
     pub dir: PathBuf,
@@ -118,13 +117,28 @@ pub type Test = (&'static str, fn() -> Result<(), Failed>);
 
 /// Runs a test on a fresh node.
 pub fn with(test: impl AsyncFnOnce(&mut Node) -> Result<(), Failed>) -> Result<(), Failed> {
+    with_programs(&[], test)
+}
+
+/// Like [`with`], and the image has this large test binary as `skiff-echo`, the server for probes.
+pub fn with_echo(test: impl AsyncFnOnce(&mut Node) -> Result<(), Failed>) -> Result<(), Failed> {
+    with_programs(&[(&std::env::current_exe()?, "/bin/skiff-echo")], test)
+}
+
+fn with_programs(
+    more: &[(&Path, &str)],
+    test: impl AsyncFnOnce(&mut Node) -> Result<(), Failed>,
+) -> Result<(), Failed> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
+    require_root();
+
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let temp = skiff_test_support::temp_dir("pods");
     let dir = temp.path().to_owned();
     let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = executor.block_on(async {
         let mut node = Node::open(&dir, &format!("skiff-test-{}-{number}", std::process::id())).await?;
+        shell_image(node.runtime.images(), more)?;
         test(&mut node).await.map_err(|failed| node.explain(failed))
     });
     drop(executor);
@@ -137,7 +151,7 @@ impl Node {
     async fn open(dir: &Path, cgroup: &str) -> Result<Node, Failed> {
         let runtime = Runtime::open(RuntimeConfig {
             state_dir: dir.join("state"),
-            image_dir: image_dir(),
+            image_dir: dir.join("images"),
             cgroup_parent: cgroup.into(),
             insecure_registries: Vec::new(),
         })?;
@@ -330,23 +344,12 @@ fn merge(target: &mut Value, change: Value) {
     }
 }
 
-/// One image store, shared by all tests in this process. `main` removes it.
-pub fn image_dir() -> PathBuf {
-    static DIR: std::sync::OnceLock<PathBuf> = std::sync::OnceLock::new();
-    DIR.get_or_init(|| skiff_test_support::temp_dir("images").keep()).clone()
-}
+/// Builds the test image from the host's programs and `more`.
+fn shell_image(store: &ImageStore, more: &[(&Path, &str)]) -> Result<(), Failed> {
+    let found = PROGRAMS.map(|name| (require_program(name), format!("/bin/{name}")));
+    let mut programs: Vec<_> = found.iter().map(|(host, inside)| (host.as_path(), inside.as_str())).collect();
+    programs.extend(more);
 
-/// Builds the test image once.
-pub fn shell_image(store: &ImageStore) -> Result<(), Failed> {
-    let place = |name: &&str| {
-        let host = ["/bin", "/usr/bin"].iter().map(|dir| Path::new(dir).join(name)).find(|path| path.exists());
-        host.map(|host| (host, format!("/bin/{name}")))
-    };
-    let found: Vec<(PathBuf, String)> = PROGRAMS.iter().filter_map(place).collect();
-    let programs: Vec<(&Path, &str)> = found.iter().map(|(host, inside)| (host.as_path(), inside.as_str())).collect();
-    // The image includes the test binary, as the server for probes.
-    let own = std::env::current_exe()?;
-    let programs = [programs, vec![(own.as_path(), "/bin/skiff-echo")]].concat();
     let config = ImageConfig { env: vec!["PATH=/bin".into()], cmd: vec!["sh".into()], ..ImageConfig::default() };
     ImageBuilder::from_host_binaries(&programs)?.dir("/tmp", 0o1777).config(config).build(store, IMAGE)?;
     Ok(())

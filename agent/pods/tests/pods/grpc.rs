@@ -10,7 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use libtest_mimic::Failed;
 use skiff_json::json;
 
-use super::fixture::{Test, once, ready, script, with};
+use super::fixture::{Test, once, ready, script, with_echo};
 
 pub const TESTS: &[Test] = &[("grpc::readiness_follows_a_service", readiness_follows_a_service)];
 
@@ -39,7 +39,7 @@ pub fn maybe_serve() {
 }
 
 fn readiness_follows_a_service() -> Result<(), Failed> {
-    with(async |node| {
+    with_echo(async |node| {
         let probe = json!({"grpc": {"port": 9000, "service": "shop"}, "periodSeconds": 1, "timeoutSeconds": 20, "failureThreshold": 1});
         node.apply(
             "p",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use libtest_mimic::Failed;
 use skiff_json::json;
 
-use super::fixture::{IMAGE, Test, UNLUCKY, equal, ready, with};
+use super::fixture::{IMAGE, Test, UNLUCKY, equal, ready, with, with_echo};
 
 pub const TESTS: &[Test] = &[
     ("life::everything_at_once", everything_at_once),
@@ -187,7 +187,7 @@ fn reports_and_waits_for_missing_objects() -> Result<(), Failed> {
 }
 
 fn liveness_restarts_and_readiness_follows() -> Result<(), Failed> {
-    with(async |node| {
+    with_echo(async |node| {
         let server = json!({"name": "main", "image": IMAGE, "command": ["/bin/skiff-echo", "8080", "/tmp/healthy"],
             "ports": [{"name": "web", "containerPort": 8080}],
             "lifecycle": {"postStart": {"exec": {"command": ["touch", "/tmp/healthy"]}}},

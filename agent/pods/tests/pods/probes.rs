@@ -5,7 +5,7 @@ use std::time::Instant;
 use libtest_mimic::Failed;
 use skiff_json::json;
 
-use super::fixture::{Test, equal, once, ready, script, with};
+use super::fixture::{Test, equal, once, ready, script, with_echo};
 
 pub const TESTS: &[Test] = &[
     ("probes::honours_delay_host_and_headers", honours_delay_host_and_headers),
@@ -14,7 +14,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 fn honours_delay_host_and_headers() -> Result<(), Failed> {
-    with(async |node| {
+    with_echo(async |node| {
         let get = json!({"host": "localhost", "port": 80, "path": "/well", "httpHeaders": [{"name": "X-Word", "value": "given"}]});
         let probe = json!({"httpGet": get, "initialDelaySeconds": 2, "periodSeconds": 1, "successThreshold": 2, "timeoutSeconds": 9});
         let begun = Instant::now();
@@ -29,7 +29,7 @@ fn honours_delay_host_and_headers() -> Result<(), Failed> {
 }
 
 fn redirects_to_the_same_host_are_followed() -> Result<(), Failed> {
-    with(async |node| {
+    with_echo(async |node| {
         for (name, path) in
             [("fine", "/to?/well"), ("sick", "/to?/sick"), ("loop", "/loop"), ("away", "/to?http://127.0.0.2/sick")]
         {
@@ -52,7 +52,7 @@ fn redirects_to_the_same_host_are_followed() -> Result<(), Failed> {
 }
 
 fn an_http_hook_accepts_any_status() -> Result<(), Failed> {
-    with(async |node| {
+    with_echo(async |node| {
         let probe = json!({"tcpSocket": {"port": 80}, "periodSeconds": 1});
         let more =
             json!({"readinessProbe": probe, "lifecycle": {"preStop": {"httpGet": {"port": 80, "path": "/sick"}}}});

@@ -6,7 +6,7 @@ use skiff_json::json;
 use skiff_pods::{ExecRequest, ExecStream, LogRange, LogRequest, Output, PodDirectory};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::fixture::{IMAGE, Node, Test, equal, with};
+use super::fixture::{IMAGE, Node, Test, equal, with, with_echo};
 
 pub const TESTS: &[Test] = &[
     ("streams::a_followed_log_ends_with_its_instance", a_followed_log_ends_with_its_instance),
@@ -137,8 +137,8 @@ fn disconnect_closes_session() -> Result<(), Failed> {
             let mut exec = streams.exec(&ExecRequest { tty, ..request("c", &["sh", "-c", script], true) }).await?;
             next(&mut exec).await?;
             drop(exec);
-            let begun = std::time::Instant::now();
-            loop {
+
+            let are_gone = async || {
                 // The shell finds itself and the container's own program.
                 let look = "for p in /proc/[0-9]*; do read -r line < $p/cmdline; echo $line; done";
                 let mut exec = streams.exec(&request("c", &["sh", "-c", look], false)).await?;
@@ -146,11 +146,9 @@ fn disconnect_closes_session() -> Result<(), Failed> {
                 while let Some(Output::Stdout(bytes) | Output::Stderr(bytes)) = exec.output.recv().await {
                     text.push_str(&String::from_utf8_lossy(&bytes));
                 }
-                if !text.contains("77") {
-                    break;
-                }
-                equal(begun.elapsed() < std::time::Duration::from_secs(20), true)?;
-            }
+                Ok(!text.contains("77"))
+            };
+            skiff_test_support::until("the session's processes to exit", are_gone).await?;
         }
         Ok(())
     })
@@ -171,7 +169,7 @@ fn a_terminal_has_its_size_from_the_start() -> Result<(), Failed> {
 }
 
 fn logs_exec_attach_and_port_forward() -> Result<(), Failed> {
-    with(async |node| {
+    with_echo(async |node| {
         let server = json!({"name": "web", "image": IMAGE, "command": ["/bin/skiff-echo", "8080", "/bin/sh"],
             "readinessProbe": {"httpGet": {"port": 8080}}});
         let reader = json!({"name": "reader", "image": IMAGE, "stdin": true, "stdinOnce": true,
@@ -265,7 +263,7 @@ fn the_end_of_input_detaches() -> Result<(), Failed> {
             let mut attached = streams.attach(&request("c", &[], true)).await?;
             attached.stdin.take().ok_or("no input")?.send(Bytes::from(line)).await?;
             let rest = async { while attached.output.recv().await.is_some() {} };
-            tokio::time::timeout(std::time::Duration::from_secs(20), rest).await?;
+            skiff_test_support::soon(rest).await;
         }
         node.until_log("p", "c", "one\ntwo\n").await
     })

@@ -298,7 +298,7 @@ mod tests {
         first.pop();
         // It has been assigned a seat but has not received it yet.
         drop(told_and_gone);
-        let seat = tokio::time::timeout(Duration::from_secs(5), last.seat()).await.unwrap();
+        let seat = skiff_test_support::soon(last.seat()).await;
         assert!(seat.is_some());
     }
 
@@ -327,17 +327,19 @@ mod tests {
             subresource: "",
             namespace: "default",
         };
-        let mut shortest = Duration::MAX;
-        for _ in 0..20 {
-            let began = Instant::now();
-            for _ in 0..100 {
-                let level = table.order.classify(&flow_attributes).and_then(|class| class.limited).unwrap();
-                let seat = fairness.pool.configured(&table.order).seats.take(level);
-                drop(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat.unwrap()), since: Instant::now() });
-            }
-            shortest = shortest.min(began.elapsed() / 100);
+        let cpu_time = || {
+            let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+            Duration::from_nanos(schedstat.split(' ').next().unwrap().parse().unwrap())
+        };
+
+        let before = cpu_time();
+        for _ in 0..2000 {
+            let level = table.order.classify(&flow_attributes).and_then(|class| class.limited).unwrap();
+            let seat = fairness.pool.configured(&table.order).seats.take(level);
+            drop(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat.unwrap()), since: Instant::now() });
         }
-        println!("a free seat costs {shortest:?}");
-        assert!(shortest < Duration::from_micros(500), "{shortest:?}");
+
+        let cost = (cpu_time() - before) / 2000;
+        assert!(cost < Duration::from_micros(500), "a free seat costs {cost:?} of CPU time");
     }
 }

@@ -17,7 +17,6 @@ use skiff_identity::{Ca, CertPair, Subject};
 use skiff_json::{Value, json};
 use skiff_store::{KeyRange, RangeRequest};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tokio_tungstenite::tungstenite::Message;
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
@@ -227,14 +226,16 @@ async fn unresponsive_server_does_not_delay_discovery() -> anyhow::Result<()> {
     let good = json!({"status": {"conditions": [{"type": "Available", "status": "True"}]}}).to_string();
     let path = format!("{SERVICES}/v1.deep.example.com/status");
     assert_eq!(RawRequest { body: good, ..RawRequest::new(Method::PATCH, &path) }.send(&cluster).await?.code, 200);
-    let begun = Instant::now();
-    for _ in 0..8 {
+
+    let discover = async || {
         for path in ["/apis", "/openapi/v3", BOATS] {
             assert_eq!(RawRequest::get(path).send(&cluster).await?.code, 200, "{path}");
         }
-    }
-    // Otherwise two out of three would wait two seconds each.
-    assert!(begun.elapsed() < Duration::from_secs(20), "each waited for the silent one: {:?}", begun.elapsed());
+        anyhow::Ok(())
+    };
+    discover().await?;
+    skiff_test_support::with_stopped_clock(discover()).await?;
+
     until(&cluster, &format!("{SERVICES}/v1.deep.example.com"), |answer| condition(&answer.json())[0] == "False")
         .await
         .map(drop)

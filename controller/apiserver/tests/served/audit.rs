@@ -56,7 +56,7 @@ async fn events(cluster: &Cluster, uri: &str, count: usize) -> anyhow::Result<Ve
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), found).await?
+    tokio::time::timeout(skiff_test_support::TIMEOUT, found).await?
 }
 
 /// Checks and removes the fields that vary between runs.
@@ -174,7 +174,7 @@ async fn audits_long_running_and_in_process_requests() -> anyhow::Result<()> {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let lists = tokio::time::timeout(Duration::from_secs(20), heard).await?;
+    let lists = tokio::time::timeout(skiff_test_support::TIMEOUT, heard).await?;
     assert_eq!((lists[0].0.as_str(), &lists[0].1["kind"]), ("/events", &json!("EventList")));
     Ok(())
 }

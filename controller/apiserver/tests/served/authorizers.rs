@@ -108,5 +108,5 @@ async fn reloads_changed_configuration() -> anyhow::Result<()> {
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(Duration::from_secs(20), changed).await?
+    tokio::time::timeout(skiff_test_support::TIMEOUT, changed).await?
 }

@@ -12,8 +12,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use skiff_apiserver::{ApiLimits, GrpcService, PeerSource};
 use skiff_identity::Subject;
 use skiff_json::json;
+use skiff_test_support::{Wait, with_stopped_clock};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -52,6 +53,19 @@ async fn read_until_closed(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> 
     Ok(String::from_utf8_lossy(&all).into_owned())
 }
 
+/// Reads until `expected` has arrived.
+async fn read_until(stream: &mut (impl tokio::io::AsyncRead + Unpin), expected: &str) -> anyhow::Result<()> {
+    let mut received = String::new();
+    while !received.contains(expected) {
+        let mut piece = [0; 4096];
+        let count = tokio::time::timeout(TIMEOUT, stream.read(&mut piece)).await??;
+        anyhow::ensure!(count > 0, "the connection closed before {expected:?}: {received}");
+        received += &String::from_utf8_lossy(&piece[..count]);
+    }
+
+    Ok(())
+}
+
 async fn is_healthy(cluster: &Cluster) -> anyhow::Result<bool> {
     let asked = TestRequest { method: "GET", path: "/healthz", ..Default::default() };
     Ok(asked.execute(cluster).await.is_ok_and(|reply| reply.code == 200))
@@ -68,13 +82,16 @@ async fn disconnects_slow_clients() -> anyhow::Result<()> {
     let bounds = ApiLimits { handshake: soon, first_request: soon, body: soon, ..ApiLimits::default() };
     let cluster = Cluster::bounded(bounds).await?;
     let admin = cluster.user("root", Some("system:masters"))?;
+    // A busy machine must not make the handshakes time out.
+    let connect = async |alpn, pair| with_stopped_clock(tls(&cluster, alpn, pair)).await;
+
     read_until_closed(&mut TcpStream::connect(cluster.address).await?).await?;
     for alpn in [&b"http/1.1"[..], b"h2"] {
-        read_until_closed(&mut tls(&cluster, alpn, None).await?).await?;
+        read_until_closed(&mut connect(alpn, None).await?).await?;
     }
     // Trickling bytes does not extend the timeout.
     for begun in ["GET /healthz HTTP/1.1\r\nhost: localhost\r\n", "G"] {
-        let (mut reader, mut writer) = tokio::io::split(tls(&cluster, b"http/1.1", None).await?);
+        let (mut reader, mut writer) = tokio::io::split(connect(b"http/1.1", None).await?);
         let dripping = tokio::spawn(async move {
             let mut next = begun;
             while writer.write_all(next.as_bytes()).await.is_ok() && writer.flush().await.is_ok() {
@@ -86,17 +103,17 @@ async fn disconnects_slow_clients() -> anyhow::Result<()> {
         dripping.abort();
     }
     // HTTP/2: its preface, an empty SETTINGS, and half of a head.
-    let mut stream = tls(&cluster, b"h2", None).await?;
+    let mut stream = connect(b"h2", None).await?;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x01\x01\0\0\0\0\x01\x82").await?;
     read_until_closed(&mut stream).await?;
     // A body that does not come.
-    let mut stream = tls(&cluster, b"http/1.1", Some(&admin)).await?;
+    let mut stream = connect(b"http/1.1", Some(&admin)).await?;
     let head =
         "POST /api/v1/namespaces HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000\r\nconnection: close\r\n\r\n{";
     stream.write_all(head.as_bytes()).await?;
     let said = read_until_closed(&mut stream).await?;
     assert!(said.starts_with("HTTP/1.1 504"), "{said}");
-    assert!(is_healthy(&cluster).await?);
+    assert!(with_stopped_clock(is_healthy(&cluster)).await?);
     Ok(())
 }
 
@@ -161,10 +178,11 @@ async fn limits_connections_per_source() -> anyhow::Result<()> {
 /// Unread responses stay within the memory budget. New requests get 429 until the slow clients are disconnected.
 #[tokio::test]
 async fn large_responses_share_memory_budget() -> anyhow::Result<()> {
+    let read = Duration::from_secs(600);
     let bounds = ApiLimits {
         memory_bytes: 24 << 20,
         memory_wait: Duration::from_millis(100),
-        read: Duration::from_secs(2),
+        read,
         read_rate: u32::MAX,
         ..ApiLimits::default()
     };
@@ -187,10 +205,10 @@ async fn large_responses_share_memory_budget() -> anyhow::Result<()> {
     assert_eq!(refused.code, 429, "{}", refused.text.len());
     let one = TestRequest { path: "/api/v1/namespaces/default", ..asked.clone() };
     assert_eq!(one.execute(&cluster).await?.code, 200, "small requests are served meanwhile");
-    let begun = Instant::now();
-    while asked.execute(&cluster).await?.code != 200 {
-        assert!(begun.elapsed() < TIMEOUT, "the slow reader keeps its part for ever");
-    }
+
+    with_stopped_clock(tokio::time::advance(read)).await;
+    let is_served = async || Ok(asked.execute(&cluster).await?.code == 200);
+    skiff_test_support::until("the slow reader's memory to be released", is_served).await?;
     let rest = read_until_closed(&mut slow).await?;
     assert!(rest.len() < 20 * (900 << 10), "the slow reader's connection closed before the response was complete");
     Ok(())
@@ -328,34 +346,26 @@ async fn closes_idle_anonymous_connections() -> anyhow::Result<()> {
     assert_eq!(nobody.send_request(get("/healthz")?).await?.status(), 200);
     let mut known = h2(&cluster, Some(&admin), Some(65535)).await?;
     assert_eq!(known.send_request(get("/healthz")?).await?.status(), 200);
-    let begun = Instant::now();
-    while !nobody.is_closed() {
-        assert!(begun.elapsed() < TIMEOUT, "the connection stays");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    Wait::up_to(TIMEOUT).until("the connection to close", || async { Ok(nobody.is_closed()) }).await?;
     // Token-authenticated watches, as a streaming response and over a WebSocket.
     let path = "/api/v1/namespaces/default/configmaps?watch=true";
-    let watch = TestRequest { token: &token, method: "GET", path, ..Default::default() };
-    let mut upgraded = tls(&cluster, b"http/1.1", None).await?;
-    let head = format!(
-        "GET {path} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
-         sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-    );
-    upgraded.write_all(head.as_bytes()).await?;
-    let late = async {
-        tokio::time::sleep(4 * idle).await;
-        cluster.create("", "configmaps", "default", json!({"metadata": {"name": "late-one"}})).await
-    };
-    let (watched, made) = tokio::join!(watch.execute(&cluster), late);
-    made?;
-    let watched = watched?;
-    assert!(watched.code == 200 && watched.text.contains("late-one"), "{watched:?}");
-    let mut said = String::new();
-    while !said.contains("late-one") {
-        let mut piece = [0; 4096];
-        let count = tokio::time::timeout(TIMEOUT, upgraded.read(&mut piece)).await??;
-        anyhow::ensure!(count > 0, "the upgraded connection closed: {said}");
-        said += &String::from_utf8_lossy(&piece[..count]);
+    let upgrade = "connection: upgrade\r\nupgrade: websocket\r\n\
+                   sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    let mut watches = Vec::new();
+    for (headers, status) in [("", "HTTP/1.1 200"), (upgrade, "HTTP/1.1 101")] {
+        let head = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n{headers}\r\n");
+        let open = async {
+            let mut stream = tls(&cluster, b"http/1.1", None).await?;
+            stream.write_all(head.as_bytes()).await?;
+            read_until(&mut stream, status).await.map(|()| stream)
+        };
+        watches.push(with_stopped_clock(open).await?);
+    }
+
+    tokio::time::sleep(4 * idle).await;
+    cluster.create("", "configmaps", "default", json!({"metadata": {"name": "late-one"}})).await?;
+    for stream in &mut watches {
+        read_until(stream, "late-one").await?;
     }
     assert_eq!(known.send_request(get("/healthz")?).await?.status(), 200, "a certificate's connection stays");
     Ok(())

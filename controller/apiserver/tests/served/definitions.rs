@@ -4,7 +4,6 @@ use crate::support::Cluster;
 use crate::support::request::{TestRequest, TestResponse};
 use skiff_apiserver::{Event, Select, WatchStream, next_event};
 use skiff_json::{Value, json};
-use std::time::Duration;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const SHIPS: &str = "/apis/sea.example.com/v1/namespaces/default/ships";
@@ -292,7 +291,7 @@ async fn a_watch_ends_with_its_definition() -> anyhow::Result<()> {
     };
     let ends = async |mut watch: WatchStream| {
         let end = async { while next_event(&mut watch).await.is_some() {} };
-        tokio::time::timeout(Duration::from_secs(10), end).await
+        tokio::time::timeout(skiff_test_support::TIMEOUT, end).await
     };
     let mut first = watch().await?;
     let said = json!([{"type": "Odd", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
@@ -302,7 +301,7 @@ async fn a_watch_ends_with_its_definition() -> anyhow::Result<()> {
         told["status"]["conditions"].as_array().into_iter().chain(said.as_array()).flatten().cloned().collect();
     redefine(&cluster, "/status", json!({"status": {"conditions": conditions}})).await?;
     assert_eq!(admin_request(&cluster, "POST", SHIPS, ship("v1", "brig", 2)).await?.code, 201);
-    let event = tokio::time::timeout(Duration::from_secs(10), next_event(&mut first)).await?;
+    let event = tokio::time::timeout(skiff_test_support::TIMEOUT, next_event(&mut first)).await?;
     assert!(matches!(&event, Some(Event::Added(ship)) if ship["metadata"]["name"] == "brig"), "{event:?}");
     redefine(&cluster, "", json!({"spec": {"versions": [version("v1", true)]}})).await?;
     ends(first).await?;
@@ -344,7 +343,7 @@ async fn slow_watch_receives_final_deletions() -> anyhow::Result<()> {
         }
         Ok(())
     };
-    tokio::time::timeout(Duration::from_secs(10), reading).await??;
+    tokio::time::timeout(skiff_test_support::TIMEOUT, reading).await??;
     assert_eq!(told, ["added bark", "added brig", "deleted bark", "deleted brig"]);
     Ok(())
 }

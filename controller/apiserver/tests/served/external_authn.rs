@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use skiff_apiserver::{AuthenticationOptions, OidcOptions, TokenSigner};
 use skiff_json::{Value, json};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// An issuer whose key can be rotated.
 struct Issuer {
@@ -136,19 +136,20 @@ async fn hanging_issuer_does_not_block_others() -> anyhow::Result<()> {
     hangs["issuer"]["certificateAuthority"] = json!(silent.certificate);
     let cluster = start(configuration(&[hangs, issuer.config()], Value::Null)).await?;
     let slow = issuer.token(json!({"iss": "https://slow.example"}));
-    let began = Instant::now();
-    let waits = async {
-        let answer = whoami(&cluster, &slow).await;
-        answer.map(|(code, _)| (code, began.elapsed()))
-    };
-    let goes = async {
-        let answer = whoami(&cluster, &issuer.token(json!({}))).await;
-        answer.map(|(code, _)| (code, began.elapsed()))
-    };
-    let (waits, goes) = tokio::join!(waits, goes);
-    let ((refused, long), (taken, short)) = (waits?, goes?);
-    assert_eq!((refused, taken), (401, 201));
-    assert!(short < long, "{short:?} {long:?}");
+    let good = issuer.token(json!({}));
+    let mut waiting = std::pin::pin!(whoami(&cluster, &slow));
+
+    // The first request cannot time out while the clock stands still.
+    let other = skiff_test_support::with_stopped_clock(async {
+        tokio::select! {
+            biased;
+            response = &mut waiting => anyhow::bail!("the request should wait for its issuer: {response:?}"),
+            response = whoami(&cluster, &good) => response,
+        }
+    });
+
+    assert_eq!(other.await?.0, 201);
+    assert_eq!(waiting.await?.0, 401);
     Ok(())
 }
 
@@ -175,7 +176,7 @@ async fn reloads_changed_configuration() -> anyhow::Result<()> {
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(Duration::from_secs(20), changed).await??;
+    tokio::time::timeout(skiff_test_support::TIMEOUT, changed).await??;
     assert_eq!((whoami(&cluster, &one.token(json!({}))).await?.0, code("/version").await?), (401, 200));
     Ok(())
 }

@@ -13,6 +13,7 @@ use hyper::client::conn::http2::SendRequest;
 use skiff_apiserver::{ApiLimits, ApiServer, Client, Config, PatchType, TokenSigner};
 use skiff_json::{Value, json};
 use skiff_store::{KeyRange, Op, Txn};
+use skiff_test_support::soon;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -128,7 +129,7 @@ async fn becomes_ready_despite_rejecting_webhook() -> anyhow::Result<()> {
     config.controllers = false;
     config.endpoints = vec![SocketAddr::from(([192, 0, 2, 1], cluster.address.port()))];
     let upgraded = ApiServer::new(config, objects.clone(), Arc::new(ScriptedNodes))?;
-    tokio::time::timeout(Duration::from_secs(60), upgraded.ready()).await?;
+    tokio::time::timeout(skiff_test_support::TIMEOUT, upgraded.ready()).await?;
     let (admin, schemas) = (cluster.admin(), kind("flowschemas"));
     let find = async || admin.find(&schemas, "", "service-accounts").await.map_err(anyhow::Error::msg);
     assert_eq!(find().await?, None, "the webhook rejects it");
@@ -160,7 +161,7 @@ async fn stalled_body_holds_no_seat() -> anyhow::Result<()> {
         unsent.spawn(asked);
     }
     for _ in 0..50 {
-        let answer = tokio::time::timeout(Duration::from_secs(10), get(&ann, path)).await;
+        let answer = tokio::time::timeout(skiff_test_support::TIMEOUT, get(&ann, path)).await;
         assert_eq!(answer.map_err(|_| anyhow::anyhow!("they have all seats"))??.status(), 200);
     }
     assert!(unsent.try_join_next().is_none(), "the requests are still in flight");
@@ -185,10 +186,11 @@ async fn slow_sender_does_not_block_other_users() -> anyhow::Result<()> {
         let begun = stream::once(async { Ok::<_, Infallible>("x".repeat(1_000_000)) }).chain(stream::pending());
         unended.spawn(ann.clone().send_request(post(Body::from_stream(begun))?));
     }
-    let begun = std::time::Instant::now();
-    while ann.clone().send_request(post(Body::from("x".repeat(1_000_000)))?).await?.status() != 429 {
-        anyhow::ensure!(begun.elapsed() < Duration::from_secs(60), "the user's own quota was never exhausted");
-    }
+    let is_rejected = async || {
+        let request = post(Body::from("x".repeat(1_000_000)))?;
+        Ok(ann.clone().send_request(request).await?.status() == 429)
+    };
+    skiff_test_support::until("the user's own quota to be exhausted", is_rejected).await?;
     for n in 0..5 {
         let map = json!({"metadata": {"name": format!("m-{n}")}, "data": {"large": "x".repeat(900_000)}});
         assert_eq!(bob.clone().send_request(post(Body::from(map.to_string()))?).await?.status(), 201);
@@ -214,17 +216,18 @@ async fn full_level_queues_then_rejects() -> anyhow::Result<()> {
     let class = uid(&admin, "flowschemas", "jail").await?;
     let ann = h2(&cluster, Some(&cluster.user("ann", None)?), None).await?;
     // Requests succeed until the new configuration applies. After that they fill the queue.
-    let mut waiting = Vec::new();
+    let mut waiting = tokio::task::JoinSet::new();
     let refused = loop {
-        let mut asked = Box::pin(async { get(&ann.clone(), "/api/v1/pods").await });
-        match tokio::time::timeout(Duration::from_millis(500), &mut asked).await {
-            Ok(response) if response.as_ref().is_ok_and(|response| response.status() == 429) => break response?,
-            Ok(response) => drop(response?),
-            Err(_) => waiting.push(asked),
+        while waiting.len() < 4 {
+            let ann = ann.clone();
+            waiting.spawn(async move { get(&ann, "/api/v1/pods").await });
         }
-        anyhow::ensure!(waiting.len() <= 3, "the queue takes no more than 3");
+
+        let response = soon(waiting.join_next()).await.expect("four requests are in flight")??;
+        if response.status() == 429 {
+            break response;
+        }
     };
-    assert_eq!(waiting.len(), 3);
     let header = |name: &str| refused.headers().get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
     assert_eq!((header("retry-after"), header("x-kubernetes-pf-flowschema-uid")), ("1".into(), class));
     let body: Value = skiff_json::from_slice(&refused.into_body().collect().await?.to_bytes())?;
@@ -236,14 +239,15 @@ async fn full_level_queues_then_rejects() -> anyhow::Result<()> {
         ..Default::default()
     };
     assert_eq!(other.execute(&cluster).await?.code, 200, "other users are not blocked");
+    assert!(waiting.try_join_next().is_none(), "the other three requests are queued");
     // Adding seats dispatches the queued requests, without any new request.
     let more = json!({"spec": {"limited": {"nominalConcurrencyShares": 50}}});
     admin
         .patch(&kind("prioritylevelconfigurations"), "", "jail", "", PatchType::Merge, &more)
         .await
         .map_err(anyhow::Error::msg)?;
-    for asked in waiting {
-        assert_eq!(tokio::time::timeout(Duration::from_secs(10), asked).await??.status(), 200);
+    for response in soon(waiting.join_all()).await {
+        assert_eq!(response?.status(), 200);
     }
     Ok(())
 }

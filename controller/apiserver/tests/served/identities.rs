@@ -133,7 +133,7 @@ async fn the_kubernetes_service_leads_to_the_server() -> anyhow::Result<()> {
         .ok_or_else(|| anyhow::anyhow!("no slices"))?;
     let watch = admin.watch(&slices, &Select::namespace("default"), 0).await;
     let mut watch = watch.map_err(|s| anyhow::anyhow!(s.message))?;
-    let slice = tokio::time::timeout(std::time::Duration::from_secs(10), async {
+    let slice = tokio::time::timeout(skiff_test_support::TIMEOUT, async {
         loop {
             if let Event::Added(slice) =
                 next_event(&mut watch).await.ok_or_else(|| anyhow::anyhow!("the watch ended"))?

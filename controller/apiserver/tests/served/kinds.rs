@@ -7,7 +7,6 @@ use skiff_api::kinds::{Kind, Rules, Scale};
 use skiff_api::object::FeedEvent;
 use skiff_apiserver::feed::Feed;
 use skiff_json::{Value, json};
-use std::time::Duration;
 
 const BOATS: &str = "/apis/boats.example.com/v1/namespaces/default/boats";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -275,7 +274,7 @@ async fn next_of(feed: &mut Feed, plural: &str) -> Option<String> {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), search).await.ok().flatten()
+    tokio::time::timeout(skiff_test_support::TIMEOUT, search).await.ok().flatten()
 }
 
 #[tokio::test]

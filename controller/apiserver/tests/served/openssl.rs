@@ -22,6 +22,9 @@ async fn responses(cluster: &Cluster) -> anyhow::Result<String> {
 #[tokio::test]
 #[ignore = "needs openssl and curl"]
 async fn client_certificates_from_openssl_authenticate() -> anyhow::Result<()> {
+    skiff_test_support::require_program("openssl");
+    skiff_test_support::require_program("curl");
+
     let cluster = Cluster::start().await?;
     for (name, ca) in [("cluster", &cluster.ca), ("other", &Ca::generate()?)] {
         std::fs::write(cluster.folder.join(format!("{name}.crt")), ca.certificate())?;

@@ -53,5 +53,5 @@ async fn metrics_show_priority_levels_and_health_checks() -> anyhow::Result<()> 
         while !as_admin(&cluster, "GET", "/metrics", Value::Null).await?.text.contains(series) {}
         Ok(())
     };
-    tokio::time::timeout(std::time::Duration::from_secs(30), appears).await?
+    tokio::time::timeout(skiff_test_support::TIMEOUT, appears).await?
 }

@@ -6,7 +6,7 @@ use crate::support::nodes::LoopbackNodes;
 use crate::support::request::{TestRequest, TestResponse};
 use skiff_apiserver::ApiLimits;
 use skiff_json::{Value, json};
-use skiff_test_support::faster_than;
+use skiff_test_support::with_stopped_clock;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -162,18 +162,27 @@ async fn hanging_webhook_times_out() -> anyhow::Result<()> {
     let hook = WebhookServer::start(|_| Value::Null).await?;
     configure(&cluster, "Validating", "slow", &hook, "configmaps", json!({"timeoutSeconds": 1})).await?;
 
-    let measure = async || {
-        let began = Instant::now();
-        let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
-        assert!(
-            refused.code == 500 && refused.message().ends_with("?timeout=1s\": context deadline exceeded"),
-            "{}",
-            refused.text
-        );
-        assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
-        Ok(began.elapsed())
+    let times_out = async || {
+        let response = admin_request(&cluster, "POST", MAPS, map("m")).await?;
+        let is_timeout = response.message().ends_with("?timeout=1s\": context deadline exceeded");
+        anyhow::ensure!(response.code == 500 && is_timeout, "{}", response.text);
+        Ok(())
     };
-    faster_than(Duration::from_secs(5), "the request", measure).await
+
+    let began = Instant::now();
+    times_out().await?;
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+
+    // Only the configured timeout passes on this clock.
+    let earlier_calls = hook.requests().len();
+    let pass_timeout = async {
+        while hook.requests().len() == earlier_calls {
+            tokio::task::yield_now().await;
+        }
+        tokio::time::advance(Duration::from_millis(1010)).await;
+        Ok(())
+    };
+    with_stopped_clock(async { tokio::try_join!(times_out(), pass_timeout) }).await.map(drop)
 }
 
 #[tokio::test]

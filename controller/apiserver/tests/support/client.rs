@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::WebSocketStream;
 
 /// Long enough for a slow machine.
-pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+pub const CLIENT_TIMEOUT: Duration = skiff_test_support::TIMEOUT;
 
 /// A request and its user.
 #[derive(Clone, Debug)]

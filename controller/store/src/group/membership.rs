@@ -258,7 +258,7 @@ mod tests {
                 tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), until).await.expect("the group never knew it");
+        skiff_test_support::soon(until).await;
     }
 
     /// The member that was upgraded last has dropped earlier announcements, and then announces its own key.
@@ -280,10 +280,16 @@ mod tests {
         let this = Member { key_hash: "mine".into(), ..store.record(store.id()).unwrap() };
         tokio::spawn(announce(store.clone(), this, true));
         known(&store, |m| m.key_hash == "mine").await;
-        // Its own announcement triggers exactly one more.
-        tokio::time::sleep(POLL_INTERVAL * 4).await;
-        let command = store.status().applied_index;
-        tokio::time::sleep(POLL_INTERVAL * 4).await;
-        assert_eq!(store.status().applied_index, command);
+        let first = store.status().applied_index;
+
+        let is_quiet = async || {
+            let before = store.status().applied_index;
+            tokio::time::sleep(POLL_INTERVAL * 4).await;
+            Ok(store.status().applied_index == before)
+        };
+        skiff_test_support::until("the announcements to stop", is_quiet).await.unwrap();
+
+        // Its own announcement triggers one more, and the first may not have been counted yet.
+        assert!(store.status().applied_index <= first + 2);
     }
 }

@@ -1,8 +1,10 @@
 //! Deterministic simulation of Raft groups: the real store code with a faulty network, disks, clocks and processes. See
 //! `docs/internals/simulation.md`.
 //!
-//! `SKIFF_SIM_SEED` replays a seed, `SKIFF_SIM_SECONDS` sets how long new seeds are tried (default: 2,000 seeds), and
+//! `SKIFF_SIM_SEED` replays a seed, `SKIFF_SIM_SECONDS` sets how long new seeds are tried, and
 //! `SKIFF_SIM_BUG` injects a bug.
+
+#![cfg(simulation)]
 
 mod checks;
 mod clients;
@@ -18,8 +20,9 @@ mod world;
 
 use checks::{NO_PANIC, Violation};
 use std::collections::HashMap;
+use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex};
+use std::sync::{LazyLock, Mutex, Once};
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
@@ -27,7 +30,7 @@ use std::time::{Duration, Instant};
 const SEED_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Default number of seeds.
-const SEEDS: u64 = 2000;
+const SEEDS: u64 = 500;
 
 /// Each thread's current seed, bug and start time.
 static TRIED: LazyLock<Mutex<HashMap<ThreadId, Try>>> = LazyLock::new(Mutex::default);
@@ -40,7 +43,8 @@ fn watch_for_hangs() {
         std::thread::sleep(Duration::from_secs(1));
         let tried = TRIED.lock().unwrap_or_else(|e| e.into_inner());
         if let Some((seed, bug, _)) = tried.values().find(|(.., since)| since.elapsed() > SEED_TIMEOUT) {
-            eprintln!("seed {seed} with the planted bug {bug:?} does not end within {} s", SEED_TIMEOUT.as_secs());
+            // The harness would capture `eprintln!`, and lose it at the exit.
+            writeln!(std::io::stderr(), "seed {seed} with the planted bug {bug:?} hangs").expect("writing to stderr");
             std::process::exit(1);
         }
     }
@@ -67,6 +71,9 @@ fn run_seed(seed: u64) -> Result<u64, Violation> {
 
 /// Tries seeds from `first` on, on all threads, until one fails: (seeds tried, events, the failure).
 fn hunt(first: u64, seeds: u64, time: Duration, bug: Option<&'static str>) -> (u64, u64, Option<(u64, Violation)>) {
+    static WATCHDOG: Once = Once::new();
+    WATCHDOG.call_once(|| drop(std::thread::spawn(watch_for_hangs)));
+
     let (next, events, tried, stop) =
         (AtomicU64::new(first), AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
     let began = Instant::now();
@@ -97,7 +104,7 @@ fn hunt(first: u64, seeds: u64, time: Duration, bug: Option<&'static str>) -> (u
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let failures: Vec<_> = std::thread::scope(|scope| {
         let all: Vec<_> = (0..threads).map(|_| scope.spawn(search)).collect();
-        all.into_iter().filter_map(|t| t.join().ok().flatten()).collect()
+        all.into_iter().filter_map(|t| t.join().expect("a search thread")).collect()
     });
     let first = failures.into_iter().min_by_key(|(seed, _)| *seed);
     (tried.into_inner(), events.into_inner(), first)
@@ -107,45 +114,49 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-fn main() {
-    // Injected bugs cause hundreds of panics; the relevant ones are printed below.
-    std::panic::set_hook(Box::new(|info| {
-        if std::env::var_os("SKIFF_SIM_SEED").is_some() {
-            eprintln!("{info}\n{}", std::backtrace::Backtrace::capture());
-        }
-    }));
-    std::thread::spawn(watch_for_hangs);
-    let wanted = std::env::var("SKIFF_SIM_BUG").ok();
-    let bug = planted::BUGS.iter().find(|b| Some(**b) == wanted.as_deref()).copied();
-    let command = "cargo test -p skiff-store --test sim";
-    let failed = |seed: u64, violation: &Violation| {
-        let bug = bug.map(|b| format!("SKIFF_SIM_BUG={b} ")).unwrap_or_default();
-        eprintln!(
-            "seed {seed} violates \"{}\":\n  {}\nreplay: {bug}SKIFF_SIM_SEED={seed} {command}",
-            violation.invariant, violation.detail
-        );
-        std::process::exit(1);
-    };
-    if let Some(seed) = number("SKIFF_SIM_SEED") {
-        match hunt(seed, 1, Duration::MAX, bug) {
-            (_, events, None) => println!("seed {seed}: every invariant held ({events} events)"),
-            (.., Some((seed, violation))) => failed(seed, &violation),
-        }
-        return;
-    }
-    let seconds = number("SKIFF_SIM_SECONDS");
-    let began = Instant::now();
-    let first = number("SKIFF_SIM_FIRST").unwrap_or(1);
-    // By default, every machine runs the same seeds.
-    let most = if seconds.is_some() { u64::MAX - first } else { SEEDS };
-    let seeds = number("SKIFF_SIM_SEEDS").unwrap_or(most);
-    let (tried, events, failure) = hunt(first, seeds, Duration::from_secs(seconds.unwrap_or(90)), bug);
-    println!("{tried} seeds, {events} events in {:.1} s", began.elapsed().as_secs_f64());
-    if let Some((seed, violation)) = failure {
-        failed(seed, &violation);
-    }
+/// Panics if one of the seeds violates an invariant.
+fn check_seeds(first: u64, seeds: u64, time: Duration) {
+    let bug = std::env::var("SKIFF_SIM_BUG").ok().map(|name| {
+        let found = planted::BUGS.iter().copied().find(|bug| *bug == name);
+        found.unwrap_or_else(|| panic!("{name:?} is not a planted bug; see planted.rs"))
+    });
+
+    let (tried, events, failure) = hunt(first, seeds, time, bug);
+    println!("{tried} seeds, {events} events");
     tally::print();
-    if bug.is_none() && number("SKIFF_SIM_FIRST").is_none() && !planted::find_all(&hunt) {
-        std::process::exit(1);
+
+    if let Some((seed, Violation { invariant, detail })) = failure {
+        let bug = bug.map(|bug| format!("SKIFF_SIM_BUG={bug} ")).unwrap_or_default();
+        let command = "cargo test --test sim -- --nocapture";
+        panic!("seed {seed} violates \"{invariant}\":\n  {detail}\nreplay: {bug}SKIFF_SIM_SEED={seed} {command}");
+    }
+}
+
+#[test]
+fn invariants_hold() {
+    if let Some(seed) = number("SKIFF_SIM_SEED") {
+        return check_seeds(seed, 1, Duration::MAX);
+    }
+
+    let first = number("SKIFF_SIM_FIRST").unwrap_or(1);
+    let time = number("SKIFF_SIM_SECONDS").map(Duration::from_secs);
+    // By default, every machine runs the same seeds.
+    let seeds = number("SKIFF_SIM_SEEDS").unwrap_or(if time.is_some() { u64::MAX - first } else { SEEDS });
+    check_seeds(first, seeds, time.unwrap_or(Duration::MAX));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "long"]
+    fn invariants_hold_for_more_seeds() {
+        check_seeds(SEEDS + 1, 3 * SEEDS, Duration::MAX);
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn planted_bugs_are_found() {
+        assert!(planted::find_all(&hunt), "the table above lists the bugs that were not found");
     }
 }

@@ -21,6 +21,8 @@ impl Upper {
 #[test]
 #[ignore = "needs root"]
 fn diff_includes_all_changes() {
+    skiff_test_support::require_root();
+
     let upper = Upper::new("all");
     let at = |name: &str| upper.0.path().join(name);
     for dir in ["old", "new"] {
@@ -70,6 +72,8 @@ fn diff_includes_all_changes() {
 #[test]
 #[ignore = "needs root"]
 fn tar_is_reproducible() {
+    skiff_test_support::require_root();
+
     let (one, other) = (Upper::new("one"), Upper::new("other"));
     for (upper, names) in [(&one, ["a", "b", "c"]), (&other, ["c", "a", "b"])] {
         for name in names {

@@ -10,6 +10,8 @@ use std::os::unix::fs::{MetadataExt, symlink};
 #[test]
 #[ignore = "needs root"]
 fn copies_files_into_image() {
+    skiff_test_support::require_root();
+
     let temp = skiff_test_support::temp_dir("place");
     let dir = temp.path().join("dir");
     let (from, image) = (dir.join("from"), dir.join("image"));

@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 /// A test and its name.
 pub type Test = (&'static str, fn() -> Result<(), Failed>);
 
-pub const BUSYBOX: &str = "/bin/busybox";
+const BUSYBOX: &str = "/bin/busybox";
 
 /// A base stage with all busybox applets.
 pub const BASE: &str =
@@ -36,6 +36,9 @@ pub struct BuildOutput {
 
 /// Runs a test against a fresh builder.
 pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<(), Failed> {
+    skiff_test_support::require_root();
+    skiff_test_support::require_program(BUSYBOX);
+
     let temp = skiff_test_support::temp_dir("build");
     let dir = temp.path().to_owned();
     fs::create_dir_all(dir.join("context"))?;

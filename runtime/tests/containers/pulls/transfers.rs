@@ -54,7 +54,7 @@ pub fn unpacks_layers_during_download() -> Result<(), Failed> {
     let (work, begun) = (machine.dir.join("tmp"), Instant::now());
     let server = except(&[layer("slow", 9000), layer("quick", 1), layer("quick", 1)], move |_, blob| {
         while !entries_at_depth(&work, 3).iter().any(|path| path.ends_with("quick")) {
-            if begun.elapsed() > Duration::from_secs(50) {
+            if begun.elapsed() > skiff_test_support::TIMEOUT {
                 return respond("400 Bad Request", b"nothing was unpacked meanwhile");
             }
             std::thread::sleep(Duration::from_millis(2));

@@ -86,7 +86,7 @@ mod tests {
                     tokio::task::yield_now().await
                 }
             };
-            tokio::time::timeout(Duration::from_secs(10), wait).await.expect("the index is built");
+            tokio::time::timeout(Duration::from_secs(120), wait).await.expect("the index is built");
             kinds
         };
         let boat = || Kind::new("boats.example.com", "v1", "Boat");

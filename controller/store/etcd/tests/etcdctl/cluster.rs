@@ -9,7 +9,7 @@ pub const TESTS: &[Test] = &[
     ("three members agree", || Box::pin(three())),
     ("snapshot save, status and restore", || Box::pin(snapshot())),
     ("recovery from a lost majority", || Box::pin(recovery())),
-    ("a lease outlives its leader", || Box::pin(lease_and_leader())),
+    ("alone::a lease outlives its leader", || Box::pin(lease_and_leader())),
 ];
 
 /// Three members of a new group.

@@ -1,7 +1,6 @@
 //! etcdctl compatibility tests: every command, against one member and against three.
 //!
-//! `SKIFF_ETCDCTL` lists other binaries, separated by colons; the tests run with each. Without a binary they are
-//! ignored with a reason, or fail with `CI=true`.
+//! `SKIFF_ETCDCTL` lists other binaries, separated by colons; the tests run with each.
 
 mod cluster;
 mod data;
@@ -12,32 +11,30 @@ mod support;
 use libtest_mimic::{Arguments, Trial};
 use support::Test;
 
+/// The tests that apply to an etcdctl binary.
+fn trials(binary: &str, is_newest: bool) -> Vec<Trial> {
+    let version = support::version(binary).unwrap_or_else(|| binary.to_owned());
+    let mut tables = vec![data::TESTS, members::TESTS, cluster::TESTS, options::TESTS];
+    if !version.starts_with("3.4.") {
+        tables.push(options::SINCE_3_5);
+    }
+    if is_newest {
+        tables.push(options::NEWEST_ONLY);
+    }
+
+    let trial = |(name, test): &'static Test| {
+        let binary = binary.to_owned();
+        Trial::test(format!("long::{name} ({version})"), move || support::run(&binary, *test)).with_ignored_flag(true)
+    };
+    tables.into_iter().flatten().map(trial).collect()
+}
+
 fn main() {
-    let arguments = Arguments::from_args();
-    let mut failed = false;
+    let mut arguments = Arguments::from_args();
+    // The binary under test is a global.
+    arguments.test_threads = Some(1);
+
     let binaries = support::binaries();
-    for (n, binary) in binaries.iter().enumerate() {
-        support::choose(binary);
-        let there = support::version();
-        match &there {
-            Some(version) => eprintln!("with {version}"),
-            None => eprintln!("ignored: there is no {binary} here (Debian's package etcd-client has etcdctl)"),
-        }
-        let ignored = there.is_none() && std::env::var_os("CI").is_none();
-        let tables: [&[Test]; 4] = [data::TESTS, members::TESTS, cluster::TESTS, options::TESTS];
-        let trials = tables
-            .into_iter()
-            .flatten()
-            // It takes a minute and sends the same requests in every version.
-            .filter(|(name, _)| *name != "check perf" || n + 1 == binaries.len())
-            .map(|(name, test)| {
-                let test = *test;
-                Trial::test(*name, move || support::run(test)).with_ignored_flag(ignored)
-            })
-            .collect();
-        failed |= libtest_mimic::run(&arguments, trials).has_failed();
-    }
-    if failed {
-        std::process::exit(101);
-    }
+    let all = binaries.iter().flat_map(|binary| trials(binary, Some(binary) == binaries.last()));
+    libtest_mimic::run(&arguments, all.collect()).exit();
 }

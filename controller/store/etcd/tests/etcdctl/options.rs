@@ -1,6 +1,6 @@
 //! etcdctl tests of output formats, request options and user commands.
 
-use crate::support::{Member, StartOptions, Test, ctl, ensure_eq, holds, temp_dir, until, version};
+use crate::support::{Member, StartOptions, Test, ctl, ensure_eq, holds, temp_dir, until};
 use anyhow::{Context as _, ensure};
 use skiff_etcd::EtcdSettings;
 use std::net::TcpListener;
@@ -10,19 +10,20 @@ pub const TESTS: &[Test] = &[
     ("formats", || Box::pin(formats())),
     ("txn with every compare, and interactive", || Box::pin(txn())),
     ("watch runs a command", || Box::pin(watch_runs())),
-    ("watch reports its progress", || Box::pin(watch_progress())),
-    ("count-only and del of a range", || Box::pin(newer())),
     ("mirrors with other prefixes", || Box::pin(mirror())),
     ("users and roles", || Box::pin(users())),
     ("all cluster endpoints, and unreachable endpoints", || Box::pin(cluster())),
     ("leases that are gone", || Box::pin(leases())),
-    ("check perf", || Box::pin(perf())),
 ];
 
-/// Whether the client is 3.4, which lacks some options.
-fn is_old() -> bool {
-    version().is_some_and(|v| v.contains("3.4."))
-}
+/// Options that etcdctl 3.4 lacks.
+pub const SINCE_3_5: &[Test] = &[
+    ("watch reports its progress", || Box::pin(watch_progress())),
+    ("count-only and del of a range", || Box::pin(newer())),
+];
+
+/// It takes a minute and sends the same requests in every version.
+pub const NEWEST_ONLY: &[Test] = &[("alone::check perf", || Box::pin(perf()))];
 
 async fn formats() -> anyhow::Result<()> {
     let dir = temp_dir("etcdctl");
@@ -107,9 +108,6 @@ async fn watch_runs() -> anyhow::Result<()> {
 }
 
 async fn watch_progress() -> anyhow::Result<()> {
-    if is_old() {
-        return Ok(());
-    }
     let dir = temp_dir("etcdctl");
     let settings = EtcdSettings { progress_every: Duration::from_millis(100), ..Default::default() };
     let m = Member::start(&dir.path().join("one"), "one", StartOptions { settings, ..Default::default() }).await?;
@@ -128,13 +126,11 @@ async fn newer() -> anyhow::Result<()> {
     for key in ["a", "b", "c", "d"] {
         m.ctl(&format!("put {key} 1")).await?;
     }
-    if !is_old() {
-        holds(&m.ctl("get a --prefix --count-only -w fields").await?, "\"Count\" : 1")?;
-        holds(&m.ctl("get a --from-key --count-only -w fields").await?, "\"Count\" : 4")?;
-        ensure_eq(&m.ctl("del a c --range").await?, "2\n")?;
-        ensure_eq(&m.ctl("get a --from-key --keys-only").await?, "c\n\nd\n\n")?;
-        holds(&m.ctl("auth status").await?, "Authentication Status: false")?;
-    }
+    holds(&m.ctl("get a --prefix --count-only -w fields").await?, "\"Count\" : 1")?;
+    holds(&m.ctl("get a --from-key --count-only -w fields").await?, "\"Count\" : 4")?;
+    ensure_eq(&m.ctl("del a c --range").await?, "2\n")?;
+    ensure_eq(&m.ctl("get a --from-key --keys-only").await?, "c\n\nd\n\n")?;
+    holds(&m.ctl("auth status").await?, "Authentication Status: false")?;
     m.stop().await;
     Ok(())
 }

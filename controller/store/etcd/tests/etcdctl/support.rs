@@ -21,7 +21,7 @@ pub type TestFuture = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
 /// A test's name and function.
 pub type Test = (&'static str, fn() -> TestFuture);
 
-/// The etcdctl binary under test; the suites for different binaries run one after another.
+/// The etcdctl binary under test.
 static CHOSEN: std::sync::RwLock<String> = std::sync::RwLock::new(String::new());
 
 pub fn binaries() -> Vec<String> {
@@ -30,21 +30,20 @@ pub fn binaries() -> Vec<String> {
     if named.is_empty() { vec!["etcdctl".into()] } else { named }
 }
 
-pub fn choose(binary: &str) {
-    *CHOSEN.write().unwrap_or_else(|e| e.into_inner()) = binary.to_owned();
-}
-
 fn binary() -> String {
     CHOSEN.read().unwrap_or_else(|e| e.into_inner()).clone()
 }
 
-/// The first line of `etcdctl version`; `None` if the binary is missing.
-pub fn version() -> Option<String> {
-    let output = std::process::Command::new(binary()).arg("version").env("ETCDCTL_API", "3").output().ok()?;
-    Some(String::from_utf8_lossy(&output.stdout).lines().next()?.to_owned())
+/// The version of an etcdctl binary, such as `3.5.16`; `None` if it does not run.
+pub fn version(binary: &str) -> Option<String> {
+    let output = std::process::Command::new(binary).arg("version").env("ETCDCTL_API", "3").output().ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).lines().next()?.rsplit(' ').next()?.to_owned())
 }
 
-pub fn run(test: fn() -> TestFuture) -> Result<(), Failed> {
+pub fn run(binary: &str, test: fn() -> TestFuture) -> Result<(), Failed> {
+    skiff_test_support::require_program(binary);
+    *CHOSEN.write().unwrap_or_else(|e| e.into_inner()) = binary.to_owned();
+
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(test()).map_err(|e| Failed::from(format!("{e:#}")))
 }
