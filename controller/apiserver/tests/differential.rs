@@ -2,7 +2,6 @@
 //!
 //! This file starts our server; `differential/compare.py` does the rest and lists the environment variables.
 
-use libtest_mimic::{Arguments, Failed, Trial};
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, TokenSigner};
 use std::net::SocketAddr;
@@ -10,23 +9,23 @@ use std::sync::Arc;
 
 const TOKEN: &str = "differential";
 
-fn main() {
-    let missing =
-        ["SKIFF_LONG", "SKIFF_KUBERNETES", "SKIFF_PYTHON"].into_iter().find(|name| std::env::var_os(name).is_none());
-    if let Some(name) = missing {
-        eprintln!("differential test: ignored: {name} is not set; run tests/run --long differential");
-    }
-    let trial = Trial::test("responses_match_kube_apiserver", compare).with_ignored_flag(missing.is_some());
-    libtest_mimic::run(&Arguments::from_args(), vec![trial]).exit();
-}
+mod long {
+    use skiff_test_support::require_variable;
 
-fn compare() -> Result<(), Failed> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let address = runtime.block_on(start())?;
-    let status = std::process::Command::new(std::env::var("SKIFF_PYTHON")?)
-        .args(["-B", "tests/differential/compare.py", &address.port().to_string(), TOKEN])
-        .status()?;
-    if status.success() { Ok(()) } else { Err(format!("compare.py failed ({status}); see its report above").into()) }
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[ignore = "needs kube-apiserver and Python"]
+    async fn responses_match_kube_apiserver() -> anyhow::Result<()> {
+        require_variable("SKIFF_KUBERNETES");
+        let python = require_variable("SKIFF_PYTHON");
+        let address = crate::start().await?;
+
+        let mut command = tokio::process::Command::new(python);
+        command.args(["-B", "tests/differential/compare.py", &address.port().to_string(), crate::TOKEN]);
+        let status = command.status().await?;
+
+        anyhow::ensure!(status.success(), "compare.py failed ({status}); see its report above");
+        Ok(())
+    }
 }
 
 /// Starts an API server with an empty store and no controllers.

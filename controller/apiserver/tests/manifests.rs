@@ -1,90 +1,61 @@
 //! Applies thousands of real-world manifests, and compares each response with a recorded upstream one.
 //!
 //! The files are not in the repository. `SKIFF_MANIFESTS` names their directory, and `manifests-answers.tsv` next to it
-//! holds the responses (file, object index, version and kind, status, error message). The test is ignored without them.
+//! holds the responses (file, object index, version and kind, status, error message).
 //! All CRDs are created first, then every object is created as a dry run with strict field validation.
 //!
-//! `SKIFF_MANIFESTS_VERBOSE=1` prints each object whose response differs.
+//! Exactly the objects in `manifests-differing.txt` may differ.
 
 #[path = "manifests/files.rs"]
 mod files;
 #[path = "manifests/kept.rs"]
 mod kept;
 
+use anyhow::{Context as _, ensure};
 use axum::body::Body;
 use files::Document;
 use http::Request;
 use http_body_util::BodyExt as _;
-use libtest_mimic::{Arguments, Failed, Trial};
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, TokenSigner, UserInfo};
 use skiff_json::{Value, json};
+use skiff_test_support::Comparison;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-/// The minimum number of responses that match upstream. It may only increase.
-///
-/// Known differences: three files whose timestamps the recorder parsed differently, and one multi-field error that
-/// lists another field first.
-const SAME_MIN: usize = 3293;
+mod recorded {
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs the files in SKIFF_MANIFESTS"]
+    async fn real_files_get_the_recorded_responses() -> anyhow::Result<()> {
+        let folder = skiff_test_support::require_dir("SKIFF_MANIFESTS");
 
-fn main() {
-    let arguments = Arguments::from_args();
-    let folder = std::env::var_os("SKIFF_MANIFESTS").map(PathBuf::from);
-    let reason = match &folder {
-        None => Some("SKIFF_MANIFESTS does not name the folder of the files"),
-        Some(folder) if !folder.is_dir() => Some("the folder that SKIFF_MANIFESTS names is not there"),
-        Some(_) => None,
-    };
-    if let Some(reason) = reason {
-        eprintln!("real files: ignored: {reason}");
+        crate::replay(&folder).await?.check(include_str!("manifests-differing.txt"), false)
     }
-    // In a full test run, missing files are a failure.
-    let is_known = std::env::var_os("SKIFF_WITHOUT_RECORDINGS").is_some();
-    let ignored = reason.is_some() && (is_known || std::env::var("CI").as_deref() != Ok("true"));
-    let replay = Trial::test("real files get the recorded responses", move || replay(&folder.ok_or("no folder")?));
-    libtest_mimic::run(&arguments, vec![replay.with_ignored_flag(ignored)]).exit();
 }
 
-fn replay(folder: &Path) -> Result<(), Failed> {
-    let answers = std::fs::read_to_string(folder.with_file_name("manifests-answers.tsv"))?;
+async fn replay(folder: &Path) -> anyhow::Result<Comparison> {
+    let path = folder.with_file_name("manifests-answers.tsv");
+    let recorded = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     let documents = files::read_all(folder)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let outcomes = runtime.block_on(async {
-        let server = start().await?;
-        create_all(&server, &documents).await
-    })?;
+
+    let outcomes = create_all(&start().await?, &documents).await?;
     check_round_trip(&outcomes)?;
-    let mut causes: BTreeMap<String, usize> = BTreeMap::new();
-    let (mut same, mut all) = (0, 0);
-    for line in answers.lines() {
-        let words: Vec<&str> = line.split('\t').collect();
-        let [file, number, kind, status, ref told @ ..] = words[..] else { continue };
-        all += 1;
-        let Some(Outcome { status: found, message, .. }) = outcomes.get(&(file.to_string(), number.parse()?)) else {
-            *causes.entry(format!("{status} expected, not read: {kind}")).or_default() += 1;
-            continue;
+
+    let mut comparison = Comparison::default();
+    for line in recorded.lines() {
+        let columns: Vec<&str> = line.split('\t').collect();
+        let [file, number, _kind, status, ref message @ ..] = columns[..] else { continue };
+        let message = message.first().copied().unwrap_or_default();
+
+        let difference = match outcomes.get(&(file.to_string(), number.parse()?)) {
+            Some(found) => differs(status.parse()?, message, found.status, &found.message),
+            None => Some(format!("{status} expected, and the object was not read")),
         };
-        let told = told.first().copied().unwrap_or_default();
-        match differs(status.parse()?, told, *found, message) {
-            None => same += 1,
-            Some(cause) => {
-                if std::env::var_os("SKIFF_MANIFESTS_VERBOSE").is_some() {
-                    println!("{file} {number} {kind}: {cause}\n    expected {told}\n    found    {message}");
-                }
-                *causes.entry(cause).or_default() += 1;
-            }
-        }
+        comparison.record(format!("{file} {number}"), difference);
     }
-    let mut causes: Vec<_> = causes.into_iter().collect();
-    causes.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    causes.iter().take(60).for_each(|(cause, count)| println!("{count:5} {cause}"));
-    println!("{same} of {all} objects got the recorded response");
-    match same >= SAME_MIN {
-        true => Ok(()),
-        false => Err(format!("{same} objects got the recorded response, expected at least {SAME_MIN}").into()),
-    }
+
+    Ok(comparison)
 }
 
 /// How a response differs from the recorded one, in its status or in the fields that it rejects.
@@ -130,12 +101,13 @@ struct Outcome {
 type Outcomes = BTreeMap<(String, usize), Outcome>;
 
 /// Checks that accepted objects read back unchanged.
-fn check_round_trip(outcomes: &Outcomes) -> Result<(), Failed> {
+fn check_round_trip(outcomes: &Outcomes) -> anyhow::Result<()> {
     let lost = outcomes.iter().flat_map(|((file, number), outcome)| {
         outcome.lost.iter().map(move |at| format!("{file} {number}: {at} is not as it was written"))
     });
     let lost: Vec<String> = lost.collect();
-    if lost.is_empty() { Ok(()) } else { Err(format!("{} fields:\n{}", lost.len(), lost.join("\n")).into()) }
+    ensure!(lost.is_empty(), "{} fields:\n{}", lost.len(), lost.join("\n"));
+    Ok(())
 }
 
 async fn create_all(server: &ApiServer, documents: &[Document]) -> anyhow::Result<Outcomes> {

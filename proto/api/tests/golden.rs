@@ -1,33 +1,40 @@
 //! Golden tests: replays recorded Kubernetes API requests against this crate's defaulting, strategies, validation,
 //! patch and apply.
 //!
-//! `SKIFF_GOLDEN` is the directory of recordings. Without it, the test is ignored. Each step starts from the recorded
-//! response to the previous step, so one difference does not hide the next. `SKIFF_GOLDEN_SHOW=1` prints every
-//! difference, and `SKIFF_GOLDEN_ONLY=topic/scenario` selects a subset.
+//! `SKIFF_GOLDEN` is the directory of recordings. Each step starts from the recorded response to the previous step, so
+//! one difference does not hide the next. Exactly the steps in `golden-differing.txt` may differ.
+//! `SKIFF_GOLDEN_ONLY=topic/scenario` selects a subset.
 
 use skiff_api::{Kind, apply, defaults, kinds, meta, patch, strategy, validate};
 use skiff_json::{Map, Value, json};
-use std::collections::{BTreeMap, HashMap};
+use skiff_test_support::Comparison;
+use std::collections::HashMap;
+use std::path::Path;
 use std::sync::Arc;
 
-/// Minimum percentage of comparable steps that must match the recording.
-const EXPECTED_PERCENT: usize = 90;
+mod recorded {
+    #[test]
+    #[ignore = "needs the recordings in SKIFF_GOLDEN"]
+    fn requests_get_the_recorded_responses() {
+        let folder = skiff_test_support::require_dir("SKIFF_GOLDEN");
+        let only = std::env::var("SKIFF_GOLDEN_ONLY").unwrap_or_default();
 
-#[test]
-#[ignore = "needs recordings of a reference API server in SKIFF_GOLDEN"]
-fn recorded_requests() {
-    let folder = std::env::var_os("SKIFF_GOLDEN").expect("SKIFF_GOLDEN names the folder of the recordings");
-    let show = std::env::var_os("SKIFF_GOLDEN_SHOW").is_some();
-    let only = std::env::var("SKIFF_GOLDEN_ONLY").unwrap_or_default();
-    let mut scores: BTreeMap<String, (usize, usize)> = BTreeMap::new();
-    let mut files: Vec<_> = std::fs::read_dir(&folder).expect("the folder").flatten().map(|e| e.path()).collect();
+        let comparison = crate::replay(&folder, &only);
+        comparison.check(include_str!("golden-differing.txt"), !only.is_empty()).unwrap();
+    }
+}
+
+/// Replays the scenarios whose names start with `only`.
+fn replay(folder: &Path, only: &str) -> Comparison {
+    let mut comparison = Comparison::default();
+    let mut files: Vec<_> = std::fs::read_dir(folder).expect("the folder").flatten().map(|e| e.path()).collect();
     files.sort();
     for file in files.iter().filter(|f| f.extension().is_some_and(|e| e == "json")) {
         let topic: Value = skiff_json::from_slice(&std::fs::read(file).expect("a file")).expect("JSON");
         let name = topic["topic"].as_str().unwrap_or_default().to_string();
         for scenario in topic["scenarios"].as_array().into_iter().flatten() {
             let title = format!("{name}/{}", scenario["name"].as_str().unwrap_or_default());
-            if scenario["profile"] != "api" || !title.starts_with(&only) {
+            if scenario["profile"] != "api" || !title.starts_with(only) {
                 continue;
             }
             let mut world = Replay { with_managers: name == "apply", ..Replay::default() };
@@ -37,25 +44,13 @@ fn recorded_requests() {
                     continue;
                 }
                 if let Some(outcome) = outcome {
-                    let score = scores.entry(name.clone()).or_default();
-                    score.1 += 1;
-                    match outcome {
-                        Ok(()) => score.0 += 1,
-                        Err(why) if show => println!("{title} | {} | {why}", step["name"].as_str().unwrap_or_default()),
-                        Err(_) => {}
-                    }
+                    comparison.record(format!("{title}: {}", step["name"].as_str().unwrap_or_default()), outcome.err());
                 }
             }
         }
     }
-    let (mut good, mut all) = (0, 0);
-    for (topic, (right, of)) in &scores {
-        println!("{topic}: {right}/{of}");
-        good += right;
-        all += of;
-    }
-    println!("together: {good}/{all}");
-    assert!(good * 100 >= all * EXPECTED_PERCENT, "{good} of {all} steps as recorded, {EXPECTED_PERCENT} % expected");
+
+    comparison
 }
 
 #[derive(Default)]
@@ -115,6 +110,10 @@ fn concrete(value: &Value) -> Value {
 }
 
 fn concrete_text(text: &str) -> String {
+    if !text.contains('<') {
+        return text.to_owned();
+    }
+
     let mut out = text.replace("<time>", "2026-01-01T00:00:00Z").replace("<microtime>", "2026-01-01T00:00:00.000001Z");
     for (tag, make) in [
         ("uid", (|n| format!("00000000-0000-0000-0000-{n:012}")) as fn(usize) -> String),

@@ -1,6 +1,6 @@
 //! Compares the `x-kubernetes-*` merge and ownership extensions in the published OpenAPI documents with upstream's.
 
-use libtest_mimic::Failed;
+use anyhow::{Context as _, ensure};
 use skiff_api::kinds;
 use skiff_json::{Map, Value};
 use std::path::Path;
@@ -9,9 +9,9 @@ use std::path::Path;
 const NOT_COMPARED: [&str; 1] = ["x-kubernetes-group-version-kind"];
 
 /// Compares the extensions of every type and field that both have. `folder` holds files such as `api__v1_openapi.json`.
-pub fn compare(folder: &Path) -> Result<(), Failed> {
+pub fn compare(folder: &Path) -> anyhow::Result<()> {
     let (mut wrong, mut compared) = (Vec::new(), 0);
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
         let path = entry?.path();
         let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
         let Some(version) = name.strip_suffix("_openapi.json").and_then(|n| n.split_once("__")) else { continue };
@@ -34,10 +34,9 @@ pub fn compare(folder: &Path) -> Result<(), Failed> {
     }
     wrong.sort();
     wrong.dedup();
-    if compared < 1000 {
-        return Err(format!("only {compared} fields of {} were compared", folder.display()).into());
-    }
-    if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n").into()) }
+    ensure!(compared >= 1000, "only {compared} fields of {} were compared", folder.display());
+    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    Ok(())
 }
 
 fn differ(name: &str, ours: &Value, theirs: &Value, wrong: &mut Vec<String>) {

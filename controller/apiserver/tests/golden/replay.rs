@@ -10,6 +10,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
+/// How long a step is repeated until its condition holds.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The same for a setup step or a step that is known to differ, whose condition may never hold.
+const EXCEPTION_PATIENCE: Duration = Duration::from_secs(5);
+/// The controllers have settled when this many polls in a row see the same revision.
+const SETTLED_POLLS: usize = 5;
+
 /// The result of one step.
 #[derive(Debug)]
 pub struct Outcome {
@@ -51,7 +58,12 @@ fn unquote(text: &str) -> String {
 }
 
 /// Replays every step in order; each setup step is sent but not scored.
-pub async fn scenario(addr: SocketAddr, topic: &str, scenario: &Scenario) -> Vec<Outcome> {
+pub async fn scenario(
+    addr: SocketAddr,
+    topic: &str,
+    scenario: &Scenario,
+    is_exception: impl Fn(&str) -> bool,
+) -> Vec<Outcome> {
     let mut bindings = Bindings::default();
     let mut captured = HashMap::new();
     let mut outcomes = Vec::new();
@@ -60,7 +72,14 @@ pub async fn scenario(addr: SocketAddr, topic: &str, scenario: &Scenario) -> Vec
             // Upstream's informers lag, but Skiff reads committed state, so a short pause is enough.
             tokio::time::sleep(Duration::from_secs_f64(seconds.min(0.3))).await;
         }
-        let actual_response = send(addr, step, &captured).await;
+        if scenario.profile == "controllers" && step.method != "GET" {
+            wait_until_settled(addr).await;
+        }
+
+        let recorded_limit = Duration::from_secs_f64(step.within.unwrap_or_default());
+        let patience =
+            if step.setup || is_exception(&step.name) { EXCEPTION_PATIENCE } else { PATIENCE.max(recorded_limit) };
+        let actual_response = send(addr, step, &captured, patience).await;
         let actual_response = match actual_response {
             Ok(actual_response) => actual_response,
             Err(problem) => {
@@ -87,6 +106,27 @@ pub async fn scenario(addr: SocketAddr, topic: &str, scenario: &Scenario) -> Vec
         outcomes.push(evaluate_step(topic, step, &actual_response, &mut bindings, &captured));
     }
     outcomes
+}
+
+/// Waits until the controllers stop writing, as they had in the recording before its client's next write.
+///
+/// They run on this thread, so a busy machine delays them no more than it delays these polls.
+async fn wait_until_settled(addr: SocketAddr) {
+    let list: Step = skiff_json::from_value(skiff_json::json!({
+        "name": "revision", "method": "GET", "path": "/api/v1/namespaces?limit=1", "response": {"status": 200},
+    }))
+    .expect("a step");
+
+    let mut last = Value::Null;
+    let mut unchanged = 0;
+    while unchanged < SETTLED_POLLS {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let response = once(addr, &list, &HashMap::new()).await.expect("listing namespaces");
+        let revision = response.json().expect("a list")["metadata"]["resourceVersion"].clone();
+
+        unchanged = if revision == last { unchanged + 1 } else { 0 };
+        last = revision;
+    }
 }
 
 fn evaluate_step(
@@ -289,9 +329,14 @@ fn substitute_value(value: &mut Value, captured: &HashMap<String, String>) {
     }
 }
 
-async fn send(addr: SocketAddr, step: &Step, captured: &HashMap<String, String>) -> Result<ActualResponse, String> {
+async fn send(
+    addr: SocketAddr,
+    step: &Step,
+    captured: &HashMap<String, String>,
+    patience: Duration,
+) -> Result<ActualResponse, String> {
     let Some(until) = &step.until else { return once(addr, step, captured).await };
-    let deadline = Instant::now() + Duration::from_secs_f64(step.within.unwrap_or(30.0).min(5.0));
+    let deadline = Instant::now() + patience;
     loop {
         let actual_response = once(addr, step, captured).await?;
         let json = actual_response.json().unwrap_or(Value::Null);

@@ -1,58 +1,38 @@
-//! Replays the golden test scenarios recorded from kube-apiserver, and prints how many match by topic.
+//! Replays the golden test scenarios recorded from kube-apiserver, and checks which steps differ.
 
 use crate::{corpus, replay};
-use std::collections::BTreeSet;
+use skiff_test_support::Comparison;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The number of matching steps, and of all scored steps.
-pub type Steps = (usize, usize);
-/// Scenarios that passed, and all that were replayed.
-pub type Passed = (BTreeSet<String>, BTreeSet<String>);
-
-/// Replays all scenarios of a profile and prints the results by topic.
-pub async fn score(address: SocketAddr, folder: &Path, profile: &str) -> anyhow::Result<(Steps, Passed)> {
+/// Replays the scenarios of a profile. Fails unless exactly the steps in `exceptions` differ from the recordings.
+pub async fn check(address: SocketAddr, folder: &Path, profile: &str, exceptions: &str) -> anyhow::Result<()> {
     let only = std::env::var("SKIFF_GOLDEN_ONLY").unwrap_or_default();
-    let verbose = std::env::var_os("SKIFF_GOLDEN_VERBOSE").is_some();
-    let (mut good, mut all, mut managed) = (0, 0, 0);
-    let mut passed: Passed = Default::default();
+    let is_verbose = std::env::var_os("SKIFF_GOLDEN_VERBOSE").is_some();
+    let mut comparison = Comparison::default();
+
     for topic in corpus::read(folder) {
-        let (mut topic_good, mut topic_all) = (0, 0);
-        for scenario in topic.scenarios.iter().filter(|s| s.profile == profile) {
+        for scenario in topic.scenarios.iter().filter(|scenario| scenario.profile == profile) {
             let id = format!("{}/{}", topic.topic, scenario.name);
             if !id.starts_with(&only) {
                 continue;
             }
-            let outcomes = replay::scenario(address, &topic.topic, scenario).await;
-            let ok = outcomes.iter().filter(|o| o.problem.is_none()).count();
-            managed += outcomes.iter().filter(|o| o.managed_fields_differ.is_some()).count();
-            println!("  {id}: {ok}/{}", outcomes.len());
-            if verbose {
-                for outcome in &outcomes {
-                    if let Some(problem) = &outcome.problem {
-                        println!("      {}: {problem}", outcome.name);
-                    } else if let Some(how) = &outcome.managed_fields_differ {
-                        println!("      {}: managed fields differ: {how}", outcome.name);
-                    }
+
+            let case = |step: &str| format!("{id}: {step}");
+            let is_exception = |step: &str| exceptions.lines().any(|line| line == case(step));
+            let outcomes = replay::scenario(address, &topic.topic, scenario, is_exception).await;
+            let equal = outcomes.iter().filter(|outcome| outcome.problem.is_none()).count();
+            println!("{id}: {equal}/{}", outcomes.len());
+
+            for outcome in outcomes {
+                let difference = outcome.problem.as_ref().or(outcome.managed_fields_differ.as_ref());
+                if let Some(difference) = difference.filter(|_| is_verbose) {
+                    println!("    {}: {difference}", outcome.name);
                 }
+                comparison.record(case(&outcome.name), outcome.problem);
             }
-            if ok == outcomes.len() {
-                passed.0.insert(id.clone());
-            }
-            passed.1.insert(id);
-            topic_good += ok;
-            topic_all += outcomes.len();
         }
-        if topic_all > 0 {
-            println!("{}: {topic_good}/{topic_all}", topic.topic);
-        }
-        good += topic_good;
-        all += topic_all;
     }
-    println!(
-        "all: {good}/{all} steps, {}/{} scenarios; managed fields differ in {managed} more",
-        passed.0.len(),
-        passed.1.len()
-    );
-    Ok(((good, all), passed))
+
+    comparison.check(exceptions, !only.is_empty())
 }
