@@ -42,11 +42,20 @@ pub fn slot(number: usize) -> String {
 impl Cluster {
     /// Starts a new cluster of `count` members.
     pub fn start(count: usize) -> anyhow::Result<Cluster> {
+        Cluster::start_with(count, SLOTS)
+    }
+
+    /// Like [`start`](Self::start), with the data in plain directories, which cannot be filled or frozen.
+    pub fn start_without_disks(count: usize) -> anyhow::Result<Cluster> {
+        Cluster::start_with(count, 0)
+    }
+
+    fn start_with(count: usize, disk_count: usize) -> anyhow::Result<Cluster> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let instance = format!("f{}{:x}", NEXT.fetch_add(1, Ordering::Relaxed) % 100, std::process::id());
         let dir = std::env::temp_dir().join(format!("skiff-store-faults-{instance}"));
         let mut disks = BTreeMap::new();
-        for name in (0..SLOTS).map(slot) {
+        for name in (0..disk_count).map(slot) {
             disks.insert(name.clone(), Disk::new(dir.join(name))?);
         }
         let host = Host::create(LocalConfig {

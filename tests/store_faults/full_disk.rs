@@ -16,7 +16,7 @@ const WITHIN: Duration = Duration::from_secs(20);
 
 pub fn full_disks() -> anyhow::Result<()> {
     let mut stopped = Vec::new();
-    let summary = round::run(3, 5, |cluster, clients| {
+    let summary = round::run(Cluster::start(3)?, 5, |cluster, clients| {
         let leader = members::wait_for_leader(cluster)?;
         let follower = cluster.running.iter().find(|n| **n != leader).context("a follower")?.clone();
         stopped.push(fill(cluster, clients, &[follower])?);

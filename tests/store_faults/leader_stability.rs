@@ -48,7 +48,7 @@ impl Drop for Busy {
 pub fn no_spurious_election() -> anyhow::Result<()> {
     let seconds = number("SKIFF_CALM_SECONDS").unwrap_or(SECONDS);
     let mut stats = String::new();
-    let told = round::run(3, 4, |cluster, _| {
+    let told = round::run(Cluster::start(3)?, 4, |cluster, _| {
         let leader = members::wait_for_leader(cluster)?;
         let term = members::statuses(cluster)?.get(&leader).context("the leader responds")?.raft_term;
         let busy = Busy::start(std::thread::available_parallelism().map_or(2, usize::from))?;

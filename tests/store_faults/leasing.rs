@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 /// Seconds.
-pub const TTL_MAX_S: u64 = 2;
+const TTL_MAX_S: u64 = 2;
 
 /// A lease's lifetime as its client saw it. Times are nanoseconds of the run's clock.
 #[derive(Clone, Debug)]

@@ -14,6 +14,7 @@ mod disks;
 mod full_disk;
 mod history;
 mod joining;
+mod journey;
 mod leader;
 mod leader_stability;
 mod leasing;
@@ -28,10 +29,11 @@ mod workload;
 use anyhow::Context as _;
 use libtest_mimic::{Arguments, Failed, Trial};
 use nemesis::{ALL_FAULTS, FaultPlan, MEMBERSHIP};
+use skiff_test_support::{require_program, require_root};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const COMMAND: &str = "cargo test --test store_faults";
+const COMMAND: &str = "cargo test --test store_faults -- --ignored";
 
 fn main() {
     skiff_identity::install_crypto();
@@ -53,19 +55,27 @@ fn main() {
         return;
     }
     let mut arguments = Arguments::from_args();
-    let missing = match arguments.list {
-        true => None,
-        false => missing_prerequisite(),
-    };
-    if let Some(missing) = &missing {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "the faults of real processes need {missing}");
-        eprintln!("ignored: the faults of real processes need {missing}");
-    }
+    // The mount namespace must be created while the process is still single-threaded.
+    let mounts = disks::unshare_mounts().map_err(failed);
+
     let trial = |name: &str, run: fn() -> anyhow::Result<()>| Trial::test(name, move || run().map_err(failed));
-    let real = |name: &str, run: fn() -> anyhow::Result<()>| trial(name, run).with_ignored_flag(missing.is_some());
+    let real = |name: &str, run: fn() -> anyhow::Result<()>| {
+        let mounts = mounts.clone();
+        let run = move || {
+            require_root();
+            for program in ["mkfs.ext4", "mount", "tc"] {
+                require_program(program);
+            }
+            mounts?;
+
+            run().map_err(failed)
+        };
+        Trial::test(format!("long::alone::{name}"), run).with_ignored_flag(true)
+    };
     let trials = vec![
         trial("checker_classifies_sample_histories", linearizability::classifies_sample_histories),
         trial("audit_detects_inconsistent_responses", audit::detects_inconsistent_responses),
+        trial("journey_history_is_linearizable_under_faults", journey::run).with_ignored_flag(true),
         real("three_members_under_all_faults", || random(FaultPlan { members: 3, faults: ALL_FAULTS, seconds: 12 }, 1)),
         real("five_members_under_all_faults", || random(FaultPlan { members: 5, faults: ALL_FAULTS, seconds: 8 }, 2)),
         real("one_member_grows_and_shrinks", || random(FaultPlan { members: 1, faults: MEMBERSHIP, seconds: 8 }, 3)),
@@ -76,22 +86,9 @@ fn main() {
         real("a_leader_cut_off_acknowledges_nothing", leader::cut_off),
         real("no_spurious_election", leader_stability::no_spurious_election),
     ];
-    // The scenarios measure time, and each uses the entire machine.
+    // The long tests depend on real timeouts, and each uses the entire machine.
     arguments.test_threads.get_or_insert(1);
     libtest_mimic::run(&arguments, trials).exit();
-}
-
-/// Returns any missing prerequisite. Also creates the mount namespace while the process is still single-threaded.
-fn missing_prerequisite() -> Option<String> {
-    if !nix::unistd::geteuid().is_root() {
-        return Some("root, because they make namespaces and mounts".into());
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let there = |tool: &str| std::env::split_paths(&path).any(|dir| dir.join(tool).exists());
-    if let Some(tool) = ["mkfs.ext4", "mount", "tc"].into_iter().find(|tool| !there(tool)) {
-        return Some(format!("the program {tool}"));
-    }
-    disks::unshare_mounts().err().map(|e| format!("mounts of their own: {e:#}"))
 }
 
 fn failed(error: anyhow::Error) -> Failed {

@@ -53,7 +53,7 @@ pub fn leader(cluster: &Cluster) -> Option<String> {
 
 pub fn wait_for_leader(cluster: &Cluster) -> anyhow::Result<String> {
     let mut found = None;
-    wait_until("a member leads", Duration::from_secs(20), || {
+    wait_until("a member leads", skiff_test_support::TIMEOUT, || {
         found = leader(cluster);
         Ok(found.is_some())
     })?;

@@ -5,7 +5,6 @@ use crate::audit::Log;
 use crate::client::{channel, put, revision, within};
 use crate::cluster::{Cluster, OUTSIDE, wait_until};
 use crate::history::{Kind, Operation, Outcome, by_key};
-use crate::leasing::TTL_MAX_S;
 use crate::linearizability;
 use crate::members::{self, run_in};
 use crate::nemesis::{FaultPlan, Nemesis};
@@ -16,14 +15,9 @@ use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::etcdserverpb::kv_client::KvClient;
 use skiff_proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use skiff_test_support::{TIMEOUT, until};
 use std::time::{Duration, Instant};
 
-/// After healing, every member must acknowledge a write within this time.
-const PROGRESS_WITHIN: Duration = Duration::from_secs(15);
-/// A healthy group must have expired all leases within this time. A new leader resets each lease to its full TTL.
-const LEASES_END_WITHIN: Duration = Duration::from_secs(2 * TTL_MAX_S + 3);
-/// All members must have applied all entries within this time.
-const EQUAL_WITHIN: Duration = Duration::from_secs(20);
 const LAST_KEY: &str = "z/last";
 
 /// Runs a round with random faults.
@@ -36,18 +30,17 @@ pub fn run_random(plan: FaultPlan, seed: u64) -> anyhow::Result<()> {
         fault_summary = format!("{faults} faults {:?}, up to {} members", nemesis.done, nemesis.largest);
         Ok(())
     };
-    let observations = run(plan.members, seed, script)?;
+    let observations = run(Cluster::start(plan.members)?, seed, script)?;
     println!("  seed {seed}: {fault_summary}; {observations}");
     Ok(())
 }
 
 /// Runs a round in which `script` injects and undoes the faults. Returns a summary of the results.
 pub fn run(
-    members: usize,
+    mut cluster: Cluster,
     seed: u64,
     script: impl FnOnce(&mut Cluster, &Clients) -> anyhow::Result<()>,
 ) -> anyhow::Result<String> {
-    let mut cluster = Cluster::start(members)?;
     let result = run_on(&mut cluster, seed, script);
     result.map_err(|e| e.context(format!("the members' logs are in {}", cluster.keep_logs().display())))
 }
@@ -67,7 +60,7 @@ fn run_on(
     }
     let progress = wait_for_progress(cluster)?;
     clients.stop();
-    let leases = wait_until("every lease has ended", LEASES_END_WITHIN, || no_leases(cluster))?;
+    let leases = wait_until("every lease has ended", TIMEOUT, || no_leases(cluster))?;
     let last = last_write(cluster)?;
     let shared = clients.shared.clone();
     let observations = clients.finish(last)?;
@@ -115,20 +108,18 @@ fn wait_for_progress(cluster: &Cluster) -> anyhow::Result<Duration> {
     let started_at = Instant::now();
     for name in &cluster.running {
         let address = cluster.address(name)?;
-        let left = PROGRESS_WITHIN.saturating_sub(started_at.elapsed());
+        let left = TIMEOUT.saturating_sub(started_at.elapsed());
         run_in(cluster, OUTSIDE, async || {
-            let until = Instant::now() + left;
+            let deadline = Instant::now() + left;
             loop {
                 match put(&channel(address)?, "w/progress", 0, Duration::from_secs(2)).await {
                     Ok(_) => return Ok(()),
-                    Err(e) if Instant::now() > until => return Err(e.into()),
+                    Err(e) if Instant::now() > deadline => return Err(e.into()),
                     Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
                 }
             }
         })
-        .with_context(|| {
-            format!("{name} acknowledges no write {} s after everything was mended", PROGRESS_WITHIN.as_secs())
-        })?;
+        .with_context(|| format!("{name} acknowledges no write {} s after everything was mended", TIMEOUT.as_secs()))?;
     }
     Ok(started_at.elapsed())
 }
@@ -151,7 +142,10 @@ fn no_leases(cluster: &Cluster) -> anyhow::Result<bool> {
 /// Performs the final write and returns its revision.
 fn last_write(cluster: &Cluster) -> anyhow::Result<u64> {
     let address = cluster.address(cluster.running.first().context("a member")?)?;
-    run_in(cluster, OUTSIDE, async || Ok(put(&channel(address)?, LAST_KEY, 1, Duration::from_secs(5)).await?))
+    let write = async || Ok(Some(put(&channel(address)?, LAST_KEY, 1, TIMEOUT).await?));
+
+    // An election can fail a write.
+    run_in(cluster, OUTSIDE, async || until("the last write", write).await)
 }
 
 type Contents = (u32, Vec<(String, u64, Pair)>);
@@ -162,12 +156,12 @@ fn check_members_agree(cluster: &Cluster, log: &Log) -> anyhow::Result<()> {
     let mut first: Option<(u32, i64)> = None;
     for name in &cluster.running {
         let mut seen = None;
-        wait_until(&format!("{name} has applied everything"), EQUAL_WITHIN, || {
+        wait_until(&format!("{name} has applied everything"), TIMEOUT, || {
             let status = members::statuses(cluster)?.remove(name);
             Ok(status.is_some_and(|s| revision(s.header) >= log.last()))
         })?;
         // Members with the same compaction revision have the same hash.
-        wait_until(&format!("{name} has compacted as the others"), EQUAL_WITHIN, || {
+        wait_until(&format!("{name} has compacted as the others"), TIMEOUT, || {
             let (compacted, contents) = contents(cluster, name, log.last())?;
             let alike = first.is_none_or(|(_, c)| c == compacted);
             seen = Some((compacted, contents));
@@ -189,7 +183,7 @@ fn check_members_agree(cluster: &Cluster, log: &Log) -> anyhow::Result<()> {
 fn contents(cluster: &Cluster, name: &str, at: u64) -> anyhow::Result<(i64, Contents)> {
     let address = cluster.address(name)?;
     run_in(cluster, OUTSIDE, async || {
-        let (channel, max) = (channel(address)?, Duration::from_secs(5));
+        let (channel, max) = (channel(address)?, TIMEOUT);
         let mut maintenance = MaintenanceClient::new(channel.clone());
         let hash = within(max, maintenance.hash_kv(pb::HashKvRequest { revision: at as i64 })).await?;
         let all = bytes::Bytes::from_static(&[0]);

@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// The number of registers, small so that clients contend.
-const KEYS: u64 = 6;
+pub const KEYS: u64 = 6;
 const CLIENTS_OUTSIDE: u64 = 8;
 const WATCHERS: [WatchScope; 4] = [
     WatchScope { from: "\0", before: false },
