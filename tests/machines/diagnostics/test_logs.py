@@ -68,6 +68,8 @@ def failing_tasks(machine):
     return {task["name"]: task["lastError"] for task in tasks if task["state"] == "Failing"}
 
 
+# On a saturated host, the agent's session can time out, which is a true cause for a warning.
+@pytest.mark.alone
 def test_routine_work_logs_each_stop_and_deletion_once_and_no_warning(bench):
     cluster = start_cluster(bench)
     a1 = cluster["a1"]

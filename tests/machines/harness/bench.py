@@ -468,7 +468,8 @@ class Cluster:
         first = self.servers[0]
         first.start("server", *server_flags, binary=binary)
         self._load_credentials()
-        wait_until("the API serves", lambda: self.get("/api/v1/namespaces/default"))
+        # The API serves before the server accepts joins. Its own node is the first to join.
+        wait_until("the server has its node", lambda: self.get("/api/v1/nodes")["items"])
         address = f"{first.address}:6443"
         for server in self.servers[1:]:
             server.start("server", "--join", address, "--token", self.token("--server"), *server_flags, binary=binary)

@@ -41,9 +41,8 @@ while True:
 """
 
 
-@pytest.fixture(scope="module")
-def running(module_bench):
-    cluster = Cluster(module_bench, agents=1)
+def start_cluster(bench):
+    cluster = Cluster(bench, agents=1)
     backend = {"service": {"name": "web", "port": {"number": 80}}}
     ingress = {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web"}}
     cluster.apply(
@@ -55,6 +54,11 @@ def running(module_bench):
     )
     cluster.wait_for_pods(3)
     return cluster
+
+
+@pytest.fixture(scope="module")
+def running(module_bench):
+    return start_cluster(module_bench)
 
 
 @pytest.fixture
@@ -104,7 +108,7 @@ def no_failed_request(cluster, machine, pause=0.05):
 
         yield are_answered
         are_answered()
-    assert (dns.failures, ingress.failures) == ([], [])
+    assert (dns.failures, ingress.failures) == ([], []), machine.name
 
 
 def test_requests_succeed_while_the_agent_is_stopped_killed_or_paused(cluster):
@@ -206,7 +210,8 @@ def test_an_endpoint_leaves_the_proxy_before_its_pod_is_stopped(cluster):
     cluster.wait_for_pods(1, "web")
 
 
-def test_dns_works_beside_a_resolver_on_the_wildcard_address(cluster):
+def test_dns_works_beside_a_resolver_on_the_wildcard_address(bench):
+    cluster = start_cluster(bench)
     a1 = cluster["a1"]
     a1.stop()
     # As an agent of version 0.1 does when it starts after a rollback.
@@ -235,4 +240,3 @@ def test_dns_works_beside_a_resolver_on_the_wildcard_address(cluster):
 
     a1.resolv_conf.write_text(f"nameserver {cluster['s1'].address}\n")
     wait_until("the new resolver is used", lambda: resolve_from(a1, "outside.test") == "192.0.2.2")
-    cluster.kubectl("delete", "pod", "lookup")
