@@ -34,6 +34,19 @@ pub fn slow_and_huge(local: &Local) -> anyhow::Result<()> {
     let address = format!("127.0.0.1:{}", cluster.host.port());
     let api: &Api = &cluster.api;
     block_on(async {
+        let (reader, mut writer) = tokio::io::split(connect_anonymous(&address, &api.ca).await?);
+        let writing = tokio::spawn(async move {
+            let _ = writer.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n").await;
+            while writer.write_all(&[b'x'; 64 << 10]).await.is_ok() {}
+        });
+        let said = read_until_closed(reader).await?;
+        writing.abort();
+        ensure!(
+            said.is_empty() || said.starts_with(b"HTTP/1.1 4"),
+            "a head without end: {}",
+            String::from_utf8_lossy(&said)
+        );
+
         // Some send nothing, and some send slowly.
         let mut held = Vec::new();
         for _ in 0..50 {
@@ -48,18 +61,6 @@ pub fn slow_and_huge(local: &Local) -> anyhow::Result<()> {
                 }
             });
         }
-        let (reader, mut writer) = tokio::io::split(connect_anonymous(&address, &api.ca).await?);
-        let writing = tokio::spawn(async move {
-            let _ = writer.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n").await;
-            while writer.write_all(&[b'x'; 64 << 10]).await.is_ok() {}
-        });
-        let said = read_until_closed(reader).await?;
-        writing.abort();
-        ensure!(
-            said.is_empty() || said.starts_with(b"HTTP/1.1 4"),
-            "a head without end: {}",
-            String::from_utf8_lossy(&said)
-        );
         api.get("/api/v1/namespaces/default").await?;
         ensure!(!held[1].is_finished(), "another client was served only after the first slow one was disconnected");
 

@@ -66,7 +66,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn detects_archives_by_content() {
+        skiff_test_support::require_root();
+
         let temp = skiff_test_support::temp_dir("archive");
         let dir = temp.path().join("dir");
         fs::create_dir_all(dir.join("into")).unwrap();

@@ -1,9 +1,9 @@
 //! Seeded fuzz test of an in-process API server: schema-based objects, all patch types, server-side apply, selectors,
 //! CEL expressions, CRDs and corrupted bodies. No request may cause a panic, a 500, a long delay or memory growth.
 //!
-//! It runs for `SKIFF_FUZZ_SECONDS` (3 by default) from `SKIFF_FUZZ_SEED`. For an hour: `SKIFF_FUZZ_SECONDS=3600 cargo
-//! test --release -p skiff-apiserver --test fuzz -- --nocapture`. Each finding is fixed and added to a table test next
-//! to the code.
+//! It sends 1,500 requests from `SKIFF_FUZZ_SEED`, or more in a given time. For an hour:
+//! `SKIFF_FUZZ_SECONDS=3600 cargo test --release -p skiff-apiserver --test fuzz -- --nocapture`. Each finding is fixed
+//! and added to a table test next to the code.
 
 mod growth;
 mod languages;
@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum memory growth in the second half of a run.
 const GROWTH_MAX_BYTES: u64 = 256 << 20;
+/// A count, so that a busy machine checks as much as an idle one.
+const REQUESTS_MIN: u64 = 1500;
 /// The store is compacted after this many requests.
 const COMPACT_EVERY: u64 = 2000;
 
@@ -147,12 +149,12 @@ fn memory_bytes() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_requests_do_not_break_the_server() {
-    let (seed, seconds) = (setting("SKIFF_FUZZ_SEED", 1), setting("SKIFF_FUZZ_SECONDS", 3));
+    let (seed, seconds) = (setting("SKIFF_FUZZ_SEED", 1), setting("SKIFF_FUZZ_SECONDS", 0));
     let (_alone, server) = (memory::MEASURING.lock().await, start().await);
     let (began, until) = (Instant::now(), Duration::from_secs(seconds));
     let (mut codes, mut faults, mut half) = (BTreeMap::new(), BTreeMap::new(), None);
     let (mut number, mut slowest) = (0, (Duration::ZERO, String::new()));
-    while began.elapsed() < until && faults.len() < 20 {
+    while (number < REQUESTS_MIN || began.elapsed() < until) && faults.len() < 20 {
         let mut random = Random::new(seed.wrapping_mul(1_000_003).wrapping_add(number));
         let asked = fuzz_request(&mut random, &server.kinds().now());
         let sent = Instant::now();
@@ -180,7 +182,7 @@ async fn random_requests_do_not_break_the_server() {
         if number % COMPACT_EVERY == 0 {
             let _ = server.store().compact(server.store().revision(), true).await;
         }
-        if half.is_none() && began.elapsed() > until / 2 {
+        if half.is_none() && number > REQUESTS_MIN / 2 && began.elapsed() > until / 2 {
             half = Some(memory_bytes());
         }
     }
