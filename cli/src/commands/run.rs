@@ -104,7 +104,7 @@ pub struct ServerArgs {
     eviction_grace_ms: i64,
     /// Time without heartbeats after which a node that no other node reaches is suspected and loses its endpoints; the
     /// Node annotation skiff.dev/suspicion-timeout overrides it
-    #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = skiff_types::suspicion::parse_timeout, help_heading = "Failover")]
+    #[arg(long, env = "SKIFF_NODE_SUSPICION_TIMEOUT", default_value = "1s", value_name = "DURATION", value_parser = skiff_types::suspicion::parse_timeout, help_heading = "Failover")]
     node_suspicion_timeout: std::time::Duration,
     /// Time without heartbeats after which a node and its pods stop being Ready, and the node is tainted as unreachable
     #[arg(long, default_value = "50s", value_name = "DURATION", value_parser = skiff_types::duration::parse_or_seconds, help_heading = "Failover")]

@@ -11,6 +11,7 @@ mod guide;
 mod report;
 mod steps;
 mod storage;
+mod sudo;
 pub mod traffic;
 pub mod writer;
 
@@ -23,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Run an end-to-end demo with checks on this machine
+/// Run an end-to-end demo with checks on this machine; it calls sudo unless you are root
 #[derive(clap::Args, Debug)]
 #[command(mut_arg("port", |arg| arg.requires("dashboard")), mut_arg("no_open", |arg| arg.requires("dashboard")))]
 pub struct DemoArgs {
@@ -39,12 +40,17 @@ pub struct DemoArgs {
     /// Instead, pull the plug under PostgreSQL on replicated storage; this downloads packages and needs 10 GB of disk
     #[arg(long)]
     storage: bool,
+    /// Report how long each step takes without failing a slow one, as on a busy machine
+    #[arg(long)]
+    no_time_limits: bool,
     #[command(flatten)]
     serve: ServeArgs,
 }
 
 /// Runs the demo. The cluster is always removed afterwards, unless `--keep` is set.
 pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
+    sudo::become_root()?;
+
     let begun = Instant::now();
     let dir =
         args.dir.clone().unwrap_or_else(|| std::env::temp_dir().join(format!("skiff-demo-{}", std::process::id())));
@@ -59,7 +65,7 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     };
     report::step("three servers and three agents, each a process in a separate network namespace");
     let cluster = LocalCluster::start(&shape).await?;
-    let mut report = DemoReport::default();
+    let mut report = DemoReport::new(!args.no_time_limits);
     report.time("cluster of 3 servers and 3 agents ready", begun.elapsed(), None);
     let (mut guide, mut is_interrupted) = (Guide::default(), false);
     let play = async {

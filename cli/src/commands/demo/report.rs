@@ -15,12 +15,16 @@ struct Row {
 }
 
 /// The rows of the final table.
-#[derive(Default)]
 pub struct DemoReport {
     lines: Vec<Row>,
+    has_time_limits: bool,
 }
 
 impl DemoReport {
+    pub fn new(has_time_limits: bool) -> DemoReport {
+        DemoReport { lines: Vec::new(), has_time_limits }
+    }
+
     fn add(&mut self, what: &str, measured: String, wanted: String, passed: bool) {
         tell!(
             "    {} {what}: {measured}{}",
@@ -32,6 +36,7 @@ impl DemoReport {
 
     /// Records a duration with an optional upper limit.
     pub fn time(&mut self, what: &str, took: Duration, most: Option<Duration>) {
+        let most = most.filter(|_| self.has_time_limits);
         let seconds = |d: Duration| format!("{:.2} s", d.as_secs_f64());
         let wanted = most.map_or(String::new(), |m| format!("at most {}", seconds(m)));
         self.add(what, seconds(took), wanted, most.is_none_or(|m| took <= m));

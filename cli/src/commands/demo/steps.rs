@@ -47,7 +47,8 @@ pub async fn start_traffic(world: &DemoClient<'_>, report: &mut DemoReport) -> a
         world.until("the client is running", TIMEOUT, || async { Ok(is_ready(&world.pod(client).await?)) }).await?;
     }
     let from = now_ms();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    let is_served = || async { Ok(between(world, from, now_ms()).await?.ok > 200) };
+    world.until("the clients have 200 responses", TIMEOUT, is_served).await?;
     let traffic = between(world, from, now_ms()).await?;
     report.check(
         "requests by DNS name through the Service IP succeed",
