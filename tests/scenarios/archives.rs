@@ -1,16 +1,13 @@
 //! Builds image archives byte by byte, in the formats of `docker save` and `skopeo copy oci-archive:`.
-//!
-//! The image contains the host's shell, the skiff binary, and an `httpd` program that stands in for web server images
-//! from registries.
 
+use crate::busybox;
+use crate::local::Local;
 use anyhow::{Context as _, ensure};
 use sha2::Digest as _;
 use skiff_json::{Value, json};
-use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore};
+use skiff_runtime::ImageConfig;
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
-use std::path::Path;
-use std::process::Command;
 
 /// The parts common to all image archives.
 pub struct Parts {
@@ -19,32 +16,13 @@ pub struct Parts {
     pub layers: Vec<Vec<u8>>,
 }
 
-/// Builds the image in a temporary directory.
-pub fn build(folder: &Path, entrypoint: &[&str]) -> anyhow::Result<Parts> {
-    std::fs::create_dir_all(folder)?;
-    let made = build_in(folder, entrypoint);
-    std::fs::remove_dir_all(folder)?;
-    made
-}
-
-fn build_in(folder: &Path, entrypoint: &[&str]) -> anyhow::Result<Parts> {
-    let skiff = folder.join("skiff");
-    // Debug information would be most of the image.
-    let stripped = Command::new("strip").arg("-o").arg(&skiff).arg(crate::local::SKIFF).status();
-    if !stripped.is_ok_and(|s| s.success()) {
-        std::fs::copy(crate::local::SKIFF, &skiff)?;
-    }
-    let store = ImageStore::open(&folder.join("store"), &[])?;
+/// Builds an image of busybox with this entrypoint.
+pub fn build(local: &Local, entrypoint: &[&str]) -> anyhow::Result<Parts> {
+    let file = local.dir.join("parts.tar");
     let config = ImageConfig { entrypoint: entrypoint.iter().map(|w| (*w).to_owned()).collect(), ..Default::default() };
-    let shell = std::fs::canonicalize("/bin/sh").context("finding the shell")?;
-    ImageBuilder::from_host_binaries(&[(&skiff, "/skiff"), (&shell, "/bin/sh")])?
-        .file("/bin/httpd", "#!/bin/sh\nexec /skiff web --listen 0.0.0.0:8080\n", 0o755)
-        .dir("/tmp", 0o1777)
-        .config(config)
-        .build(&store, "scenarios.local/made:1")?;
-    let mut archive = Vec::new();
-    store.export("scenarios.local/made:1", &mut archive)?;
-    read(&archive)
+    busybox::archive(local, "scenarios.local/made:1", &file, |image| image.config(config))?;
+
+    read(&std::fs::read(file)?)
 }
 
 /// Parses an OCI archive.

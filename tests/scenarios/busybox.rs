@@ -13,16 +13,6 @@ use std::process::Command;
 pub const IMAGE: &str = "scenarios.local/busybox:1";
 const HOST: &str = "/bin/busybox";
 
-/// Whether the host has the binary. A run that must be complete fails without it.
-pub fn is_available() -> bool {
-    let here = Path::new(HOST).exists();
-    if !here {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "the scenarios need {HOST}; install busybox-static");
-        eprintln!("ignored: scenarios with real programs need {HOST}; install busybox-static");
-    }
-    here
-}
-
 /// Ensures that the cluster has the image.
 pub fn image(local: &Local) -> anyhow::Result<()> {
     named(local, IMAGE)
@@ -54,7 +44,8 @@ pub fn archive(
     file: &Path,
     more: impl FnOnce(ImageBuilder) -> ImageBuilder,
 ) -> anyhow::Result<()> {
-    let listed = Command::new(HOST).arg("--list").output().context("listing the busybox applets")?;
+    let listed =
+        Command::new(crate::tools::path(HOST)?).arg("--list").output().context("listing the busybox applets")?;
     let programs = String::from_utf8(listed.stdout)?;
     let folder = local.dir.join("busybox");
     let store = ImageStore::open(&folder, &[])?;
@@ -62,11 +53,11 @@ pub fn archive(
     for program in programs.lines().filter(|program| *program != "busybox") {
         builder = builder.link(&format!("/bin/{program}"), "busybox");
     }
+    let builder = builder.config(ImageConfig { cmd: vec!["/bin/sh".into()], ..Default::default() });
     more(builder)
         .dir("/etc", 0o755)
         .file("/etc/passwd", "root:x:0:0:root:/root:/bin/sh\nweb:x:33:33:web:/:/bin/sh\n", 0o644)
         .file("/etc/group", "root:x:0:\nweb:x:33:\n", 0o644)
-        .config(ImageConfig { cmd: vec!["/bin/sh".into()], ..Default::default() })
         .build(&store, name)?;
     store.export(name, std::fs::File::create(file)?)?;
     std::fs::remove_dir_all(&folder)?;

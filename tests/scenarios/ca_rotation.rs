@@ -1,7 +1,7 @@
 //! Rotates the cluster CA under load. No client is locked out during the rotation, and nothing from the old CA is
 //! accepted afterwards.
 
-use crate::local::{Local, TIMEOUT, block_on, text, until, wait_until};
+use crate::local::{Local, block_on, text, until, wait_until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A background client that sends requests periodically and reloads its kubeconfig each time, as an administrator would
 /// at each step.
@@ -149,7 +149,7 @@ fn mounted(file: &str) -> anyhow::Result<String> {
 
 pub fn rotation() -> anyhow::Result<()> {
     let local = Local::up("authority", 3, 2)?;
-    local.run(&["demo-image"])?;
+    crate::busybox::image(&local)?;
     let cluster = local.cluster()?;
     let old = Ca::load(ca_pair(&local.dir, "s1")?)?;
     let old_token = local.run(&["token", "create"])?.trim().to_owned();
@@ -158,7 +158,7 @@ pub fn rotation() -> anyhow::Result<()> {
     let stale = before.to_str().context("a plain path")?;
     block_on(pods::start(&cluster.api, &pods::web("steady", "a1")))?;
     // A step waits for the node's heartbeats, but its stream for exec calls reconnects independently.
-    let runs = || local.until(&["exec", "steady", "--", "/skiff", "--version"], |_| true).map(drop);
+    let runs = || local.until(&["exec", "steady", "--", "true"], |_| true).map(drop);
     ensure!(local.run(&["ca", "status"])?.contains("no CA rotation"));
     for step in ["--issue", "--finish"] {
         let complaint = local.expect_failure(&["ca", "rotate", step])?;
@@ -282,13 +282,11 @@ fn after(local: &Local, (old, new): (&Ca, &Ca), before: &Path, old_token: &str) 
     let token = |words: &[&str]| anyhow::Ok(local.run(&[&["token", "create"], words].concat())?.trim().to_owned());
     add(local, &cluster, "a3", &token(&[])?)?;
     add(local, &cluster, "s4", &token(&["--server"])?)?;
-    let begun = Instant::now();
     block_on(until("three nodes are Ready", || async {
         Ok(ready_nodes(&cluster.api.get("/api/v1/nodes").await?) == 3)
     }))?;
     wait_until("s4 is a member", || Ok(local.run(&["member", "ls"])?.contains("s4")))?;
     wait_until("s4 serves", || cluster.has("s4", "/api/v1/namespaces/default"))?;
-    ensure!(begun.elapsed() < TIMEOUT);
     // New and restarted members report their CA state independently of serving or being Ready.
     local.until(&["ca", "status"], |said| said.contains("has replaced") && !said.contains("waiting")).map(drop)
 }

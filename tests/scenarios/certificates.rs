@@ -1,7 +1,7 @@
 //! Tests automatic renewal of the cluster's TLS certificates, with lifetimes of seconds. The cluster must keep working
 //! through several renewals.
 
-use crate::local::{Local, SKIFF, block_on, text, until};
+use crate::local::{Local, block_on, text, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
@@ -9,7 +9,6 @@ use skiff_cli::commands::cluster::{LocalCluster, is_ready};
 use skiff_json::json;
 use skiff_local::Direction;
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Long enough for a busy machine to connect before a certificate expires.
@@ -18,13 +17,13 @@ const LIFE: Duration = Duration::from_secs(16);
 /// Servers and agents renew at half their lifetime without causing an election. Cut connections reconnect with the
 /// current certificate. An agent that was suspended past its certificate's expiry is readmitted by its key.
 pub fn renewal() -> anyhow::Result<()> {
-    let local = Local::new("certificates");
-    let mut up = Command::new(SKIFF);
-    up.args(["up", "--servers", "3", "--agents", "2", "--dir", local.dir()]).env("SKIFF_CERTIFICATE_LIFE", "16s");
+    let local = Local::new("certificates")?;
+    let mut up = local.command(&["up", "--servers", "3", "--agents", "2", "--dir", local.dir()]);
+    up.env("SKIFF_CERTIFICATE_LIFE", "16s");
     let output = up.output()?;
     ensure!(output.status.success(), "{}", text(&output.stderr));
     let begun = Instant::now();
-    local.run(&["demo-image"])?;
+    crate::busybox::image(&local)?;
     let cluster = local.cluster()?;
     let shown = |node: &str| std::fs::read_to_string(local.dir.join(node).join("agent/node.crt"));
     block_on(async {
@@ -48,7 +47,7 @@ pub fn renewal() -> anyhow::Result<()> {
             Ok(skiff_cli::commands::cluster::items(&nodes).filter(|n| is_ready(n)).count() == 2)
         })
         .await?;
-        local.run(&["exec", "steady", "--", "/skiff", "--version"])?;
+        local.run(&["exec", "steady", "--", "true"])?;
 
         // The servers' initial certificates have expired, so all new peer connections use renewed ones.
         let leader = cluster.leader().await?;
@@ -82,7 +81,7 @@ pub fn renewal() -> anyhow::Result<()> {
         })
         .await?;
         pods::start(&cluster.api, &pods::web("again", "a2")).await?;
-        local.run(&["exec", "again", "--", "/skiff", "--version"]).map(drop)
+        local.run(&["exec", "again", "--", "true"]).map(drop)
     })
 }
 

@@ -1,13 +1,12 @@
 //! Tests encryption of Secrets at rest on every server, and online key rotation.
 
-use crate::local::{Local, SKIFF, block_on, text, until, wait_until};
+use crate::local::{Local, block_on, text, until, wait_until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skiff_json::{Value, json};
 use std::path::Path;
-use std::process::Command;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const SEALING: &str = "/skiff/sealing";
@@ -61,6 +60,7 @@ fn report(local: &Local) -> anyhow::Result<Value> {
 /// With three servers, none stores plaintext. The key is rotated while one server is down, and after another has lost
 /// its key file.
 pub fn rotation(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     let cluster = local.cluster()?;
     wait_until("the cluster has a key everywhere", || Ok(report(local)?["complete"] == true))?;
     block_on(async { plant(&cluster.api, "sealed", "4rT9wLm2").await })?;
@@ -137,10 +137,9 @@ pub fn rotation(local: &Local) -> anyhow::Result<()> {
 /// An unencrypted cluster, as from an older version, is encrypted when its servers are upgraded, including its existing
 /// data.
 pub fn encrypted_on_upgrade() -> anyhow::Result<()> {
-    let local = Local::new("sealing");
+    let local = Local::new("sealing")?;
     let up = |seal: Option<&str>| {
-        let mut up = Command::new(SKIFF);
-        up.args(["up", "--servers", "1", "--agents", "0", "--dir", local.dir()]);
+        let mut up = local.command(&["up", "--servers", "1", "--agents", "0", "--dir", local.dir()]);
         up.envs(seal.map(|kinds| ("SKIFF_SEAL", kinds)));
         let output = up.output()?;
         ensure!(output.status.success(), "{}", text(&output.stderr));

@@ -1,10 +1,8 @@
-//! Checks that a cluster is idle after each scenario, by each process's CPU time, threads and open files. It also
-//! checks for leftovers on the host once all clusters are down.
+//! Checks that a cluster is idle after each scenario, by each process's CPU time, threads and open files.
 
-use crate::local::{Local, TIMEOUT, WAIT};
+use crate::local::{Local, TIMEOUT};
 use anyhow::{Context as _, ensure};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The CPU measurement window.
@@ -97,36 +95,4 @@ fn busy(local: &Local, fresh: &Baseline) -> anyhow::Result<Vec<String>> {
         }
     }
     Ok(busy)
-}
-
-/// The names of the host's links, mounts and Skiff cgroups.
-pub fn machine() -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
-    let names = |dir: &str| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.file_name());
-    all.extend(names("/sys/class/net").map(|n| format!("link {}", n.to_string_lossy())));
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    all.extend(mounts.lines().filter_map(|l| l.split(' ').nth(4)).map(|m| format!("mount {m}")));
-    groups(Path::new("/sys/fs/cgroup"), 0, &mut all);
-    all
-}
-
-/// Collects Skiff's cgroups, without descending into them.
-fn groups(dir: &Path, depth: u32, all: &mut BTreeSet<String>) {
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|e| e.path().is_dir()) {
-        if entry.file_name().to_string_lossy().starts_with("skiff") {
-            all.insert(format!("control group {}", entry.path().display()));
-        } else if depth < 3 {
-            groups(&entry.path(), depth + 1, all);
-        }
-    }
-}
-
-/// Fails if the host has anything that it did not have before.
-pub fn left_nothing(before: &BTreeSet<String>) -> anyhow::Result<()> {
-    // The kernel tears down some namespaces asynchronously.
-    WAIT.until_blocking("a clean machine", || {
-        let left: Vec<_> = machine().difference(before).cloned().collect();
-        ensure!(left.is_empty(), "left behind on this machine: {}", left.join(", "));
-        Ok(true)
-    })
 }

@@ -6,22 +6,11 @@ use anyhow::ensure;
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 
-/// The image of this name is imported by [`shell`].
-pub const SHELL: &str = "scenarios.local/shell:1";
-
-/// Ensures that the cluster has the image with a shell.
-pub fn shell(local: &Local) -> anyhow::Result<()> {
-    if !local.run(&["image", "ls"])?.contains("scenarios.local/shell") {
-        import(local, SHELL, &["/bin/sh", "-c"], archives::oci)?;
-    }
-    Ok(())
-}
-
 type Pack = fn(&archives::Parts, &str) -> anyhow::Result<Vec<u8>>;
 
 /// Builds an image, packs it and imports it under a name.
 pub fn import(local: &Local, name: &str, entrypoint: &[&str], pack: Pack) -> anyhow::Result<()> {
-    let parts = archives::build(&local.dir.join("making"), entrypoint)?;
+    let parts = archives::build(local, entrypoint)?;
     let file = local.file("archive.tar", pack(&parts, name)?)?;
     let said = local.run(&["image", "import", &file])?;
     std::fs::remove_file(&file)?;

@@ -36,7 +36,7 @@ pub fn ipv6() -> anyhow::Result<()> {
 
 /// `prefixes` are the expected address prefixes of pods and Services.
 fn cluster(families: &str, prefixes: &[&str]) -> anyhow::Result<()> {
-    let local = Local::new(families);
+    let local = Local::new(families)?;
     local.run(&["up", "--ip-family", families, "--dir", local.dir()])?;
     busybox::image(&local)?;
     let kubectl = Kubectl::newest(&local, "default")?;
@@ -109,6 +109,7 @@ fn pool_addresses(kubectl: &Kubectl<'_>, page: &str, families: usize) -> anyhow:
     };
     answer("the pod of a2", &|said| said.contains(page))?;
     kubectl.run("label --overwrite pod client app=web")?;
+    crate::kubectl::suspect_promptly(kubectl.local, "a2")?;
     kubectl.local.cluster()?.host.cut("a2", skiff_local::Direction::Both)?;
     answer("the pod of a1", &|said| said.contains("I am") && !said.contains(page))
 }

@@ -4,24 +4,12 @@
 use crate::busybox;
 use crate::local::{Local, text};
 use anyhow::{Context as _, ensure};
-use std::path::Path;
 use std::process::Command;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/javascript_client.mjs");
 
-/// Whether the client is installed. A run that must be complete fails without it.
-pub fn is_available() -> bool {
-    let packages = std::env::var("SKIFF_JAVASCRIPT").unwrap_or_default();
-    let here = Path::new(&packages).join("@kubernetes/client-node").is_dir();
-    if !here {
-        let why = "the scenario of the JavaScript client needs a folder with the package @kubernetes/client-node: SKIFF_JAVASCRIPT";
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{why}");
-        eprintln!("ignored: {why}");
-    }
-    here
-}
-
 pub fn every_call(local: &Local) -> anyhow::Result<()> {
+    crate::tools::variable("SKIFF_JAVASCRIPT")?;
     busybox::image(local)?;
     let mut command = Command::new("node");
     command.arg(SCRIPT).env("KUBECONFIG", local.dir.join("kubeconfig"));

@@ -20,6 +20,7 @@ use tokio::io::AsyncReadExt as _;
 const WITHIN: Duration = Duration::from_secs(60);
 
 pub fn kube_rs(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     block_on(async {
         let file = Kubeconfig::read_from(local.dir.join("kubeconfig"))?;
         let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
@@ -90,10 +91,10 @@ async fn workload(client: &Client) -> anyhow::Result<()> {
     ensure!(seen == 2, "the watcher started with {seen} pods");
     let list = pods.list(&ListParams::default().labels("app=kube-rs")).await?;
     let name = list.items.first().and_then(|p| p.metadata.name.clone()).context("a pod")?;
-    let mut process = pods.exec(&name, ["/skiff", "--version"], &AttachParams::default().stderr(false)).await?;
+    let mut process = pods.exec(&name, ["echo", "ahoy"], &AttachParams::default().stderr(false)).await?;
     let mut said = String::new();
     process.stdout().context("an output")?.read_to_string(&mut said).await?;
-    ensure!(said.starts_with("skiff "), "exec printed {said:?}");
+    ensure!(said == "ahoy\n", "exec printed {said:?}");
     let ended = process.take_status().context("a status")?.await;
     ensure!(ended.and_then(|s| s.status).as_deref() == Some("Success"), "exec did not end well");
     pods.logs(&name, &LogParams::default()).await?;

@@ -6,22 +6,15 @@ use skiff_test_support::until_blocking;
 use std::io::Write as _;
 use std::process::{Child, Command, Output, Stdio};
 
-/// The kubectl binaries, oldest first: the colon-separated paths in `SKIFF_KUBECTL`, or else the one in `PATH`. A run
-/// that must be complete fails without one.
-pub fn all() -> Vec<String> {
-    let found: Vec<String> = match std::env::var("SKIFF_KUBECTL") {
-        Ok(paths) => paths.split(':').filter(|path| !path.is_empty()).map(str::to_owned).collect(),
-        Err(_) => vec!["kubectl".to_owned()],
-    };
-    let works = |path: &String| {
-        Command::new(path).args(["version", "--client"]).output().is_ok_and(|output| output.status.success())
-    };
-    let found: Vec<String> = found.into_iter().filter(works).collect();
-    if found.is_empty() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "no kubectl; name one by SKIFF_KUBECTL");
-        eprintln!("without kubectl: name one by SKIFF_KUBECTL");
-    }
-    found
+/// The kubectl binaries, oldest first.
+pub fn all() -> anyhow::Result<Vec<String>> {
+    crate::tools::versions("SKIFF_KUBECTL")
+}
+
+/// Gives one node the product's suspicion timeout, for a scenario that is about to cut it off.
+pub fn suspect_promptly(local: &Local, node: &str) -> anyhow::Result<()> {
+    let annotate = format!("annotate node {node} {}=1s", skiff_types::suspicion::TIMEOUT);
+    Kubectl::newest(local, "default")?.run(&annotate).map(drop)
 }
 
 /// A kubectl binary with its cluster and namespace.
@@ -69,7 +62,7 @@ pub fn words(line: &str) -> Vec<String> {
 impl<'l> Kubectl<'l> {
     /// The newest kubectl, in a namespace that need not exist yet.
     pub fn newest(local: &'l Local, namespace: &str) -> anyhow::Result<Kubectl<'l>> {
-        Ok(Kubectl::of(local, &all().pop().context("there is no kubectl")?, namespace))
+        Ok(Kubectl::of(local, &all()?.pop().context("there is no kubectl")?, namespace))
     }
 
     /// A specific kubectl.

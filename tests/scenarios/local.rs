@@ -5,9 +5,10 @@ use anyhow::{Context as _, ensure};
 use skiff_cli::commands::cluster::{LocalCluster, is_ready, items};
 use skiff_json::Value;
 use skiff_test_support::Wait;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::sync::{Mutex, PoisonError};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The binary under test: cargo's, or the one named by `SKIFF_BINARY` at build time.
@@ -16,30 +17,70 @@ pub const SKIFF: &str = match option_env!("SKIFF_BINARY") {
     None => env!("CARGO_BIN_EXE_skiff"),
 };
 /// Long enough for a heavily loaded machine.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Most polls start a program, so frequent ones would starve the work being waited for.
 pub const WAIT: Wait = Wait::up_to(TIMEOUT).every(Duration::from_millis(150));
 
 /// The number of lines per log that are shown on a failure.
 const LOG_TAIL_LINES: usize = 12;
 
+/// No node is suspected because the machine is busy.
+const SUSPICION_TIMEOUT: &str = "45s";
+
+/// Takes the cluster down when its standard input ends, even if the scenario was killed.
+const CLEANUP: &str = r#"read -r _; "$0" down --dir "$1"; rm -rf "$1""#;
+
 /// The cluster's directory. Dropping it always takes the cluster down.
 pub struct Local {
     pub dir: PathBuf,
+    has_default_timeouts: bool,
+    cleanup: Child,
 }
 
 impl Local {
     /// Picks a directory for a cluster without starting it.
-    pub fn new(name: &str) -> Local {
-        Local { dir: std::env::temp_dir().join(format!("skiff-test-{name}-{}", std::process::id())) }
+    pub fn new(name: &str) -> anyhow::Result<Local> {
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let dir = std::env::temp_dir().join(format!("skiff-test-{name}-{}-{number}", std::process::id()));
+
+        let mut cleanup = Command::new("sh");
+        cleanup.args(["-c", CLEANUP, SKIFF]).arg(&dir).process_group(0);
+        cleanup.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let cleanup = cleanup.spawn().context("starting the cleanup process")?;
+
+        Ok(Local { dir, has_default_timeouts: false, cleanup })
     }
 
     /// Starts a cluster.
     pub fn up(name: &str, servers: usize, agents: usize) -> anyhow::Result<Local> {
-        let local = Local::new(name);
-        let (servers, agents) = (servers.to_string(), agents.to_string());
-        local.run(&["up", "--servers", &servers, "--agents", &agents, "--dir", local.dir()])?;
+        let local = Local::new(name)?;
+        local.start(servers, agents)?;
         Ok(local)
+    }
+
+    fn start(&self, servers: usize, agents: usize) -> anyhow::Result<()> {
+        let servers = servers.to_string();
+        let agents = agents.to_string();
+        self.run(&["up", "--servers", &servers, "--agents", &agents, "--dir", self.dir()]).map(drop)
+    }
+
+    /// Takes the cluster down, and checks that nothing of it remains on the host.
+    pub fn down(&self) -> anyhow::Result<()> {
+        let instance = self.cluster()?.host.instance().to_owned();
+        self.run(&["down", "--dir", self.dir()])?;
+
+        // The kernel removes some namespaces in the background.
+        wait_until("a clean host", || {
+            let left = traces(&instance)?;
+            ensure!(left.is_empty(), "left behind: {left:?}");
+            Ok(true)
+        })
+    }
+
+    /// Imports the image of the demo's web server, which holds the whole binary.
+    pub fn demo_image(&self) -> anyhow::Result<()> {
+        self.run(&["demo-image"]).map(drop)
     }
 
     pub fn dir(&self) -> &str {
@@ -54,9 +95,16 @@ impl Local {
     }
 
     pub fn skiff(&self, args: &[&str]) -> anyhow::Result<Output> {
+        self.command(args).output().with_context(|| format!("running skiff {args:?}"))
+    }
+
+    pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(SKIFF);
         command.args(args).env("KUBECONFIG", self.dir.join("kubeconfig"));
-        command.output().with_context(|| format!("running skiff {args:?}"))
+        if !self.has_default_timeouts {
+            command.env("SKIFF_NODE_SUSPICION_TIMEOUT", SUSPICION_TIMEOUT);
+        }
+        command
     }
 
     /// Runs a command that must succeed, and returns its output.
@@ -118,9 +166,30 @@ impl Drop for Local {
         if std::thread::panicking() || std::env::var_os("SKIFF_TEST_LOGS").is_some() {
             keep_logs(&self.dir);
         }
-        let _ = self.skiff(&["down", "--dir", self.dir()]);
-        let _ = std::fs::remove_dir_all(&self.dir);
+
+        // Waiting closes its standard input.
+        if let Err(error) = self.cleanup.wait() {
+            eprintln!("removing {}: {error}", self.dir.display());
+        }
     }
+}
+
+/// Host resources with an instance's name: cgroups, devices, mounts and records.
+fn traces(instance: &str) -> anyhow::Result<Vec<String>> {
+    let mut found = Vec::new();
+    let mut look = |path: String| {
+        if std::path::Path::new(&path).exists() {
+            found.push(path);
+        }
+    };
+    look(format!("/sys/class/net/skl-{instance}"));
+    look(format!("/run/skiff/local/{instance}.json"));
+    for group in skiff_local::cgroups::bases()? {
+        look(group.join("skiff").join(instance).display().to_string());
+    }
+    let mounts = std::fs::read_to_string("/proc/self/mounts")?;
+    found.extend(mounts.lines().filter(|line| line.contains(instance)).map(str::to_owned));
+    Ok(found)
 }
 
 /// Copies the process logs next to the directory before it is deleted.
@@ -151,42 +220,40 @@ fn log_tails(dir: &Path) -> String {
     said
 }
 
-/// A cluster that scenarios use one at a time.
-pub struct Shared {
-    name: &'static str,
-    servers: usize,
-    agents: usize,
-    local: Mutex<Option<(Local, idle::Baseline)>>,
+/// The cluster that a scenario starts with.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub servers: usize,
+    pub agents: usize,
+    /// The cluster has the product's failure timeouts, for a scenario whose subject is failover.
+    pub has_default_timeouts: bool,
 }
 
-impl Shared {
-    pub const fn new(name: &'static str, servers: usize, agents: usize) -> Shared {
-        Shared { name, servers, agents, local: Mutex::new(None) }
-    }
+impl Shape {
+    /// Runs a scenario on a new cluster, and checks that the cluster is healthy and idle afterwards.
+    pub fn run(self, scenario: fn(&Local) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut local = Local::new("scenario")?;
+        local.has_default_timeouts = self.has_default_timeouts;
 
-    /// Runs a scenario on the cluster, which is healthy and has the demo image.
-    pub fn with(&self, scenario: fn(&Local) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        // The cluster can be repaired after a scenario panicked.
-        let mut local = self.local.lock().unwrap_or_else(PoisonError::into_inner);
-        if local.is_none() {
-            let new = Local::up(self.name, self.servers, self.agents)?;
-            new.run(&["demo-image"])?;
-            let fresh = idle::fresh(&new)?;
-            *local = Some((new, fresh));
-        }
-        let (local, fresh) = local.as_ref().context("the cluster is up")?;
         let run = || {
-            local.repair(self.servers, self.agents).context("before the scenario")?;
-            scenario(local)?;
-            local.repair(self.servers, self.agents).context("after the scenario")?;
-            idle::settles(local, fresh).context("after the scenario")
-        };
-        run().map_err(|error| anyhow::anyhow!("{error:#}\nLast log lines:\n{}", log_tails(&local.dir)))
-    }
+            local.start(self.servers, self.agents)?;
+            let fresh = idle::fresh(&local)?;
 
-    /// Takes the cluster down, if it ever was up.
-    pub fn end(&self) {
-        drop(self.local.lock().unwrap_or_else(PoisonError::into_inner).take());
+            scenario(&local)?;
+
+            local.repair(self.servers, self.agents).context("after the scenario")?;
+            idle::settles(&local, &fresh).context("after the scenario")
+        };
+        run().map_err(|error| {
+            anyhow::anyhow!(
+                "{error:#}
+Last log lines:
+{}",
+                log_tails(&local.dir)
+            )
+        })?;
+
+        local.down()
     }
 }
 

@@ -15,7 +15,7 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 pub fn side_by_side_and_restart() -> anyhow::Result<()> {
     let (one, two) = (Local::up("side-1", 1, 1)?, Local::up("side-2", 1, 1)?);
     for (local, name) in [(&one, "first"), (&two, "second")] {
-        local.run(&["demo-image"])?;
+        crate::busybox::image(local)?;
         let yaml = format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n");
         local.run(&["apply", "-f", &local.file("own.yaml", yaml)?])?;
         let cluster = local.cluster()?;
@@ -54,7 +54,7 @@ pub fn side_by_side_and_restart() -> anyhow::Result<()> {
         until("the pods are Ready again", serve).await
     })?;
     // The status may predate the reboot, and a process exists before its agent has recorded the start.
-    two.until(&["exec", "deployment/second", "--", "/skiff", "--version"], |_| true)?;
+    two.until(&["exec", "deployment/second", "--", "true"], |_| true)?;
     ensure!(pods::processes("first") == others, "the other cluster's pods are other processes");
     Ok(())
 }

@@ -19,9 +19,15 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
 }
 
 pub fn all(local: &Local) -> anyhow::Result<()> {
+    local.demo_image()?;
     busybox::named(local, workloads::IMAGE)?;
     let nginx = "docker.io/library/nginx:stable-alpine";
-    images::import(local, nginx, &["/skiff", "web", "--listen", "0.0.0.0:80"], archives::oci)?;
+    images::import(
+        local,
+        nginx,
+        &["sh", "-c", "trap exit TERM; echo ok >/tmp/index.html; httpd -f -h /tmp & wait"],
+        archives::oci,
+    )?;
     let mut manifests = Vec::new();
     files(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/manifests")), &mut manifests)?;
     // These need images to be built, and have their own scenario.
@@ -44,6 +50,8 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
         wait_until("the client gets responses", || {
             Ok(local.run(&["logs", client, "--tail", "5"])?.contains("\"ok\":"))
         })?;
+        // Its requests cost more CPU time than all other pods together.
+        local.run(&["delete", "pod", client, "--wait=false"])?;
     }
     local.until(&["get", "statefulset", "members"], |set| set.contains("3/3"))?;
     local.until(&["get", "statefulset", "ledger"], |set| set.contains("2/2"))?;

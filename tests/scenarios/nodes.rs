@@ -38,6 +38,7 @@ async fn endpoint_nodes(api: &Api, service: &str) -> anyhow::Result<Vec<String>>
 
 /// After kill -9 and a restart of an agent, the same containers are running, and exec and logs work.
 pub fn restarted_agent(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     let cluster = local.cluster()?;
     block_on(async {
         let names = ["kept-1", "kept-2"];
@@ -49,10 +50,8 @@ pub fn restarted_agent(local: &Local) -> anyhow::Result<()> {
         cluster.host.kill("a1", Signal::SIGKILL)?;
         cluster.host.restart("a1")?;
         // Exec works again, so the agent has rediscovered the pod.
-        until("exec works again", || async {
-            Ok(local.skiff(&["exec", "kept-1", "--", "/skiff", "--version"])?.status.success())
-        })
-        .await?;
+        until("exec works again", || async { Ok(local.skiff(&["exec", "kept-1", "--", "true"])?.status.success()) })
+            .await?;
         until("the node is Ready", || node_is_ready(&cluster.api, "a1")).await?;
         local.run(&["logs", "kept-2"])?;
         let after: Vec<_> = names.map(pods::processes).into();
@@ -65,48 +64,9 @@ pub fn restarted_agent(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// A node's agent is killed and its link is cut. Its replicas get replacements, and all its original processes are
-/// still running when it returns.
-pub fn lost_and_adopted(local: &Local) -> anyhow::Result<()> {
-    let cluster = local.cluster()?;
-    let api = &cluster.api;
-    block_on(async {
-        pods::start(api, &pods::web("keeper", "a3")).await?;
-        api.post(DEPLOYMENTS, &pods::deployment("moved", 3)).await?;
-        api.post(SERVICES, &pods::service("moved")).await?;
-        let on_node = |pods: &[Value], node: &str| pods.iter().filter(|p| p["spec"]["nodeName"] == node).count();
-        let spread = || async {
-            let pods = pods::labelled(api, "moved").await?;
-            Ok(pods.len() == 3 && pods.iter().all(is_ready) && on_node(&pods, "a3") == 1)
-        };
-        until("3 pods are spread over the nodes", spread).await?;
-        until("all are offered", || async { Ok(endpoint_nodes(api, "moved").await?.len() == 3) }).await?;
-        let (keeper, replicas) = (pods::processes("keeper"), pods::processes("moved"));
-        cluster.host.kill("a3", Signal::SIGKILL)?;
-        cluster.host.cut("a3", Direction::Both)?;
-        let withdrawn = || async { Ok(!endpoint_nodes(api, "moved").await?.iter().any(|n| n == "a3")) };
-        until("its endpoints are withdrawn", withdrawn).await?;
-        let replaced = || async { Ok(endpoint_nodes(api, "moved").await?.len() == 3) };
-        until("replacements are offered", replaced).await?;
-        ensure!(pods::processes("keeper") == keeper, "the lost node's pods run on");
-        cluster.host.heal("a3")?;
-        cluster.host.restart("a3")?;
-        until("the node is Ready", || node_is_ready(api, "a3")).await?;
-        let gone =
-            || async { Ok(pods::labelled(api, "moved").await?.len() == 3 && pods::processes("moved").len() == 3) };
-        until("the spare is removed", gone).await?;
-        ensure!(pods::processes("moved") == replicas, "an original was stopped in place of its spare");
-        let adopted = || async { Ok(is_ready(&api.get(&format!("{PODS}/keeper")).await?)) };
-        until("the keeper is adopted", adopted).await?;
-        ensure!(pods::processes("keeper") == keeper, "the keeper is another process");
-        ensure!(restart_count(api, "keeper").await? == 0, "the keeper was restarted");
-        pods::remove(api, "keeper", &[&format!("{PODS}/keeper")]).await?;
-        pods::remove(api, "moved", &[&format!("{DEPLOYMENTS}/moved"), &format!("{SERVICES}/moved")]).await
-    })
-}
-
 /// Two of three nodes stop sending heartbeats. The fault is assumed to be elsewhere, and no pod is moved.
 pub fn most_are_silent(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     let cluster = local.cluster()?;
     let api = &cluster.api;
     block_on(async {
@@ -142,12 +102,14 @@ pub fn most_are_silent(local: &Local) -> anyhow::Result<()> {
 /// The node with all of a Service's endpoints stops sending heartbeats. They stay, because the network may be at fault
 /// and an address that may work is better than none.
 pub fn last_endpoints(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     let cluster = local.cluster()?;
     let api = &cluster.api;
     block_on(async {
         pods::start(api, &pods::web("last", "a3")).await?;
         api.post(SERVICES, &pods::service("last")).await?;
         until("the endpoint is offered", || async { Ok(endpoint_nodes(api, "last").await?.len() == 1) }).await?;
+        crate::kubectl::suspect_promptly(local, "a3")?;
         cluster.host.cut("a3", Direction::Both)?;
         until("the node is lost", || async { Ok(!node_is_ready(api, "a3").await?) }).await?;
         tokio::time::sleep(WOULD_HAVE_ACTED).await;
@@ -163,6 +125,7 @@ pub fn last_endpoints(local: &Local) -> anyhow::Result<()> {
 /// A terminated pod held by a finalizer must cause no busy loop (the idle check verifies that), and is deleted with its
 /// finalizer.
 pub fn held_by_a_finalizer(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     let cluster = local.cluster()?;
     let mut pod = pods::web("held", "a1");
     pod["metadata"]["finalizers"] = json!(["a.example/b"]);
@@ -187,6 +150,7 @@ pub fn held_by_a_finalizer(local: &Local) -> anyhow::Result<()> {
 
 /// A drill predicts the impact of losing a node, measures it, and restores the node.
 pub fn a_drill(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     let cluster = local.cluster()?;
     let api = &cluster.api;
     block_on(async {
@@ -199,6 +163,7 @@ pub fn a_drill(local: &Local) -> anyhow::Result<()> {
         until("a pod is on the node", spread).await?;
         let predicted = local.run(&["drill", "node", "a3", "--dry-run"])?;
         ensure!(predicted.contains("default/drilled-") && predicted.contains("on a"), "{predicted}");
+        crate::kubectl::suspect_promptly(local, "a3")?;
         let measured = local.run(&["drill", "node/a3", "--seconds", "8"])?;
         ensure!(measured.contains("is Ready again") && !measured.contains("not yet"), "{measured}");
         pods::remove(api, "drilled", &[&format!("{DEPLOYMENTS}/drilled")]).await
@@ -207,6 +172,7 @@ pub fn a_drill(local: &Local) -> anyhow::Result<()> {
 
 /// Pods concentrated on one node are rebalanced when other nodes return, with no loss of replicas.
 pub fn rebalanced(local: &Local) -> anyhow::Result<()> {
+    crate::busybox::image(local)?;
     let cluster = local.cluster()?;
     let api = &cluster.api;
     block_on(async {

@@ -13,18 +13,6 @@ use tokio::runtime::Runtime;
 const PLUGINS: &str = "/usr/lib/cni";
 const KEY: &str = "/metadata/annotations/skiff.dev~1wireguard-key";
 
-/// Whether the plugins and tools are installed. A run that must be complete fails without them.
-pub fn is_available() -> bool {
-    let here = std::path::Path::new(PLUGINS).exists()
-        && ["nft", "iptables", "tc"].iter().all(|program| Command::new(program).output().is_ok());
-    if !here {
-        let why = "the scenario of wires needs containernetworking-plugins, nftables, iptables and iproute2";
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{why}");
-        eprintln!("ignored: {why}");
-    }
-    here
-}
-
 struct Fixture<'l> {
     local: &'l Local,
     host: Host,
@@ -34,7 +22,11 @@ struct Fixture<'l> {
 }
 
 pub fn all() -> anyhow::Result<()> {
-    let local = Local::new("wires");
+    for name in ["nft", "iptables", "tc"] {
+        crate::tools::program(name)?;
+    }
+
+    let local = Local::new("wires")?;
     local.run(&["up", "--overlay", "wireguard", "--dir", local.dir()])?;
     busybox::image(&local)?;
     let (cluster, token) = (local.cluster()?, local.run(&["token", "create"])?.trim().to_owned());

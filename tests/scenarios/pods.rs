@@ -7,7 +7,7 @@ use skiff_json::{Value, json};
 
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// A pod of the demo's web server on a node, labelled `app=NAME`. Its process has `TEST_POD=NAME` in its environment.
+/// A pod of busybox's web server on a node, labelled `app=NAME`. [`processes`] finds its process.
 pub fn web(name: &str, node: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
@@ -19,11 +19,17 @@ pub fn web(name: &str, node: &str) -> Value {
     })
 }
 
+/// A value that is unique on the host, where other scenarios run pods of the same name.
+pub fn marker(name: &str) -> String {
+    format!("{name}.{}", std::process::id())
+}
+
 fn web_container(name: &str) -> Value {
     json!({
-        "name": "web", "image": skiff_cli::workload::image::NAME, "args": ["web"],
-        "env": [{"name": "TEST_POD", "value": name}],
-        "readinessProbe": {"httpGet": {"path": "/", "port": 8080}, "periodSeconds": 1},
+        "name": "web", "image": crate::busybox::IMAGE,
+        "command": ["sh", "-c", "trap exit TERM; echo ok >/tmp/index.html; httpd -f -p 8080 -h /tmp & wait"],
+        "env": [{"name": "TEST_POD", "value": marker(name)}],
+        "readinessProbe": {"httpGet": {"path": "/", "port": 8080}, "periodSeconds": 1, "timeoutSeconds": 30},
     })
 }
 
@@ -71,16 +77,17 @@ pub async fn remove(api: &Api, name: &str, paths: &[&str]) -> anyhow::Result<()>
     until(&format!("the pods of {name} are gone"), || async { Ok(labelled(api, name).await?.is_empty()) }).await
 }
 
-/// The host PIDs of the web servers of a pod or Deployment.
+/// The host PID of each container's first process, for a pod or Deployment.
 pub fn processes(name: &str) -> Vec<i32> {
-    let needle = format!("TEST_POD={name}\0");
+    let needle = format!("TEST_POD={}\0", marker(name));
     let ids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = ids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let mut found: Vec<i32> = ids
         .filter(|pid| {
             let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            String::from_utf8_lossy(&environ).contains(&needle) && command.ends_with(b"\0web\0")
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            let is_first = status.lines().any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"));
+            is_first && String::from_utf8_lossy(&environ).contains(&needle)
         })
         .collect();
     found.sort_unstable();

@@ -63,9 +63,9 @@ fn by_a_secret(local: &Local) -> anyhow::Result<()> {
 
 /// The cluster, and the directory with the files that its flags reference.
 fn up() -> anyhow::Result<(Local, Local)> {
-    let (local, version) = (Local::new("pulls"), "credentialprovider.kubelet.k8s.io/v1");
+    let (local, version) = (Local::new("pulls")?, "credentialprovider.kubelet.k8s.io/v1");
     // `up` needs an empty folder.
-    let inputs = Local::new("pulls-inputs");
+    let inputs = Local::new("pulls-inputs")?;
     std::fs::create_dir_all(&inputs.dir)?;
     let answer = json!({"apiVersion": version, "kind": "CredentialProviderResponse", "cacheKeyType": "Global",
         "auth": {HOST: {"username": "user", "password": "right"}}});

@@ -12,22 +12,8 @@ fn interpreter() -> String {
     std::env::var("SKIFF_PYTHON").unwrap_or_else(|_| "python3".into())
 }
 
-/// Whether an interpreter with the client is installed. A run that must be complete fails without it.
-pub fn is_available() -> bool {
-    let here = Command::new(interpreter()).args(["-c", "import kubernetes"]).output().is_ok_and(|o| o.status.success());
-    if !here {
-        assert!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "the scenarios need Python with the package kubernetes; name its interpreter by SKIFF_PYTHON"
-        );
-        eprintln!(
-            "ignored: the scenario of the Python client needs an interpreter with the package kubernetes: SKIFF_PYTHON"
-        );
-    }
-    here
-}
-
 pub fn every_call(local: &Local) -> anyhow::Result<()> {
+    crate::tools::variable("SKIFF_PYTHON")?;
     busybox::image(local)?;
     let mut command = Command::new(interpreter());
     command.arg(SCRIPT).env("KUBECONFIG", local.dir.join("kubeconfig"));

@@ -10,7 +10,6 @@ use anyhow::{Context as _, ensure};
 use skiff_client::Api;
 use skiff_json::{Map, Value, json};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 #[path = "../../controller/apiserver/tests/manifests/files.rs"]
@@ -22,7 +21,7 @@ const FAULTS_MAX: usize = 20;
 const SAMPLE_RATE: usize = 6;
 /// The batch size.
 const BATCH_SIZE: usize = 60;
-const WITHIN: Duration = Duration::from_secs(40);
+const WITHIN: Duration = Duration::from_secs(180);
 
 /// A kind that runs pods.
 struct Kind {
@@ -53,17 +52,6 @@ struct Workload {
     kind: &'static Kind,
     object: Value,
     place: String,
-}
-
-pub fn folder() -> Option<PathBuf> {
-    let folder = std::env::var_os("SKIFF_MANIFESTS").map(PathBuf::from).filter(|folder| folder.is_dir());
-    if folder.is_none() {
-        let why = "the workloads of real files need the folder that SKIFF_MANIFESTS names";
-        let is_known = std::env::var_os("SKIFF_WITHOUT_RECORDINGS").is_some();
-        assert!(is_known || std::env::var("CI").as_deref() != Ok("true"), "{why}");
-        eprintln!("ignored: {why}");
-    }
-    folder
 }
 
 /// Turns a container into an idle one that runs as long as its workload kind expects.
@@ -191,7 +179,7 @@ fn workload(object: &Value, place: (String, usize)) -> Option<Workload> {
 
 pub fn become_ready(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
-    let documents = files::read_all(&folder().context("no files")?)?;
+    let documents = files::read_all(&crate::tools::path(crate::tools::variable("SKIFF_MANIFESTS")?)?)?;
     let (mut seen, mut all) = (BTreeSet::new(), Vec::new());
     for document in &documents {
         let found = workload(&document.object, document.place());

@@ -16,16 +16,6 @@ fn programs() -> Option<PathBuf> {
     std::env::var_os("SKIFF_CONTAINERS").map(PathBuf::from)
 }
 
-pub fn is_available() -> bool {
-    let here = programs().is_some();
-    if !here {
-        let missing = "the registry's scenario needs skopeo, buildah, crane and Docker: tests/tools/containers FOLDER gets them, and SKIFF_CONTAINERS names FOLDER/bin";
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{missing}");
-        eprintln!("ignored: {missing}");
-    }
-    here
-}
-
 /// A registry client with its own directory, which is removed when the scenario ends.
 struct Client<'l> {
     local: &'l Local,
@@ -118,6 +108,7 @@ const SKOPEO: &str = "--insecure-policy --registries-conf DIR/registries.conf";
 const BUILDAH: &str = "--root DIR/storage --runroot DIR/run --storage-driver vfs --registries-conf DIR/registries.conf";
 
 pub fn pushed_run_and_pulled(local: &Local) -> anyhow::Result<()> {
+    crate::tools::variable("SKIFF_CONTAINERS")?;
     let client = Client::new(local)?;
     let done = copied(&client)
         .and_then(|()| rights(&client))

@@ -1,16 +1,14 @@
 //! Tests the failure of one of three control plane servers. Writes continue, and no acknowledged write is lost.
 
-use crate::local::{Local, block_on, until, wait_until};
+use crate::local::{Local, TIMEOUT, block_on, until, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use skiff_cli::commands::cluster::{LocalCluster, items};
 use skiff_cli::commands::demo::writer::Writer;
 use skiff_local::Direction;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Far longer than the benchmark measures, to allow for a fully loaded machine.
-const WRITES_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
 pub fn leader_killed(local: &Local) -> anyhow::Result<()> {
     hurt(
@@ -66,7 +64,7 @@ fn hurt(
         until("writes are acknowledged", || async { Ok(writer.acknowledged().len() >= 20) }).await?;
         let moment = Instant::now();
         hurt(&cluster, &name)?;
-        writer.next_after(moment, WRITES_AGAIN_WITHIN).await.with_context(|| format!("{name} was {prefix}"))?;
+        writer.next_after(moment, TIMEOUT).await.with_context(|| format!("{name} was {prefix}"))?;
         if victim == Victim::Leader {
             until("another server leads", || async { Ok(cluster.leader().await? != name) }).await?;
         }

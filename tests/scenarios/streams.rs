@@ -30,14 +30,14 @@ const SPDY: &[(&str, &str)] =
 const WEBSOCKET: &[(&str, &str)] =
     &[("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "true"), ("KUBECTL_PORT_FORWARD_WEBSOCKETS", "true")];
 
-fn clients() -> Vec<Client> {
+fn clients() -> anyhow::Result<Vec<Client>> {
     let mut clients = vec![Client { name: "skiff".into(), program: SKIFF.into(), env: &[] }];
-    for program in kubectl::all() {
+    for program in kubectl::all()? {
         for (protocol, env) in [("WebSocket", WEBSOCKET), ("SPDY", SPDY)] {
             clients.push(Client { name: format!("{program} by {protocol}"), program: program.clone(), env });
         }
     }
-    clients
+    Ok(clients)
 }
 
 impl Client {
@@ -158,15 +158,14 @@ fn conversation(local: &Local, client: &Client) -> anyhow::Result<()> {
 /// A large transfer arrives intact in both directions.
 fn large_transfer(local: &Local, client: &Client, bytes: usize) -> anyhow::Result<()> {
     let expect = digest(lines(bytes))?;
-    let mut running = client.exec(local, true, "sha256sum | cut -d' ' -f1")?;
+    let mut running = client.exec(local, true, "cat >/tmp/large; sha256sum </tmp/large | cut -d' ' -f1")?;
     let mut input = running.0.stdin.take().context("an input")?;
     std::io::copy(&mut lines(bytes), &mut input)?;
     drop(input);
     let mut said = String::new();
     running.0.stdout.take().context("an output")?.read_to_string(&mut said)?;
     ensure!(said.trim() == expect.1, "up: {said}");
-    let script = format!("awk 'BEGIN {{ for (i = 1; ; i++) printf \"%063d\\n\", i }}' | head -c {bytes}");
-    let mut running = client.exec(local, false, &script)?;
+    let mut running = client.exec(local, false, "cat /tmp/large")?;
     let got = digest(running.0.stdout.take().context("an output")?)?;
     ensure!(got == expect, "down: {got:?} instead of {expect:?}");
     let code = running.code()?;
@@ -257,7 +256,7 @@ fn processes(local: &Local, marker: &str) -> anyhow::Result<usize> {
 
 pub fn exec(local: &Local) -> anyhow::Result<()> {
     target(local)?;
-    let clients = clients();
+    let clients = clients()?;
     let slow = clients
         .iter()
         .map(|client| client.exec(local, false, "yes | head -c 3000000"))
@@ -284,7 +283,7 @@ pub fn exec(local: &Local) -> anyhow::Result<()> {
 pub fn client_disconnects(local: &Local) -> anyhow::Result<()> {
     target(local)?;
     let mut running = Vec::new();
-    for (number, client) in clients().iter().enumerate() {
+    for (number, client) in clients()?.iter().enumerate() {
         let copy = format!(
             "echo on; head -c 5 >/tmp/left-{number}; echo on; cat; echo unheard; sleep 1; echo 4241 >>/tmp/left-{number}"
         );
@@ -303,7 +302,7 @@ pub fn client_disconnects(local: &Local) -> anyhow::Result<()> {
         local.run(&["exec", "streams", "--", "ps", "-o", "pid,args"]).unwrap_or_else(|error| format!("{error:#}"))
     })?;
     let copies = local.run(&["exec", "streams", "--", "sh", "-c", "cat /tmp/left-*"])?;
-    ensure!(copies == "sent\n4241\n".repeat(clients().len()), "{copies:?}");
+    ensure!(copies == "sent\n4241\n".repeat(clients()?.len()), "{copies:?}");
     Ok(())
 }
 
@@ -314,7 +313,7 @@ pub fn copies(local: &Local) -> anyhow::Result<()> {
     std::io::copy(&mut lines(COPY_BYTES), &mut std::fs::File::create(&file)?)?;
     let expect = digest(lines(COPY_BYTES))?;
     let (path, back) = (file.display().to_string(), local.dir.join("copied-back").display().to_string());
-    for client in clients().iter().rev().filter(|client| client.program != SKIFF).take(2) {
+    for client in clients()?.iter().rev().filter(|client| client.program != SKIFF).take(2) {
         for words in [["cp", &path, "streams:/tmp/copied"], ["cp", "streams:/tmp/copied", &back]] {
             let output = client.command(local, &words).output()?;
             ensure!(output.status.success(), "{words:?}, {}: {}", client.name, text(&output.stderr));
@@ -323,7 +322,7 @@ pub fn copies(local: &Local) -> anyhow::Result<()> {
         ensure!(got == expect, "the copy is {got:?} instead of {expect:?}, {}", client.name);
         std::fs::remove_file(&back)?;
     }
-    for client in clients() {
+    for client in clients()? {
         let (dir, name) = (Path::new(&path).parent().context("a folder")?, "copied");
         let mut tar = Command::new("tar").arg("-C").arg(dir).args(["-c", name]).stdout(Stdio::piped()).spawn()?;
         let mut command = client.command(local, &["exec", "-i", "streams", "--", "tar", "-x", "-C", "/tmp"]);
@@ -341,7 +340,7 @@ pub fn logs(local: &Local) -> anyhow::Result<()> {
     const LINES: usize = 50_000;
     busybox::pod(local, "talker-fast", &format!("sleep 1; seq 1 {LINES}; sleep 2"), "")?;
     let mut following = Vec::new();
-    for client in clients().into_iter().filter(|client| client.env != SPDY) {
+    for client in clients()?.into_iter().filter(|client| client.env != SPDY) {
         following.push((client.spawn(local, &["logs", "-f", "talker-fast"])?, client.name));
     }
     for (mut running, name) in following {
@@ -387,7 +386,7 @@ pub fn rotated_logs(local: &Local) -> anyhow::Result<()> {
 /// client disconnect.
 pub fn port_forward(local: &Local) -> anyhow::Result<()> {
     target(local)?;
-    for client in clients().iter().filter(|client| client.program != SKIFF) {
+    for client in clients()?.iter().filter(|client| client.program != SKIFF) {
         let mut running = client.spawn(local, &["port-forward", "pod/streams", ":7000"])?;
         let mut said = String::new();
         BufReader::new(running.0.stdout.as_mut().context("an output")?).read_line(&mut said)?;

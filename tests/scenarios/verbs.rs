@@ -13,7 +13,7 @@ pub fn builtin_commands(local: &Local) -> anyhow::Result<()> {
         }
         Ok(())
     };
-    crate::images::shell(local)?;
+    crate::busybox::image(local)?;
     let file = local.file("verbs.yaml", include_str!("verbs.yaml"))?;
     said(
         &["apply", "-f", &file, "--dry-run", "server"],
@@ -37,11 +37,11 @@ pub fn builtin_commands(local: &Local) -> anyhow::Result<()> {
         |words: &[&str], parts: &[&str]| local.until(words, |said| parts.iter().all(|part| said.contains(part)));
     will_say(&["describe", "deployment", "verbs"], &["Name:", "verbs", "Replicas:", "ScalingReplicaSet"])?;
     let pod = local.run(&["get", "pods", "-l", "app=verbs", "-o", "jsonpath={.items[0].metadata.name}"])?;
-    will_say(&["describe", "pod", &pod], &["Scheduled", "Started", "skiff.local/demo:latest"])?;
+    will_say(&["describe", "pod", &pod], &["Scheduled", "Started", crate::busybox::IMAGE])?;
 
     said(&["explain", "pod", &pod], &["If it were placed now", "SIBLINGS", "a1", "a2"])?;
-    said(&["exec", &pod, "--", "/skiff", "--version"], &["skiff "])?;
-    let failed = local.skiff(&["exec", &pod, "--", "/skiff", "no-such-command"])?;
+    said(&["exec", &pod, "--", "echo", "ahoy"], &["ahoy"])?;
+    let failed = local.skiff(&["exec", &pod, "--", "sh", "-c", "exit 2"])?;
     ensure!(failed.status.code() == Some(2), "the command's exit code is ours: {failed:?}");
     let missing = local.expect_failure(&["exec", &pod, "--", "/no-such-program"])?;
     ensure!(missing.contains("no-such-program"), "{missing}");

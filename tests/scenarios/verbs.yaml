@@ -13,7 +13,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: 1
       containers:
-        - {name: web, image: "skiff.local/demo:latest", args: [web]}
+        - {name: web, image: "scenarios.local/busybox:1", command: [sh, -c, "trap exit TERM; sleep 100000 & wait"]}
 ---
 apiVersion: v1
 kind: Service
@@ -33,5 +33,5 @@ spec:
   terminationGracePeriodSeconds: 1
   containers:
     - name: talker
-      image: scenarios.local/shell:1
+      image: scenarios.local/busybox:1
       command: [/bin/sh, -c, "echo one; echo two"]

@@ -93,7 +93,8 @@ fn copies(site: &CsiFixture<'_>) -> anyhow::Result<()> {
 fn crd(kind: &str, plural: &str, scope: &str) -> Value {
     let (kind, plural) = (format!("VolumeSnapshot{kind}"), format!("volumesnapshot{plural}"));
     let file = format!("volume-snapshots/kubernetes-addons/volumesnapshots/crd/{SNAPSHOTS}_{plural}.yaml");
-    if let Some(real) = crate::real_files::folder().and_then(|folder| std::fs::read_to_string(folder.join(file)).ok()) {
+    if let Ok(folder) = std::env::var("SKIFF_MANIFESTS") {
+        let real = std::fs::read_to_string(format!("{folder}/{file}")).expect("the file in SKIFF_MANIFESTS");
         return serde_yaml::from_str(&real).expect("a definition");
     }
     json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",

@@ -10,16 +10,10 @@ use skiff_json::json;
 use skiff_netlink::netns;
 use std::process::Command;
 
-pub fn is_available() -> bool {
-    let here = ["pebble", "h2load"].iter().all(|name| std::path::Path::new("/usr/bin").join(name).exists());
-    if !here {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "the scenarios need pebble and nghttp2-client");
-        eprintln!("ignored: the scenario of Gateways needs the packages pebble and nghttp2-client");
-    }
-    here
-}
-
 pub fn all(local: &Local) -> anyhow::Result<()> {
+    crate::tools::program("pebble")?;
+    crate::tools::program("h2load")?;
+
     let (kubectl, outside) = (begin(local, "gateways")?, ExternalClient::of(local)?);
     let outcome = served(&kubectl, &outside);
     // Clean up even after a failure, because other scenarios need these ports.
@@ -49,7 +43,7 @@ fn served(kubectl: &Kubectl<'_>, outside: &ExternalClient) -> anyhow::Result<()>
         "--data-dir=/data",
         "--listen-client=0.0.0.0:8080",
     ];
-    *container = json!({"name": "c", "image": container["image"], "command": command});
+    *container = json!({"name": "c", "image": skiff_cli::workload::image::NAME, "command": command});
     apply(kubectl, &json!({"apiVersion": "v1", "kind": "List", "items": [store, pods::service("store")]}))?;
     // An optional file or directory with upstream's CRDs.
     if let Ok(others) = std::env::var("SKIFF_GATEWAY_CRDS") {

@@ -70,9 +70,14 @@ impl ExternalClient {
 /// Creates a namespace with a Deployment `web` of the demo server, and its Service.
 fn begin<'l>(local: &'l Local, namespace: &str) -> anyhow::Result<Kubectl<'l>> {
     busybox::image(local)?;
+    local.demo_image()?;
     let kubectl = Kubectl::newest(local, namespace)?;
     kubectl.run(&format!("create namespace {namespace}"))?;
+
     let mut deployment = pods::deployment("web", 3);
+    let container = &mut deployment["spec"]["template"]["spec"]["containers"][0];
+    container["image"] = skiff_cli::workload::image::NAME.into();
+    container["command"] = json!(["/skiff", "web"]);
     deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0}});
     apply(&kubectl, &deployment)?;
     apply(&kubectl, &pods::service("web"))?;

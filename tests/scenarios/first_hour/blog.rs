@@ -13,19 +13,11 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/first
 const IMAGES: [&str; 2] = ["mariadb", "wordpress"];
 const POSTED: &str = "served by Skiff";
 
-/// Whether `tests/tools/install` has installed the dependencies. A run that must be complete fails without them.
-pub fn is_available() -> bool {
-    let needed = ["SKIFF_DEBIAN", "SKIFF_CHROMIUM", "SKIFF_JAVASCRIPT"];
-    let here = needed.iter().all(|name| std::env::var(name).is_ok_and(|value| !value.is_empty()));
-    if !here {
-        let why = format!("WordPress's scenario needs {needed:?}, as tests/tools/install sets them");
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{why}");
-        eprintln!("ignored: {why}");
-    }
-    here
-}
-
 pub fn wordpress(local: &Local) -> anyhow::Result<()> {
+    for name in ["SKIFF_DEBIAN", "SKIFF_CHROMIUM", "SKIFF_JAVASCRIPT"] {
+        crate::tools::variable(name)?;
+    }
+
     build(local)?;
     let k = Kubectl::newest(local, "blog")?;
     k.run("create namespace blog")?;

@@ -52,20 +52,9 @@ const ALL: &[Software] = &[
     },
 ];
 
-/// The layer built by `tests/tools/first-hour-root`, if present. A run that must be complete fails without it.
-pub fn layer() -> Option<PathBuf> {
-    let layer = std::env::var_os("SKIFF_FIRST_HOUR").map(|folder| Path::new(&folder).join("layer.tar.gz"));
-    let layer = layer.filter(|layer| layer.exists());
-    if layer.is_none() {
-        assert!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "the scenarios need real software; run tests/tools/first-hour-root FOLDER and set SKIFF_FIRST_HOUR=FOLDER"
-        );
-        eprintln!(
-            "ignored: scenarios with real software need SKIFF_FIRST_HOUR, the folder that tests/tools/first-hour-root fills"
-        );
-    }
-    layer
+/// The layer built by `tests/tools/first-hour-root`.
+fn layer() -> anyhow::Result<PathBuf> {
+    crate::tools::path(Path::new(&crate::tools::variable("SKIFF_FIRST_HOUR")?).join("layer.tar.gz"))
 }
 
 /// Ensures that the cluster has the images.
@@ -137,7 +126,7 @@ fn own_layer(software: &Software) -> anyhow::Result<Vec<u8>> {
 
 /// Writes the archive of all images.
 fn archive(path: &Path) -> anyhow::Result<()> {
-    let layer = layer().context("there is no layer")?;
+    let layer = layer()?;
     let open = || File::open(&layer).with_context(|| format!("reading {}", layer.display()));
     let size = open()?.metadata()?.len();
     let (digest, plain) = (hash(open()?)?, hash(GzDecoder::new(open()?))?);

@@ -8,21 +8,9 @@ use anyhow::{Context as _, ensure};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/helm/chart");
 
-/// The colon-separated Helm binaries in `SKIFF_HELM`. Debian has no Helm, so a run that must be complete may opt out
-/// with an empty value.
-pub fn all() -> Vec<String> {
-    let named = std::env::var("SKIFF_HELM");
-    assert!(named.is_ok() || std::env::var("CI").as_deref() != Ok("true"), "no Helm; name one by SKIFF_HELM");
-    let found: Vec<String> = named.unwrap_or_default().split_terminator(':').map(str::to_owned).collect();
-    if found.is_empty() {
-        eprintln!("ignored: the scenario of Helm needs the program; name one by SKIFF_HELM");
-    }
-    found
-}
-
 pub fn releases(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
-    for program in all() {
+    for program in crate::tools::versions("SKIFF_HELM")? {
         // Helm finds its cluster and its namespace as kubectl does.
         release(&Kubectl::of(local, &program, "harbour"), &Kubectl::newest(local, "harbour")?).context(program)?;
     }

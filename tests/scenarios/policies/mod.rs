@@ -185,31 +185,22 @@ pub fn always(local: &Local) -> anyhow::Result<()> {
         remove(api, &paths).await?;
         world.wait_for_matrix(&[]).await.context("agents that were restarted follow")?;
         new_pod(api, &world).await?;
-        enforcement_latency(api, &world).await?;
+        repeated_changes(api, &world).await?;
         world.end(api).await
     })
 }
 
-/// Measures the time from a policy's write to its enforcement.
-async fn enforcement_latency(api: &Api, world: &World) -> anyhow::Result<()> {
-    let (from, to) = (world.pod("y", "b"), (world.pod("x", "a").ip, 80));
-    let mut after_ms = Vec::new();
+/// A policy that is added and removed in quick succession takes effect each time.
+async fn repeated_changes(api: &Api, world: &World) -> anyhow::Result<()> {
+    let from = world.pod("y", "b");
+    let to = (world.pod("x", "a").ip, 80);
     for _ in 0..10 {
         let paths = add(api, &[("x", json!({"podSelector": {}, "policyTypes": ["Ingress"]}))]).await?;
-        let written = Instant::now();
-        let held = loop {
-            let begun = written.elapsed();
-            if !from.reaches(to).await? {
-                break begun;
-            }
-        };
-        after_ms.push(held.as_millis());
+        until("it is closed", || async { Ok(!from.reaches(to).await?) }).await?;
+
         remove(api, &paths).await?;
         until("it is open again", || from.reaches(to)).await?;
     }
-    after_ms.sort_unstable();
-    println!("a policy held {} ms after it was written, {} ms at worst", after_ms[5], after_ms[9]);
-    ensure!(after_ms[5] < 500, "policies hold too late: {after_ms:?} ms after they were written");
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 use super::oracle::{Facts, Policy, passes};
 use crate::busybox;
 use crate::local::{TIMEOUT, until};
+use crate::pods::marker;
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
 use nix::sched::{CloneFlags, setns};
@@ -62,7 +63,7 @@ impl World {
             until("pods can be made", || async { Ok(api.get(&account).await.is_ok()) }).await?;
             for (name, node, main) in PODS {
                 let container = json!({"name": "c", "image": busybox::IMAGE, "command": ["sleep", "100000"],
-                    "env": [{"name": "POLICY_POD", "value": format!("{namespace}/{name}")}],
+                    "env": [{"name": "POLICY_POD", "value": marker(&format!("{namespace}/{name}"))}],
                     "ports": [{"name": "main", "containerPort": main}]});
                 let pod = json!({"metadata": {"name": name, "labels": {"pod": name}}, "spec": {"containers": [container],
                     "nodeSelector": {"kubernetes.io/hostname": node}, "terminationGracePeriodSeconds": 0}});
@@ -73,7 +74,7 @@ impl World {
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
             until(&format!("{namespace}/{name} runs"), || async { Ok(is_ready(&api.get(&path).await?)) }).await?;
             let ip = api.get(&path).await?["status"]["podIP"].as_str().context("an address")?.parse()?;
-            let network = network(&format!("POLICY_POD={namespace}/{name}\0"))?;
+            let network = network(&format!("POLICY_POD={}\0", marker(&format!("{namespace}/{name}"))))?;
             let pod = Pod { namespace, name, labels: label("pod", name), ip, main, network };
             pod.serve()?;
             world.pods.push(pod);
