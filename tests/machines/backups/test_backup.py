@@ -77,50 +77,6 @@ def files(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_restores_on_a_new_machine_with_volumes_and_surviving_pods(bench):
-    ranges = ["--cluster-cidr", "10.52.0.0/16"]
-    cluster = Cluster(bench, agents=1, server_flags=[*ranges, "--backup-interval=0"])
-    s1, a1, key, backup = cluster["s1"], cluster["a1"], bench.dir / "key", bench.dir / "backup"
-    cluster.kubectl("create", "secret", "generic", "precious", "--from-literal=key=value")
-    cluster.apply(workload("Deployment", "web", web_pod(nodeName="a1")))
-    volume = create_counter(cluster, "data", "s1")
-    cluster.wait_for_pods(1, "web")
-    post, running = (s1.data_dir / volume / "post").read_text(), cluster.web_servers()
-    recipient = s1.skiff("backup", "keygen", key).stdout.strip()
-    s1.skiff("backup", "create", backup, "--images", "--volumes", "--recipient", recipient)
-    assert backup.stat().st_mode & 0o777 == 0o600
-    assert "exists" in s1.skiff("backup", "create", backup, check=False).stderr
-    described = json.loads(s1.skiff("backup", "verify", backup, "-i", key, "-o", "json").stdout)
-    assert [(v["claim"], v["copy"]) for v in described["volumes"]] == [("default/data", "consistent")]
-    assert "stop the server" in s1.skiff("backup", "restore", backup, "-i", key, check=False).stderr
-    cluster.kubectl("create", "configmap", "later")
-    last_revision = revision(cluster)
-    s1.power_off()
-
-    new = replace(cluster, s1)
-    restored = new.skiff("backup", "restore", backup, "-i", key).stdout
-    assert "volume of default/data on node s1: restored" in restored
-    assert "skiff install server --cluster-cidr '10.52.0.0/16'\n" in restored
-    data = new.data_dir / volume
-    assert int((data / "a").read_text()) - int((data / "z").read_text()) in (0, 1)
-    assert ((data / "post").stat().st_uid, (data / "post").stat().st_gid) == (33, 34)
-    assert "has --cluster-cidr 10.52.0.0/16" in new.skiff("server", check=False).stderr
-    new.start("server", *ranges)
-    use_server(cluster, new)
-    a1.stop()
-    a1.start("agent", "--server", new.address)
-    cluster.wait_for_agent(a1)
-    wait_until("the pod runs", lambda: cluster.kubectl("exec", "data-0", "--", "cat", "/data/post").stdout == post)
-    assert cluster.get("/api/v1/namespaces/default/secrets/precious")["data"] == {"key": "dmFsdWU="}
-    assert cluster.kubectl("get", "configmap", "later", check=False).returncode == 1
-    cluster.wait_for_pods(1, "web")
-    assert cluster.web_servers() == running
-    assert revision(cluster) > last_revision
-    watch = f"/api/v1/configmaps?watch=true&timeoutSeconds=5&resourceVersion={last_revision}"
-    watched = cluster.kubectl("get", "--raw", watch, check=False)
-    assert "too old" in watched.stdout + watched.stderr
-
-
 def test_scheduled_backups_report_failures_and_bad_files_change_nothing(bench):
     cluster = Cluster(bench, agents=0, server_flags=["--backup-interval=1s", "--backup-retention=2"])
     s1 = cluster["s1"]

@@ -65,7 +65,7 @@ class Workstation:
 @pytest.fixture
 def package(bench):
     """The package of the binary under test, which is left beside it as `skiff` without debug information."""
-    require_programs("dpkg", "man", "curl", "strip")
+    require_programs("dpkg", "curl", "strip")
     run("strip", "-o", bench.dir / "skiff", BINARY)
     architecture = run("dpkg", "--print-architecture").stdout.strip()
     run(ROOT / ".ci/package", architecture, bench.dir, bench.dir / "skiff", timeout=SLOW)

@@ -12,6 +12,7 @@ import pytest
 from harness.bench import BINARY, GATEWAY, ROOT, SUBNET, run, wait_until, workload
 from harness.docker_hub import docker_hub
 from harness.manual import ADMIN_KUBECONFIG, PAGES, Reader, blocks
+from harness.systemd_machine import unpacked_trees
 from harness.tools import require_programs
 
 pytestmark = pytest.mark.long
@@ -19,6 +20,7 @@ pytestmark = pytest.mark.long
 # The page, text that identifies the block, and the reason.
 CANNOT_RUN = [
     ("README", "cargo run", "builds Skiff and runs this suite"),
+    ("README", "cargo build", "builds Skiff"),
     ("tutorials/first-cluster", "cargo build", "builds Skiff"),
     ("tutorials/wordpress", "debian-base", "needs a Debian mirror"),
     ("tasks/dashboard", "ssh -t", "needs an SSH server"),
@@ -342,7 +344,7 @@ def networking(reader):
     reader.type(a1, install_agent)
     assert reader.run(s1, "podCIDRs").count("/64") >= 2
 
-    run("cp", "-r", "--parents", "/etc/ufw", "/etc/default/ufw", s1.root)
+    run("env", "-C", unpacked_trees()[0], "cp", "-r", "--parents", "etc/ufw", "etc/default/ufw", s1.root)
     reader.run_remaining(s1)
 
 
@@ -387,6 +389,6 @@ def inspection(reader):
 
 @procedure("reference/store")
 def store(reader):
-    require_programs("/usr/bin/etcdctl")
+    require_programs("etcdctl")
     reader.run(reader.machine("single"), "greeting")
     reader.run_remaining(reader.machine("replicated"))

@@ -65,7 +65,7 @@ def test_rust_tests(bench, name):
 
     with boot(bench, name, max(built, key=os.path.getmtime)) as vm:
         # /tmp is in memory on Debian 13.
-        command = f"CI=true TMPDIR=/var/tmp /opt/{name} --test-threads 2"
+        command = f"TMPDIR=/var/tmp /opt/{name} --include-ignored --test-threads 2"
         vm.sh(f"(set +e; {command}; touch /run/exited) >/run/output 2>&1 </dev/null &")
 
         # The timeout applies to each test, not to their sum.
