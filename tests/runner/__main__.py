@@ -1,0 +1,131 @@
+"""Runs the suite or the shards that the arguments name, and prints one summary. tests/run documents the arguments."""
+
+import argparse
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from runner import leftovers, resume
+from runner.plan import ROOT, Planner, Stage, with_arguments
+from runner.results import Result, totals
+from runner.stages import interrupted, invoking_user, run_stages
+
+# Recordings of a reference API server are not part of the repository.
+RECORDINGS = ROOT.parent / "shared/kubernetes"
+LOG_TAIL_LINES = 400
+
+
+def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
+    """The runner's own arguments, and those after `--`."""
+    words = sys.argv[1:]
+    end = words.index("--") if "--" in words else len(words)
+
+    parser = argparse.ArgumentParser(prog="tests/run")
+    parser.add_argument("--target", type=Path, default=ROOT / "target")
+    parser.add_argument("--long", action="store_true")
+    parser.add_argument("--list-shards", action="store_true")
+    parser.add_argument("names", nargs="*")
+
+    return parser.parse_args(words[:end]), words[end + 1 :]
+
+
+def prepare_environment(target: Path) -> None:
+    """Sets the variables that the tests read, and builds Ceph's image unless it is cached."""
+    binary = target / "debug/skiff"
+    os.environ["SKIFF_BINARY"] = str(binary)
+    # The nodes of all tests share one copy of the large binary.
+    os.environ["SKIFF_BINARY_CACHE"] = str(target / "tmp")
+    del os.environ["PYTHONPATH"]
+
+    if RECORDINGS.is_dir():
+        os.environ.setdefault("SKIFF_GOLDEN", str(RECORDINGS / "golden"))
+        os.environ.setdefault("SKIFF_MANIFESTS", str(RECORDINGS / "manifests"))
+
+    if "SKIFF_CEPH_IMAGE" not in os.environ:
+        command = [ROOT / "tests/tools/ceph-image", binary, target / "tools/ceph"]
+        build = subprocess.run(command, stdout=subprocess.PIPE, text=True)
+        if build.returncode != 0:
+            sys.exit("Ceph's image could not be built: fix the error above, or name an archive in SKIFF_CEPH_IMAGE")
+        os.environ["SKIFF_CEPH_IMAGE"] = build.stdout.strip()
+
+
+def run_suite(stages: list[Stage], logs: Path) -> list[Result]:
+    """Runs the stages, and then checks that they left nothing on the host."""
+    before = leftovers.host_resources()
+    results = run_stages(stages, logs)
+
+    if left := leftovers.wait_for_removal(before):
+        (logs / "leftovers.log").write_text("".join(f"left on the host: {resource}\n" for resource in sorted(left)))
+        results.append(Result("leftovers", 0, 1, 0, 0, 0))
+
+    for result in results:
+        lines = (logs / f"{result.name}.log").read_text(errors="replace").splitlines()
+        if result.failed:
+            print(f"== The end of {logs}/{result.name}.log", *lines[-LOG_TAIL_LINES:], sep="\n")
+        elif result.skipped:
+            print(*(line for line in lines if line.startswith("SKIPPED") or line.endswith("ignored")), sep="\n")
+
+    return results
+
+
+def run_shards(shards: dict[str, list[Stage]], logs: Path, may_resume: bool, is_complete: bool) -> list[Result]:
+    os.environ["SKIFF_LONG"] = "1"
+    os.environ.setdefault("SKIFF_FUZZ_SECONDS", "60")
+
+    source = resume.source_digest()
+    results = []
+    for name, stages in shards.items():
+        record = logs / f"{name}.json"
+        if may_resume and (earlier := resume.load_passed(record, source)):
+            print(f"== Shard {name} has already passed on this source")
+            results += earlier
+            continue
+
+        print(f"== Shard {name}", flush=True)
+        latest = run_suite(stages, logs)
+        results += latest
+        if interrupted.is_set():
+            break
+        if is_complete:
+            resume.save(record, source, latest)
+
+    return results
+
+
+def main() -> int:
+    options, extra = parse_arguments()
+    has_recordings = "SKIFF_GOLDEN" in os.environ or RECORDINGS.is_dir()
+    planner = Planner(options.target, sys.executable, len(os.sched_getaffinity(0)), has_recordings)
+    if options.list_shards:
+        print(*planner.shards(), sep="\n")
+        return 0
+
+    prepare_environment(options.target)
+    signal.signal(signal.SIGINT, lambda *_: interrupted.set())
+    logs = options.target / "test-logs"
+    print(f"The logs are in {logs}.", flush=True)
+
+    begun = time.monotonic()
+    if options.long:
+        chosen = {name: with_arguments(stages, extra) for name, stages in planner.select_long(options.names).items()}
+        results = run_shards(chosen, logs, may_resume=not options.names, is_complete=not extra)
+    else:
+        results = run_suite(with_arguments(planner.select(options.names), extra), logs)
+
+    user = invoking_user()
+    for path in logs.iterdir():
+        os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=False)
+
+    print(f"== {'Interrupted' if interrupted.is_set() else 'Finished'} after {time.monotonic() - begun:.0f} s")
+    print(*(result.row() for result in results), sep="\n")
+    if not has_recordings:
+        print("Skipped: the comparisons with recordings, because SKIFF_GOLDEN is not set (see CONTRIBUTING.md).")
+    print(totals(results))
+
+    return int(interrupted.is_set() or any(result.failed for result in results))
+
+
+sys.exit(main())

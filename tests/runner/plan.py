@@ -1,0 +1,193 @@
+"""Decides which commands make up a suite, and which of them run at the same time."""
+
+import dataclasses
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+MACHINES = ROOT / "tests/machines"
+
+LONG = "test(/(^|::)long::/)"
+ALONE = "test(/(^|::)alone::/)"
+RECORDED = "(test(/(^|::)recorded::/) and kind(test))"
+# tests/other-kernel runs the first on a kernel with SCTP. The second is a measurement.
+NEVER = "test(/(^|::)sctp::/) or test(/(^|::)footprint::/)"
+
+
+@dataclass(frozen=True)
+class Part:
+    """One command, with its own log and result."""
+
+    name: str
+    command: tuple[str, ...]
+    needs_root: bool = True
+
+
+# The parts of a lane run one after the other, and the lanes of a stage side by side.
+Lane = list[Part]
+Stage = list[Lane]
+
+
+@dataclass(frozen=True)
+class Planner:
+    target: Path
+    python: str
+    cpus: int
+    has_recordings: bool
+
+    @property
+    def workers(self) -> int:
+        """Tests at a time, for each runner. Cluster tests wait for more than half of their time."""
+        return min(2 * self.cpus, 12)
+
+    def nextest(self, name: str, ignored: str, selection: str, workers: int) -> Part:
+        excluded = NEVER if self.has_recordings else f"{NEVER} or {RECORDED}"
+        command = (
+            *("cargo-nextest", "nextest", "run", "--ignore-default-filter", "--show-progress=none"),
+            f"--binaries-metadata={self.target}/nextest/binaries.json",
+            f"--cargo-metadata={self.target}/nextest/metadata.json",
+            f"--run-ignored={ignored}",
+            f"--filterset=({selection}) and not ({excluded})",
+            f"--test-threads={workers}",
+        )
+        return Part(name, command)
+
+    def pytest(self, name: str, paths: Sequence[Path], marks: str, workers: int) -> Part:
+        parallel = (f"--numprocesses={workers}", "--dist=loadgroup") if workers > 1 else ()
+        command = (self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "-v", "-rfEs", "--long", "-m", marks)
+        return Part(name, (*command, *parallel, *map(str, paths)))
+
+    def default_suite(self) -> list[Stage]:
+        """Failover tests mostly wait, and no other cluster may run beside them. The unit tests use that time."""
+        unit = self.nextest("unit", "default", f"not {LONG}", self.cpus)
+        without_root = [
+            Part("unit", ("nice", "-n", "5", *unit.command), needs_root=False),
+            Part("doc", ("nice", "-n", "5", "cargo", "test", "--locked", "--workspace", "--doc"), needs_root=False),
+        ]
+        alone = [
+            Part("demo", (f"{self.target}/debug/skiff", "demo", "--no-time-limits")),
+            self.nextest("system-alone", "only", f"{ALONE} and not {LONG}", 1),
+            self.pytest("machines-alone", [MACHINES], "alone and not long", 1),
+        ]
+        system = self.nextest("system", "only", f"not {ALONE} and not {LONG}", self.workers)
+        machines = self.pytest("machines", [MACHINES], "not alone and not long", self.workers)
+
+        return [[without_root, alone], [[system], [machines]]]
+
+    def select(self, names: Sequence[str]) -> list[Stage]:
+        """The named parts of the default suite. Any other name is that of a Rust test program."""
+        suite = self.default_suite()
+        if not names:
+            return suite
+
+        def is_named(part: Part) -> bool:
+            return part.name in names or part.name.removesuffix("-alone") in names
+
+        stages = [[[part for part in lane if is_named(part)] for lane in stage] for stage in suite]
+        for name in names:
+            if name not in self.part_names():
+                stages.append([[self.nextest(name, "all", f"binary(={name}) and not {LONG}", self.workers)]])
+
+        return stages
+
+    def select_long(self, names: Sequence[str]) -> dict[str, list[Stage]]:
+        """The named shards, or all. Any other name is that of a part or a Rust test program, with its long tests."""
+        shards = self.shards()
+        chosen = {}
+        for name in names or shards:
+            if name in shards:
+                chosen[name] = shards[name]
+            elif name == "machines":
+                chosen |= {name: self.select([name])} | {topic: shards[topic] for topic in machine_shards()}
+            elif name in self.part_names():
+                chosen[name] = self.select([name])
+            else:
+                chosen[name] = [[[self.nextest(name, "all", f"binary(={name})", self.cpus)]]]
+
+        return chosen
+
+    def part_names(self) -> set[str]:
+        return {part.name for stage in self.default_suite() for lane in stage for part in lane}
+
+    def shards(self) -> dict[str, list[Stage]]:
+        """The long suite: the default suite, the long Rust tests, and the long tests of each topic of the machines."""
+        shards = {"default": self.default_suite()}
+
+        store = "binary(=store_faults) or binary(=etcdctl)"
+        simulations = "binary(=sim) or binary(=simulation)"
+        rust = {
+            "scenarios": "binary(=scenarios)",
+            "store": store,
+            "simulations": simulations,
+            "rust": f"not (binary(=scenarios) or {store} or {simulations})",
+        }
+        for name, programs in rust.items():
+            shards[name] = [[[self.nextest(name, "all", f"{LONG} and ({programs})", self.cpus)]]]
+
+        for name, one in machine_shards().items():
+            pytest = self.pytest(name, one.paths, "long", 1)
+            shards[name] = [[[Part(name, ("env", *one.variables, *pytest.command, "-k", one.keyword))]]]
+
+        other_kernel = ("tests/other-kernel/run", f"{self.target}/debug/skiff", f"{self.target}/tools/other-kernel")
+        shards["other-kernel"] = [[[Part("other-kernel", other_kernel)]]]
+
+        return shards
+
+
+@dataclass(frozen=True)
+class Slice:
+    """Long tests of the machines that run as one shard."""
+
+    paths: tuple[Path, ...]
+    keyword: str = ""
+    variables: tuple[str, ...] = ()
+
+
+def slices_of_slow_files() -> dict[str, Slice]:
+    """These files do not fit into the shard of their topic. The soak tests spread their steps over three seeds."""
+
+    def of(name: str, keyword: str = "", *variables: str) -> Slice:
+        return Slice((MACHINES / name,), keyword, variables)
+
+    systemd = "installation/test_systemd.py"
+    cgroup_v2 = "nodes/test_cgroup_v2.py"
+    slices = {
+        "soak": of("failover/test_soak.py"),
+        "storage-data": of("storage/test_storage_data.py"),
+        "storage-vm": of("storage/test_storage_vm.py"),
+        "systemd-debian12": of(systemd, "debian12"),
+        "systemd-debian13": of(systemd, "debian13"),
+        "systemd": of(systemd, "not debian12 and not debian13"),
+        "cgroup-v2-pods": of(cgroup_v2, "pods"),
+        "cgroup-v2": of(cgroup_v2, "not pods"),
+    }
+    for seed in (1, 2, 3):
+        soak = (f"SKIFF_SOAK_SEED={seed}", "SKIFF_SOAK_OPERATIONS=100")
+        faults = (f"SKIFF_FAULT_SEED={seed}", "SKIFF_FAULTS=36")
+        slices[f"soak-data-{seed}"] = of("failover/test_soak_data.py", "", *soak)
+        slices[f"storage-faults-{seed}"] = of("storage/test_storage_faults.py", "", *faults)
+
+    return slices
+
+
+def machine_shards() -> dict[str, Slice]:
+    """A shard for each topic that has long tests, and the slices of the slow files."""
+    slices = slices_of_slow_files()
+    slow_files = {path for one in slices.values() for path in one.paths}
+
+    topics: dict[str, list[Path]] = {}
+    for path in sorted(MACHINES.glob("*/test_*.py")):
+        if path not in slow_files and "mark.long" in path.read_text():
+            topics.setdefault(path.parent.name, []).append(path)
+
+    return {topic: Slice(tuple(paths)) for topic, paths in topics.items()} | slices
+
+
+def with_arguments(stages: list[Stage], arguments: Sequence[str]) -> list[Stage]:
+    """Appends arguments to every command."""
+
+    def extend(part: Part) -> Part:
+        return dataclasses.replace(part, command=(*part.command, *arguments))
+
+    return [[[extend(part) for part in lane] for lane in stage] for stage in stages]

@@ -1,0 +1,40 @@
+"""Remembers the shards that passed, so that an interrupted long run continues."""
+
+import dataclasses
+import hashlib
+import json
+import subprocess
+from pathlib import Path
+
+from runner.plan import ROOT
+from runner.results import Result
+
+
+def source_digest() -> str:
+    """A digest of the source, with its uncommitted changes."""
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    digest = hashlib.sha256()
+    for name in sorted(subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")):
+        if (ROOT / name).is_file():
+            digest.update(name.encode() + hashlib.sha256((ROOT / name).read_bytes()).digest())
+
+    return digest.hexdigest()
+
+
+def save(path: Path, source: str, results: list[Result]) -> None:
+    # An interruption must not leave half a record.
+    partial = path.with_suffix(".partial")
+    partial.write_text(json.dumps({"source": source, "results": [dataclasses.asdict(result) for result in results]}))
+    partial.replace(path)
+
+
+def load_passed(path: Path, source: str) -> list[Result] | None:
+    """The results of a shard, if it passed on this source."""
+    if not path.exists():
+        return None
+
+    record = json.loads(path.read_text())
+    results = [Result(**fields) for fields in record["results"]]
+    is_valid = record["source"] == source and not any(result.failed for result in results)
+
+    return results if is_valid else None
