@@ -290,8 +290,22 @@ impl Cgroup {
         result
     }
 
+    /// On v1 a quota cannot be lower than a child's, and a removed child counts for as long as the kernel refers to it.
+    fn lift_v1_cpu_quota(&self) {
+        let Some(dir) = self.find("cpu").filter(|_| !self.unified) else { return };
+        let file = dir.join("cpu.cfs_quota_us");
+
+        if read_number(&file) > 0
+            && let Err(error) = write(&file, "-1")
+        {
+            tracing::warn!("the CPU limit of a removed container may keep its pod from shrinking: {error}");
+        }
+    }
+
     /// Kills remaining processes and removes the cgroup and its children, waiting up to two seconds for them to exit.
     pub fn destroy(&self) -> Result<()> {
+        self.lift_v1_cpu_quota();
+
         if self.dirs.iter().all(|(_, dir)| fs::remove_dir(dir).is_ok()) {
             return Ok(());
         }
@@ -537,5 +551,28 @@ mod tests {
         ] {
             assert_eq!(nested_path(Path::new("/cg/skiff/pod-a/c-0"), membership), expect, "{membership}");
         }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_removed_child_does_not_hold_up_a_lower_cpu_limit() {
+        skiff_test_support::require_root();
+        let quota = |cpu_quota_us| Resources { cpu_quota_us, ..Resources::default() };
+        let pod = Cgroup::parent(&format!("skiff-test-quota-{}", std::process::id())).unwrap();
+        let container = pod.child("container");
+        container.create().unwrap();
+        pod.limit(&quota(90_000)).unwrap();
+        container.limit(&quota(90_000)).unwrap();
+
+        // Until it is reaped, the process keeps the removed cgroup alive in the kernel.
+        let mut process = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
+        write(&container.find("cpu").unwrap().join("cgroup.procs"), &process.id().to_string()).unwrap();
+        process.kill().unwrap();
+        container.destroy().unwrap();
+        let lowered = pod.resize(&quota(40_000));
+
+        process.wait().unwrap();
+        pod.destroy().unwrap();
+        lowered.unwrap();
     }
 }
