@@ -28,9 +28,6 @@ mod local;
 #[allow(dead_code, reason = "shared with the scenarios; only partly used here")]
 #[path = "../scenarios/pods.rs"]
 mod pods;
-#[allow(dead_code, reason = "shared with the scenarios; only partly used here")]
-#[path = "../scenarios/tools.rs"]
-mod tools;
 
 use anyhow::Context as _;
 use local::{Local, Shape};

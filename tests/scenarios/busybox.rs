@@ -6,6 +6,7 @@
 use crate::local::{Local, wait_until};
 use anyhow::{Context as _, ensure};
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore};
+use skiff_test_support::require_program;
 use std::path::Path;
 use std::process::Command;
 
@@ -44,8 +45,7 @@ pub fn archive(
     file: &Path,
     more: impl FnOnce(ImageBuilder) -> ImageBuilder,
 ) -> anyhow::Result<()> {
-    let listed =
-        Command::new(crate::tools::path(HOST)?).arg("--list").output().context("listing the busybox applets")?;
+    let listed = Command::new(require_program(HOST)).arg("--list").output().context("listing the busybox applets")?;
     let programs = String::from_utf8(listed.stdout)?;
     let folder = local.dir.join("busybox");
     let store = ImageStore::open(&folder, &[])?;

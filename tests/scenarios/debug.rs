@@ -21,7 +21,7 @@ pub fn pod(local: &Local) -> anyhow::Result<()> {
     );
     k.pipe("apply -f -", &web)?;
     k.expect_output("wait --for=condition=Ready pod/web --timeout=60s", &["condition met"])?;
-    for (number, program) in kubectl::all()?.iter().enumerate() {
+    for (number, program) in kubectl::all().iter().enumerate() {
         let k = Kubectl::of(local, program, "debug");
         let debug = format!("debug web --image={IMAGE} --target=web");
         let output = k.output(&format!("{debug} -i -c script-{number} -- sh"), "ps\nexit 3\n")?;
@@ -63,7 +63,7 @@ pub fn node(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "debug-node")?;
     k.create_namespace()?;
-    for program in kubectl::all()? {
+    for program in kubectl::all() {
         let k = Kubectl::of(local, &program, "debug-node");
         let script = "ls /host/etc\nps\necho on $(hostname)\nexit\n";
         let output = k.output(&format!("debug node/a2 -i --image={IMAGE} -- sh"), script)?;

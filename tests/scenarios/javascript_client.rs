@@ -4,12 +4,13 @@
 use crate::busybox;
 use crate::local::{Local, text};
 use anyhow::{Context as _, ensure};
+use skiff_test_support::require_variable;
 use std::process::Command;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/javascript_client.mjs");
 
 pub fn every_call(local: &Local) -> anyhow::Result<()> {
-    crate::tools::variable("SKIFF_JAVASCRIPT")?;
+    require_variable("SKIFF_JAVASCRIPT");
     busybox::image(local)?;
     let mut command = Command::new("node");
     command.arg(SCRIPT).env("KUBECONFIG", local.dir.join("kubeconfig"));

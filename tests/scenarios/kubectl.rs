@@ -2,13 +2,13 @@
 
 use crate::local::{Local, text, wait_until};
 use anyhow::{Context as _, ensure};
-use skiff_test_support::until_blocking;
+use skiff_test_support::{require_variable, until_blocking};
 use std::io::Write as _;
 use std::process::{Child, Command, Output, Stdio};
 
 /// The kubectl binaries, oldest first.
-pub fn all() -> anyhow::Result<Vec<String>> {
-    crate::tools::versions("SKIFF_KUBECTL")
+pub fn all() -> Vec<String> {
+    require_variable("SKIFF_KUBECTL").split_terminator(':').map(str::to_owned).collect()
 }
 
 /// Gives one node the product's suspicion timeout, for a scenario that is about to cut it off.
@@ -62,7 +62,7 @@ pub fn words(line: &str) -> Vec<String> {
 impl<'l> Kubectl<'l> {
     /// The newest kubectl, in a namespace that need not exist yet.
     pub fn newest(local: &'l Local, namespace: &str) -> anyhow::Result<Kubectl<'l>> {
-        Ok(Kubectl::of(local, &all()?.pop().context("there is no kubectl")?, namespace))
+        Ok(Kubectl::of(local, &all().pop().context("there is no kubectl")?, namespace))
     }
 
     /// A specific kubectl.

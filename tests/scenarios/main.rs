@@ -51,7 +51,6 @@ mod storage;
 mod streams;
 mod streams_protocols;
 mod tcp_drain;
-mod tools;
 mod verbs;
 mod workload_options;
 mod workloads;
@@ -185,9 +184,7 @@ fn on(shape: Shape, name: &str, scenario: fn(&Local) -> anyhow::Result<()>) -> T
 
 fn trial(name: &str, scenario: impl FnOnce() -> anyhow::Result<()> + Send + 'static) -> Trial {
     let run = move || {
-        if !nix::unistd::geteuid().is_root() {
-            return Err("the scenarios need root to create namespaces: run them with tests/run".into());
-        }
+        skiff_test_support::require_root();
         scenario().map_err(|error| format!("{error:#}").into())
     };
     Trial::test(name, run).with_ignored_flag(true)

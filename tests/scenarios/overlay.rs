@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use skiff_json::{Value, json};
 use skiff_local::{Host, NodeSpec};
+use skiff_test_support::require_program;
 use std::process::Command;
 use tokio::runtime::Runtime;
 
@@ -23,7 +24,7 @@ struct Fixture<'l> {
 
 pub fn all() -> anyhow::Result<()> {
     for name in ["nft", "iptables", "tc"] {
-        crate::tools::program(name)?;
+        require_program(name);
     }
 
     let local = Local::new("wires")?;

@@ -4,6 +4,7 @@
 use crate::busybox;
 use crate::local::{Local, text};
 use anyhow::{Context as _, ensure};
+use skiff_test_support::require_variable;
 use std::process::Command;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/python_client.py");
@@ -13,7 +14,7 @@ fn interpreter() -> String {
 }
 
 pub fn every_call(local: &Local) -> anyhow::Result<()> {
-    crate::tools::variable("SKIFF_PYTHON")?;
+    require_variable("SKIFF_PYTHON");
     busybox::image(local)?;
     let mut command = Command::new(interpreter());
     command.arg(SCRIPT).env("KUBECONFIG", local.dir.join("kubeconfig"));

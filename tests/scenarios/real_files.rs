@@ -9,6 +9,7 @@ use crate::local::{Local, block_on};
 use anyhow::{Context as _, ensure};
 use skiff_client::Api;
 use skiff_json::{Map, Value, json};
+use skiff_test_support::require_dir;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -179,7 +180,7 @@ fn workload(object: &Value, place: (String, usize)) -> Option<Workload> {
 
 pub fn become_ready(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
-    let documents = files::read_all(&crate::tools::path(crate::tools::variable("SKIFF_MANIFESTS")?)?)?;
+    let documents = files::read_all(&require_dir("SKIFF_MANIFESTS"))?;
     let (mut seen, mut all) = (BTreeSet::new(), Vec::new());
     for document in &documents {
         let found = workload(&document.object, document.place());

@@ -6,6 +6,7 @@ use crate::busybox;
 use crate::local::{Local, block_on, text, wait_until};
 use anyhow::{Context as _, ensure};
 use skiff_json::{Value, json};
+use skiff_test_support::require_variable;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -108,7 +109,7 @@ const SKOPEO: &str = "--insecure-policy --registries-conf DIR/registries.conf";
 const BUILDAH: &str = "--root DIR/storage --runroot DIR/run --storage-driver vfs --registries-conf DIR/registries.conf";
 
 pub fn pushed_run_and_pulled(local: &Local) -> anyhow::Result<()> {
-    crate::tools::variable("SKIFF_CONTAINERS")?;
+    require_variable("SKIFF_CONTAINERS");
     let client = Client::new(local)?;
     let done = copied(&client)
         .and_then(|()| rights(&client))

@@ -30,14 +30,14 @@ const SPDY: &[(&str, &str)] =
 const WEBSOCKET: &[(&str, &str)] =
     &[("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "true"), ("KUBECTL_PORT_FORWARD_WEBSOCKETS", "true")];
 
-fn clients() -> anyhow::Result<Vec<Client>> {
+fn clients() -> Vec<Client> {
     let mut clients = vec![Client { name: "skiff".into(), program: SKIFF.into(), env: &[] }];
-    for program in kubectl::all()? {
+    for program in kubectl::all() {
         for (protocol, env) in [("WebSocket", WEBSOCKET), ("SPDY", SPDY)] {
             clients.push(Client { name: format!("{program} by {protocol}"), program: program.clone(), env });
         }
     }
-    Ok(clients)
+    clients
 }
 
 impl Client {
@@ -256,7 +256,7 @@ fn processes(local: &Local, marker: &str) -> anyhow::Result<usize> {
 
 pub fn exec(local: &Local) -> anyhow::Result<()> {
     target(local)?;
-    let clients = clients()?;
+    let clients = clients();
     let slow = clients
         .iter()
         .map(|client| client.exec(local, false, "yes | head -c 3000000"))
@@ -283,7 +283,7 @@ pub fn exec(local: &Local) -> anyhow::Result<()> {
 pub fn client_disconnects(local: &Local) -> anyhow::Result<()> {
     target(local)?;
     let mut running = Vec::new();
-    for (number, client) in clients()?.iter().enumerate() {
+    for (number, client) in clients().iter().enumerate() {
         let copy = format!(
             "echo on; head -c 5 >/tmp/left-{number}; echo on; cat; echo unheard; sleep 1; echo 4241 >>/tmp/left-{number}"
         );
@@ -302,7 +302,7 @@ pub fn client_disconnects(local: &Local) -> anyhow::Result<()> {
         local.run(&["exec", "streams", "--", "ps", "-o", "pid,args"]).unwrap_or_else(|error| format!("{error:#}"))
     })?;
     let copies = local.run(&["exec", "streams", "--", "sh", "-c", "cat /tmp/left-*"])?;
-    ensure!(copies == "sent\n4241\n".repeat(clients()?.len()), "{copies:?}");
+    ensure!(copies == "sent\n4241\n".repeat(clients().len()), "{copies:?}");
     Ok(())
 }
 
@@ -313,7 +313,7 @@ pub fn copies(local: &Local) -> anyhow::Result<()> {
     std::io::copy(&mut lines(COPY_BYTES), &mut std::fs::File::create(&file)?)?;
     let expect = digest(lines(COPY_BYTES))?;
     let (path, back) = (file.display().to_string(), local.dir.join("copied-back").display().to_string());
-    for client in clients()?.iter().rev().filter(|client| client.program != SKIFF).take(2) {
+    for client in clients().iter().rev().filter(|client| client.program != SKIFF).take(2) {
         for words in [["cp", &path, "streams:/tmp/copied"], ["cp", "streams:/tmp/copied", &back]] {
             let output = client.command(local, &words).output()?;
             ensure!(output.status.success(), "{words:?}, {}: {}", client.name, text(&output.stderr));
@@ -322,7 +322,7 @@ pub fn copies(local: &Local) -> anyhow::Result<()> {
         ensure!(got == expect, "the copy is {got:?} instead of {expect:?}, {}", client.name);
         std::fs::remove_file(&back)?;
     }
-    for client in clients()? {
+    for client in clients() {
         let (dir, name) = (Path::new(&path).parent().context("a folder")?, "copied");
         let mut tar = Command::new("tar").arg("-C").arg(dir).args(["-c", name]).stdout(Stdio::piped()).spawn()?;
         let mut command = client.command(local, &["exec", "-i", "streams", "--", "tar", "-x", "-C", "/tmp"]);
@@ -340,7 +340,7 @@ pub fn logs(local: &Local) -> anyhow::Result<()> {
     const LINES: usize = 50_000;
     busybox::pod(local, "talker-fast", &format!("sleep 1; seq 1 {LINES}; sleep 2"), "")?;
     let mut following = Vec::new();
-    for client in clients()?.into_iter().filter(|client| client.env != SPDY) {
+    for client in clients().into_iter().filter(|client| client.env != SPDY) {
         following.push((client.spawn(local, &["logs", "-f", "talker-fast"])?, client.name));
     }
     for (mut running, name) in following {
@@ -386,7 +386,7 @@ pub fn rotated_logs(local: &Local) -> anyhow::Result<()> {
 /// client disconnect.
 pub fn port_forward(local: &Local) -> anyhow::Result<()> {
     target(local)?;
-    for client in clients()?.iter().filter(|client| client.program != SKIFF) {
+    for client in clients().iter().filter(|client| client.program != SKIFF) {
         let mut running = client.spawn(local, &["port-forward", "pod/streams", ":7000"])?;
         let mut said = String::new();
         BufReader::new(running.0.stdout.as_mut().context("an output")?).read_line(&mut said)?;

@@ -8,11 +8,12 @@ use crate::pods;
 use anyhow::ensure;
 use skiff_json::json;
 use skiff_netlink::netns;
+use skiff_test_support::require_program;
 use std::process::Command;
 
 pub fn all(local: &Local) -> anyhow::Result<()> {
-    crate::tools::program("pebble")?;
-    crate::tools::program("h2load")?;
+    require_program("pebble");
+    require_program("h2load");
 
     let (kubectl, outside) = (begin(local, "gateways")?, ExternalClient::of(local)?);
     let outcome = served(&kubectl, &outside);

@@ -6,6 +6,7 @@ use crate::kubectl::Kubectl;
 use crate::local::{Local, text};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
+use skiff_test_support::require_variable;
 use std::process::Command;
 
 const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/wordpress");
@@ -15,7 +16,7 @@ const POSTED: &str = "served by Skiff";
 
 pub fn wordpress(local: &Local) -> anyhow::Result<()> {
     for name in ["SKIFF_DEBIAN", "SKIFF_CHROMIUM", "SKIFF_JAVASCRIPT"] {
-        crate::tools::variable(name)?;
+        require_variable(name);
     }
 
     build(local)?;

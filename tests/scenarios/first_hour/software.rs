@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
+use skiff_test_support::require_dir;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -53,8 +54,8 @@ const ALL: &[Software] = &[
 ];
 
 /// The layer built by `tests/tools/first-hour-root`.
-fn layer() -> anyhow::Result<PathBuf> {
-    crate::tools::path(Path::new(&crate::tools::variable("SKIFF_FIRST_HOUR")?).join("layer.tar.gz"))
+fn layer() -> PathBuf {
+    require_dir("SKIFF_FIRST_HOUR").join("layer.tar.gz")
 }
 
 /// Ensures that the cluster has the images.
@@ -126,7 +127,7 @@ fn own_layer(software: &Software) -> anyhow::Result<Vec<u8>> {
 
 /// Writes the archive of all images.
 fn archive(path: &Path) -> anyhow::Result<()> {
-    let layer = layer()?;
+    let layer = layer();
     let open = || File::open(&layer).with_context(|| format!("reading {}", layer.display()));
     let size = open()?.metadata()?.len();
     let (digest, plain) = (hash(open()?)?, hash(GzDecoder::new(open()?))?);

@@ -5,14 +5,16 @@ use crate::busybox;
 use crate::kubectl::Kubectl;
 use crate::local::Local;
 use anyhow::{Context as _, ensure};
+use skiff_test_support::require_variable;
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/helm/chart");
 
 pub fn releases(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
-    for program in crate::tools::versions("SKIFF_HELM")? {
+    for program in require_variable("SKIFF_HELM").split_terminator(':') {
         // Helm finds its cluster and its namespace as kubectl does.
-        release(&Kubectl::of(local, &program, "harbour"), &Kubectl::newest(local, "harbour")?).context(program)?;
+        release(&Kubectl::of(local, program, "harbour"), &Kubectl::newest(local, "harbour")?)
+            .context(program.to_owned())?;
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ const SCRIPTS: &[(&str, &str)] = &[
 
 pub fn day(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
-    for program in kubectl::all()? {
+    for program in kubectl::all() {
         let k = Kubectl::of(local, &program, "day");
         one_day(&k).with_context(|| program.clone())?;
     }
