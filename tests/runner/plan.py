@@ -11,6 +11,7 @@ MACHINES = ROOT / "tests/machines"
 LONG = "test(/(^|::)long::/)"
 ALONE = "test(/(^|::)alone::/)"
 RECORDED = "(test(/(^|::)recorded::/) and kind(test))"
+IN_PROCESS = f"({RECORDED} and not binary(=scenarios))"
 # tests/other-kernel runs the first on a kernel with SCTP. The second is a measurement.
 NEVER = "test(/(^|::)sctp::/) or test(/(^|::)footprint::/)"
 
@@ -61,8 +62,19 @@ class Planner:
     def default_suite(self) -> list[Stage]:
         """Failover tests mostly wait, and no other cluster may run beside them. The unit tests use that time."""
         unit = self.nextest("unit", "default", f"not {LONG}", self.cpus)
+        recorded = self.nextest("recorded", "only", f"{IN_PROCESS} and not {LONG}", self.cpus)
         without_root = [
             Part("unit", ("nice", "-n", "5", *unit.command), needs_root=False),
+            *(
+                [Part("recorded", ("nice", "-n", "5", *recorded.command), needs_root=False)]
+                if self.has_recordings
+                else []
+            ),
+            Part(
+                "runner",
+                (self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "tests/runner"),
+                needs_root=False,
+            ),
             Part("doc", ("nice", "-n", "5", "cargo", "test", "--locked", "--workspace", "--doc"), needs_root=False),
         ]
         alone = [
@@ -70,7 +82,7 @@ class Planner:
             self.nextest("system-alone", "only", f"{ALONE} and not {LONG}", 1),
             self.pytest("machines-alone", [MACHINES], "alone and not long", 1),
         ]
-        system = self.nextest("system", "only", f"not {ALONE} and not {LONG}", self.workers)
+        system = self.nextest("system", "only", f"not ({ALONE} or {IN_PROCESS} or {LONG})", self.workers + 1)
         machines = self.pytest("machines", [MACHINES], "not alone and not long", self.workers)
 
         return [[without_root, alone], [[system], [machines]]]

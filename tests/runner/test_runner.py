@@ -1,0 +1,50 @@
+"""The runner never reports a failed or unfinished run as passed, and its shards leave out no test file."""
+
+import pytest
+
+from runner import resume
+from runner.plan import MACHINES, machine_shards
+from runner.results import Result, count_tests
+
+
+@pytest.mark.parametrize(
+    ("log", "exit_code", "counts"),
+    [
+        ("     Summary [ 1.2s] 9 tests run: 9 passed (1 slow), 70 skipped", 0, (9, 0, 0)),
+        ("     Summary [ 1.2s] 9 tests run: 6 passed, 2 failed, 1 timed out, 70 skipped", 100, (6, 3, 0)),
+        ("=== 3 passed, 1 skipped, 400 deselected in 61.00s (0:01:01) ===", 0, (3, 0, 1)),
+        ("=== 1 failed, 3 passed, 2 errors in 5.00s ===", 1, (3, 3, 0)),
+        (
+            "test result: ok. 2 passed; 0 failed; 1 ignored\ntest result: ok. 1 passed; 0 failed; 0 ignored",
+            0,
+            (3, 0, 1),
+        ),
+        # Interrupted, or nothing was selected.
+        ("=== 3 passed in 5.00s ===", 2, (3, 1, 0)),
+        ("     Summary [ 0.0s] 0 tests run: 0 passed, 70 skipped", 4, (0, 1, 0)),
+        # A command without a test runner.
+        ("all 31 checks passed", 0, (1, 0, 0)),
+        ("", -9, (0, 1, 0)),
+    ],
+)
+def test_closing_lines_are_counted(log, exit_code, counts):
+    assert count_tests(log, exit_code) == counts
+
+
+def test_only_a_shard_that_passed_on_this_source_is_resumed(tmp_path):
+    record = tmp_path / "shard.json"
+    passed = Result("one", 3, 0, 0, 1.0, None)
+    assert resume.load_passed(record, "source") is None
+
+    resume.save(record, "source", [passed])
+    assert resume.load_passed(record, "source") == [passed]
+    assert resume.load_passed(record, "edited source") is None
+
+    resume.save(record, "source", [passed, Result("other", 3, 1, 0, 1.0, 1.0)])
+    assert resume.load_passed(record, "source") is None
+
+
+def test_every_file_with_long_tests_is_in_a_shard():
+    with_long_tests = {path for path in MACHINES.rglob("test_*.py") if "mark.long" in path.read_text()}
+
+    assert {path for shard in machine_shards().values() for path in shard.paths} == with_long_tests
