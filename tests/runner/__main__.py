@@ -1,6 +1,7 @@
 """Runs the suite or the shards that the arguments name, and prints one summary. tests/run documents the arguments."""
 
 import argparse
+import json
 import os
 import signal
 import subprocess
@@ -11,11 +12,13 @@ from pathlib import Path
 from runner import leftovers, resume
 from runner.plan import ROOT, Planner, Stage, with_arguments
 from runner.results import Result, totals
-from runner.stages import interrupted, invoking_user, run_stages
+from runner.stages import interrupt, interrupted, invoking_user, run_stages
 
 # Recordings of a reference API server are not part of the repository.
 RECORDINGS = ROOT.parent / "shared/kubernetes"
 LOG_TAIL_LINES = 400
+# These would let a failing test pass, or leave tests out.
+WEAKENING_VARIABLES = ("PYTEST_ADDOPTS", "NEXTEST_RETRIES", "NEXTEST_NO_TESTS", "SKIFF_BLESS", "SKIFF_GOLDEN_ONLY")
 
 
 def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
@@ -25,20 +28,27 @@ def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
 
     parser = argparse.ArgumentParser(prog="tests/run")
     parser.add_argument("--target", type=Path, default=ROOT / "target")
+    parser.add_argument("--digest", help="of the source that was built")
     parser.add_argument("--long", action="store_true")
     parser.add_argument("--list-shards", action="store_true")
     parser.add_argument("names", nargs="*")
 
-    return parser.parse_args(words[:end]), words[end + 1 :]
+    return parser.parse_intermixed_args(words[:end]), words[end + 1 :]
 
 
 def prepare_environment(target: Path) -> None:
     """Sets the variables that the tests read, and builds Ceph's image unless it is cached."""
     binary = target / "debug/skiff"
+    if json.loads((target / "nextest/binaries.json").read_text())["rust-build-meta"]["base-output-directories"] != [
+        "debug"
+    ]:
+        sys.exit(f"Cargo did not build {binary}: remove build.target from its configuration")
+
     os.environ["SKIFF_BINARY"] = str(binary)
     # The nodes of all tests share one copy of the large binary.
     os.environ["SKIFF_BINARY_CACHE"] = str(target / "tmp")
-    del os.environ["PYTHONPATH"]
+    for name in ("PYTHONPATH", *WEAKENING_VARIABLES):
+        os.environ.pop(name, None)
 
     if RECORDINGS.is_dir():
         os.environ.setdefault("SKIFF_GOLDEN", str(RECORDINGS / "golden"))
@@ -71,26 +81,30 @@ def run_suite(stages: list[Stage], logs: Path) -> list[Result]:
     return results
 
 
-def run_shards(shards: dict[str, list[Stage]], logs: Path, may_resume: bool, is_complete: bool) -> list[Result]:
+def run_shards(shards: dict[str, list[Stage]], logs: Path, digest: str | None, may_resume: bool) -> list[Result]:
+    """`digest` is that of the built source. Without one, the shards are incomplete and no pass is remembered."""
     os.environ["SKIFF_LONG"] = "1"
     os.environ.setdefault("SKIFF_FUZZ_SECONDS", "60")
+    inputs = f"{digest} {resume.settings_digest()}"
 
-    source = resume.source_digest()
     results = []
     for name, stages in shards.items():
         record = logs / f"{name}.json"
-        if may_resume and (earlier := resume.load_passed(record, source)):
+        if may_resume and (earlier := resume.load_passed(record, inputs)):
             print(f"== Shard {name} has already passed on this source")
             results += earlier
             continue
 
         print(f"== Shard {name}", flush=True)
+        record.unlink(missing_ok=True)
         latest = run_suite(stages, logs)
         results += latest
         if interrupted.is_set():
             break
-        if is_complete:
-            resume.save(record, source, latest)
+
+        # The Python tests are read as they run, so an edit meanwhile changes what passed.
+        if digest == resume.source_digest():
+            resume.save(record, inputs, latest)
 
     return results
 
@@ -104,14 +118,16 @@ def main() -> int:
         return 0
 
     prepare_environment(options.target)
-    signal.signal(signal.SIGINT, lambda *_: interrupted.set())
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, interrupt)
+
     logs = options.target / "test-logs"
     print(f"The logs are in {logs}.", flush=True)
 
     begun = time.monotonic()
     if options.long:
         chosen = {name: with_arguments(stages, extra) for name, stages in planner.select_long(options.names).items()}
-        results = run_shards(chosen, logs, may_resume=not options.names, is_complete=not extra)
+        results = run_shards(chosen, logs, None if extra else options.digest, may_resume=not options.names)
     else:
         results = run_suite(with_arguments(planner.select(options.names), extra), logs)
 
@@ -125,7 +141,8 @@ def main() -> int:
         print("Skipped: the comparisons with recordings, because SKIFF_GOLDEN is not set (see CONTRIBUTING.md).")
     print(totals(results))
 
-    return int(interrupted.is_set() or any(result.failed for result in results))
+    is_failed = any(result.failed for result in results) or not any(result.passed for result in results)
+    return int(is_failed or interrupted.is_set())
 
 
 sys.exit(main())

@@ -12,8 +12,10 @@ LONG = "test(/(^|::)long::/)"
 ALONE = "test(/(^|::)alone::/)"
 RECORDED = "(test(/(^|::)recorded::/) and kind(test))"
 IN_PROCESS = f"({RECORDED} and not binary(=scenarios))"
-# tests/other-kernel runs the first on a kernel with SCTP. The second is a measurement.
-NEVER = "test(/(^|::)sctp::/) or test(/(^|::)footprint::/)"
+# tests/other-kernel/tests runs the first on a kernel with SCTP. The second is a measurement.
+NEVER = "test(=sctp::associations_are_forwarded_or_rejected) or test(=kv::footprint::a_million_keys)"
+# For the commands that have no time limit of their own. SIGINT lets the demo remove its cluster.
+TIME_LIMIT = ("timeout", "--foreground", "--signal=INT", "--kill-after=60", "1800")
 
 
 @dataclass(frozen=True)
@@ -23,6 +25,8 @@ class Part:
     name: str
     command: tuple[str, ...]
     needs_root: bool = True
+    # With the caller's own filter, some parts have no test.
+    may_be_empty: bool = False
 
 
 # The parts of a lane run one after the other, and the lanes of a stage side by side.
@@ -63,22 +67,17 @@ class Planner:
         """Failover tests mostly wait, and no other cluster may run beside them. The unit tests use that time."""
         unit = self.nextest("unit", "default", f"not {LONG}", self.cpus)
         recorded = self.nextest("recorded", "only", f"{IN_PROCESS} and not {LONG}", self.cpus)
+        in_background = {
+            "unit": unit.command,
+            **({"recorded": recorded.command} if self.has_recordings else {}),
+            "runner": (*TIME_LIMIT, self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "tests/runner"),
+            "doc": (*TIME_LIMIT, "cargo", "test", "--locked", "--workspace", "--doc"),
+        }
         without_root = [
-            Part("unit", ("nice", "-n", "5", *unit.command), needs_root=False),
-            *(
-                [Part("recorded", ("nice", "-n", "5", *recorded.command), needs_root=False)]
-                if self.has_recordings
-                else []
-            ),
-            Part(
-                "runner",
-                (self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "tests/runner"),
-                needs_root=False,
-            ),
-            Part("doc", ("nice", "-n", "5", "cargo", "test", "--locked", "--workspace", "--doc"), needs_root=False),
+            Part(name, ("nice", "-n", "5", *command), needs_root=False) for name, command in in_background.items()
         ]
         alone = [
-            Part("demo", (f"{self.target}/debug/skiff", "demo", "--no-time-limits")),
+            Part("demo", (*TIME_LIMIT, f"{self.target}/debug/skiff", "demo", "--no-time-limits")),
             self.nextest("system-alone", "only", f"{ALONE} and not {LONG}", 1),
             self.pytest("machines-alone", [MACHINES], "alone and not long", 1),
         ]
@@ -138,6 +137,7 @@ class Planner:
             shards[name] = [[[self.nextest(name, "all", f"{LONG} and ({programs})", self.cpus)]]]
 
         for name, one in machine_shards().items():
+            assert name not in shards, f"rename the topic {name}: a shard has that name"
             pytest = self.pytest(name, one.paths, "long", 1)
             shards[name] = [[[Part(name, ("env", *one.variables, *pytest.command, "-k", one.keyword))]]]
 
@@ -193,6 +193,7 @@ def machine_shards() -> dict[str, Slice]:
         if path not in slow_files and "mark.long" in path.read_text():
             topics.setdefault(path.parent.name, []).append(path)
 
+    assert not topics.keys() & slices.keys(), "a topic has the name of a slice"
     return {topic: Slice(tuple(paths)) for topic, paths in topics.items()} | slices
 
 
@@ -200,6 +201,6 @@ def with_arguments(stages: list[Stage], arguments: Sequence[str]) -> list[Stage]
     """Appends arguments to every command."""
 
     def extend(part: Part) -> Part:
-        return dataclasses.replace(part, command=(*part.command, *arguments))
+        return dataclasses.replace(part, command=(*part.command, *arguments), may_be_empty=bool(arguments))
 
     return [[[extend(part) for part in lane] for lane in stage] for stage in stages]

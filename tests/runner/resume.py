@@ -3,6 +3,7 @@
 import dataclasses
 import hashlib
 import json
+import os
 import subprocess
 from pathlib import Path
 
@@ -19,6 +20,13 @@ def source_digest() -> str:
             digest.update(name.encode() + hashlib.sha256((ROOT / name).read_bytes()).digest())
 
     return digest.hexdigest()
+
+
+def settings_digest() -> str:
+    """A digest of the variables that select the tests' data, tools and seeds."""
+    settings = sorted(item for item in os.environ.items() if item[0].startswith("SKIFF_"))
+
+    return hashlib.sha256(repr(settings).encode()).hexdigest()
 
 
 def save(path: Path, source: str, results: list[Result]) -> None:
@@ -38,3 +46,7 @@ def load_passed(path: Path, source: str) -> list[Result] | None:
     is_valid = record["source"] == source and not any(result.failed for result in results)
 
     return results if is_valid else None
+
+
+if __name__ == "__main__":
+    print(source_digest())

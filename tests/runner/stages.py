@@ -2,6 +2,7 @@
 
 import os
 import pwd
+import signal
 import subprocess
 import threading
 import time
@@ -12,8 +13,21 @@ from runner.cpu import CpuClock
 from runner.plan import ROOT, Lane, Part, Stage
 from runner.results import Result, count_tests
 
-# Set on Ctrl-C. The terminal signals the running parts too, and they remove what they created.
+# The exit codes of nextest and pytest when no test matches.
+NO_TESTS = (4, 5)
+
 interrupted = threading.Event()
+_running: set[subprocess.Popen[bytes]] = set()
+
+
+def interrupt(number: int, _frame: object) -> None:
+    """Starts no further part, and has the running ones stop and remove what they created."""
+    interrupted.set()
+
+    # The terminal has sent Ctrl-C to the parts too, and a second signal would cut their cleanup short.
+    if number != signal.SIGINT:
+        for process in list(_running):
+            process.send_signal(signal.SIGINT)
 
 
 def invoking_user() -> pwd.struct_passwd:
@@ -23,8 +37,11 @@ def invoking_user() -> pwd.struct_passwd:
 
 def run_part(part: Part, logs: Path) -> Result:
     user = pwd.getpwuid(0) if part.needs_root else invoking_user()
-    # Root must leave no cache in the user's home.
-    home = {"HOME": user.pw_dir} if user != invoking_user() else {}
+    identity = {"USER": user.pw_name, "LOGNAME": user.pw_name}
+    if user != invoking_user():
+        # Root must leave no cache in the user's home.
+        identity["HOME"] = user.pw_dir
+
     # A shell ignores SIGINT in the background, but some tests interrupt their clients.
     command = ("env", "--default-signal=INT", *part.command)
     path = logs / f"{part.name}.log"
@@ -32,10 +49,10 @@ def run_part(part: Part, logs: Path) -> Result:
     clock = CpuClock()
     begun = time.monotonic()
     with path.open("w") as log:
-        exit_code = subprocess.call(
+        process = subprocess.Popen(
             command,
             cwd=ROOT,
-            env=os.environ | home,
+            env=os.environ | identity,
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -43,6 +60,12 @@ def run_part(part: Part, logs: Path) -> Result:
             group=user.pw_gid,
             extra_groups=os.getgrouplist(user.pw_name, user.pw_gid),
         )
+
+    _running.add(process)
+    exit_code = process.wait()
+    _running.remove(process)
+    if part.may_be_empty and exit_code in NO_TESTS:
+        exit_code = 0
 
     counts = count_tests(path.read_text(errors="replace"), exit_code)
     result = Result(part.name, *counts, time.monotonic() - begun, clock.stop())

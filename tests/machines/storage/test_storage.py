@@ -4,6 +4,7 @@ import contextlib
 import json
 import signal
 import time
+from pathlib import Path
 
 import pytest
 
@@ -298,10 +299,12 @@ def test_isolated_pod_is_frozen_before_it_moves_unless_it_opts_out(cluster, writ
 @pytest.mark.long
 @pytest.mark.alone
 def test_pod_restarts_when_its_client_crashes(cluster, writer):
+    if Path("/sys/bus/rbd").exists():
+        pytest.skip("this kernel has its own RBD client")
+
     before = writer.processes()
     clients = daemons(cluster, "qemu-storage-daemon")
-    if not clients:
-        pytest.skip("this kernel has its own RBD client")
+    assert clients
 
     run("kill", "-KILL", *clients)
     wait_until("the pod restarts", lambda: writer.processes() not in ({}, before))
