@@ -34,6 +34,11 @@ Lane = list[Part]
 Stage = list[Lane]
 
 
+def in_background(part: Part) -> Part:
+    """The same part at a low priority and without root."""
+    return Part(part.name, ("nice", "-n", "5", *part.command), needs_root=False)
+
+
 @dataclass(frozen=True)
 class Planner:
     target: Path
@@ -67,15 +72,13 @@ class Planner:
         """Failover tests mostly wait, and no other cluster may run beside them. The unit tests use that time."""
         unit = self.nextest("unit", "default", f"not {LONG}", self.cpus)
         recorded = self.nextest("recorded", "only", f"{IN_PROCESS} and not {LONG}", self.cpus)
-        in_background = {
-            "unit": unit.command,
-            **({"recorded": recorded.command} if self.has_recordings else {}),
-            "runner": (*TIME_LIMIT, self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "tests/runner"),
-            "doc": (*TIME_LIMIT, "cargo", "test", "--locked", "--workspace", "--doc"),
-        }
-        without_root = [
-            Part(name, ("nice", "-n", "5", *command), needs_root=False) for name, command in in_background.items()
-        ]
+        runner = Part(
+            "runner", (*TIME_LIMIT, self.python, "-B", "-m", "pytest", "-p", "no:cacheprovider", "tests/runner")
+        )
+        doc = Part("doc", (*TIME_LIMIT, "cargo", "test", "--locked", "--workspace", "--doc"))
+        others = [recorded, runner, doc] if self.has_recordings else [runner, doc]
+        background = [[in_background(unit)], [in_background(part) for part in others]]
+
         alone = [
             Part("demo", (*TIME_LIMIT, f"{self.target}/debug/skiff", "demo", "--no-time-limits")),
             self.nextest("system-alone", "only", f"{ALONE} and not {LONG}", 1),
@@ -84,7 +87,7 @@ class Planner:
         system = self.nextest("system", "only", f"not ({ALONE} or {IN_PROCESS} or {LONG})", self.workers + 1)
         machines = self.pytest("machines", [MACHINES], "not alone and not long", self.workers)
 
-        return [[without_root, alone], [[system], [machines]]]
+        return [[*background, alone], [[system], [machines]]]
 
     def select(self, names: Sequence[str]) -> list[Stage]:
         """The named parts of the default suite. Any other name is that of a Rust test program."""
