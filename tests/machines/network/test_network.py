@@ -249,14 +249,16 @@ def test_a_locked_firewalld_table_gets_trusted_sources(cluster):
         "table inet firewalld { flags owner; chain filter_FORWARD { type filter hook forward priority 10; reject; }; }"
     )
     daemon = a1.spawn("sh", "-c", f"mkfifo /run/stop; (echo '{table}'; cat /run/stop) | nft -i")
-    wait_until(
-        "the sources are trusted",
-        lambda: a1.sh("cat /run/sources").stdout.split() == ["10.42.0.0/16", f"{SUBNET}.11/32"],
-    )
-    a1.sh("echo >/run/stop")
-    # The mount is busy until the script has exited.
-    wait_until("the script is unmounted", lambda: a1.sh("umount /usr/local/sbin"))
-    daemon.wait(60)
+    try:
+        wait_until(
+            "the sources are trusted",
+            lambda: a1.sh("cat /run/sources").stdout.split() == ["10.42.0.0/16", f"{SUBNET}.11/32"],
+        )
+    finally:
+        a1.sh("echo >/run/stop")
+        # The mount is busy until the script has exited.
+        wait_until("the script is unmounted", lambda: a1.sh("umount /usr/local/sbin"))
+        daemon.wait(60)
 
 
 def test_doctor_finds_a_rule_that_drops_only_forwarded_traffic(cluster):
