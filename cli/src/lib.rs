@@ -3,6 +3,9 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 #![allow(clippy::result_large_err, reason = "Status is the API error type and is created only on failure")]
 
+#[macro_use]
+pub mod macros;
+
 mod allocator;
 mod cli;
 mod cluster_flags;

@@ -1,6 +1,7 @@
 //! Progress of long commands on stderr: a live line on a terminal, plain lines elsewhere, and nothing with `--quiet`.
 
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use skiff_daemon::escape::Escape as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -18,7 +19,7 @@ pub struct ProgressArgs {
 impl ProgressArgs {
     /// Starts a step, which ends when it is dropped. `message` says what the command does or waits for.
     pub fn step(self, message: impl Into<String>) -> Step {
-        let bar = ProgressBar::hidden().with_message(message.into());
+        let bar = ProgressBar::hidden().with_message(message.into().one_line());
         let (running, ended) = mpsc::channel();
         let is_plain = !self.quiet && !std::io::stderr().is_terminal();
         if is_plain {
@@ -53,7 +54,7 @@ pub struct Step {
 impl Step {
     /// Changes what the step says that it does or waits for.
     pub fn set_message(&self, message: impl Into<String>) {
-        let message = message.into();
+        let message = message.into().one_line();
         if message != self.bar.message() {
             self.bar.set_message(message);
             if self.is_plain {

@@ -3,15 +3,6 @@
 //! `kube` groups the kubectl-like commands, and `admin` those that administer a cluster. `shared` is below all
 //! commands, and `service` below those that act on this machine's installation.
 
-/// Prints a line to stdout, ignoring errors such as a closed pipe (`skiff status | head -1`).
-#[macro_export]
-macro_rules! tell {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stdout(), $($text)*);
-    }};
-}
-
 pub mod access;
 pub mod admin;
 pub mod backup;

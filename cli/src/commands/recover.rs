@@ -6,6 +6,7 @@ use crate::confirm::ConfirmArgs;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use skiff_client::{Api, cluster_id};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_node::cluster_pin::{CHOICE_FILE, ClusterPin};
 use skiff_runtime::durable;
@@ -102,7 +103,7 @@ async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     drop(step);
 
     for warning in &lost.warnings {
-        tell!("warning: {}", warning.replace(char::is_control, " "));
+        tell!("warning: {}", warning.one_line());
     }
     confirm(args, &others.map(|member| format!("{} ({})", member.name, member.status)).collect::<Vec<_>>())?;
     let step = args.progress.step("waiting for the server to restart");

@@ -6,6 +6,7 @@
 pub mod address;
 pub mod clock;
 pub mod debug;
+pub mod escape;
 pub mod limiter;
 pub mod log;
 pub mod memory;

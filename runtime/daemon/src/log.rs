@@ -2,6 +2,7 @@
 //!
 //! The newest lines are also kept in memory, because stderr may lead to a terminal or a pipe that cannot be read back.
 
+use crate::escape::Escape as _;
 use std::collections::VecDeque;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -55,15 +56,23 @@ pub fn recent() -> String {
 struct Output;
 
 impl std::io::Write for Output {
-    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        append(&mut RECENT.lock().unwrap_or_else(PoisonError::into_inner), line, RECENT_BYTES_MAX);
-        std::io::stderr().write_all(line)?;
-        Ok(line.len())
+    /// Receives one complete event at a time.
+    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
+        let line = to_line(event);
+
+        append(&mut RECENT.lock().unwrap_or_else(PoisonError::into_inner), line.as_bytes(), RECENT_BYTES_MAX);
+        std::io::stderr().write_all(line.as_bytes())?;
+        Ok(event.len())
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
     }
+}
+
+/// The journal takes each line for an entry, and any field may hold a tenant's text.
+fn to_line(event: &[u8]) -> String {
+    String::from_utf8_lossy(event).trim_end_matches('\n').one_line() + "\n"
 }
 
 /// Appends a line, after dropping as many of the oldest lines as it takes to stay within `bytes_max`.
@@ -82,6 +91,11 @@ fn append(recent: &mut VecDeque<u8>, line: &[u8], bytes_max: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_event_is_one_line() {
+        assert_eq!(to_line(b"WARN hook name=x\nERROR forged\r\x1b[2J\n"), "WARN hook name=x ERROR forged \\u001b[2J\n");
+    }
 
     #[test]
     fn only_the_newest_complete_lines_are_kept() {

@@ -5,6 +5,7 @@ use anyhow::ensure;
 use futures_util::{StreamExt as _, stream};
 use skiff_client::Api;
 use skiff_daemon::debug::{DebugRequest, MachineReport};
+use skiff_daemon::escape::Escape as _;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -51,7 +52,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     print_text(&table(&machines))?;
     let errors: Vec<_> = machines.iter().flat_map(debug::errors).collect();
     for error in &errors {
-        eprintln!("error: {}", error.replace(char::is_control, " "));
+        eprintln!("error: {}", error.one_line());
     }
     Ok(if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -66,7 +67,7 @@ async fn change(api: &Api, machine: MachineReport, request: &DebugRequest) -> Ma
 fn table(machines: &[MachineReport]) -> String {
     let width = machines.iter().map(|machine| machine.name.len()).fold("MACHINE".len(), usize::max);
     let row = |machine: &str, process: &str, filter: &str| {
-        format!("{machine:width$}   {process:10}   {filter}").replace(char::is_control, " ") + "\n"
+        format!("{machine:width$}   {process:10}   {filter}").one_line() + "\n"
     };
 
     let mut table = row("MACHINE", "PROCESS", "FILTER");

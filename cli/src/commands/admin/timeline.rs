@@ -4,6 +4,7 @@ use crate::commands::shared::{ClusterArgs, JsonArgs, encode};
 use anyhow::bail;
 use jiff::{Timestamp, tz::TimeZone};
 use skiff_client::{Api, ApiError};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_timeline::{Incident, IncidentType, Outcome, PATH, Phase, Rates, Report, Step};
 use std::fmt::Write as _;
@@ -135,7 +136,7 @@ fn result(incident: &Incident) -> String {
         (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", after(ms)),
     };
     if let Some(cause) = &incident.cause {
-        return format!("{end}; {}", cause.replace(char::is_control, " "));
+        return format!("{end}; {}", cause.one_line());
     }
     incident.recovered_ms.map_or(end.clone(), |ms| format!("replacements ready after {}; {end}", after(ms)))
 }

@@ -6,6 +6,7 @@ use super::ports;
 use crate::commands::shared::{JsonArgs, print_text};
 use serde::Serialize;
 use skiff_compose::dns_label;
+use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::collections::BTreeSet;
@@ -168,7 +169,8 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
 }
 
 pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let lines: Vec<_> = [header.map(String::from)].into_iter().chain(rows).collect();
+    let lines: Vec<_> =
+        [header.map(String::from)].into_iter().chain(rows.map(|row| row.map(|cell| cell.one_line()))).collect();
     let width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0) + 3;
     let format = |line: &[String; N]| {
         let padded: String = line.iter().enumerate().map(|(at, cell)| format!("{cell:0$}", width(at))).collect();

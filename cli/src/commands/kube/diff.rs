@@ -2,7 +2,7 @@
 
 use super::apply::{Change, changes};
 use super::{documents, unified};
-use crate::commands::shared::{ClusterArgs, format_error, print_text};
+use crate::commands::shared::{ClusterArgs, format_error, print_data};
 use skiff_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -46,7 +46,7 @@ async fn print_changes(options: &Options) -> anyhow::Result<bool> {
             text += &format!("--- live/{name}\n+++ merged/{name}\n{}", unified::hunks(&before, &after));
         }
     }
-    print_text(&text)?;
+    print_data(&text)?;
     Ok(!text.is_empty())
 }
 

@@ -3,7 +3,7 @@
 use super::names::{ResourceRef, resolve};
 use super::output::{self, OutputFormat, TableOptions, TablePrinter};
 use crate::commands::shared::discovery::{Discovery, Resource};
-use crate::commands::shared::{ClusterArgs, LineReader, format_error, is_missing, print_text, query};
+use crate::commands::shared::{ClusterArgs, LineReader, format_error, is_missing, print_data, print_text, query};
 use anyhow::{Context as _, bail};
 use skiff_client::{Api, ApiError};
 use skiff_json::Value;
@@ -203,7 +203,7 @@ async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyho
         }
         let value = if single { list.pop() } else { Some(output::list_of(list)) };
         if let Some(value) = value {
-            print_text(&output::object(&options.output, &value))?;
+            print_data(&output::object(&options.output, &value))?;
         }
     }
     Ok(if missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
@@ -273,8 +273,8 @@ fn show(options: &Options, resource: &Resource, item: &Value) -> anyhow::Result<
     let item = if options.show_managed_fields { item.clone() } else { output::without_managed_fields(item.clone()) };
     let text = output::object(&options.output, &item);
     match options.output {
-        OutputFormat::Yaml => print_text(&format!("---\n{text}")),
-        OutputFormat::JsonPath(_) => print_text(&format!("{text}\n")),
-        _ => print_text(&text),
+        OutputFormat::Yaml => print_data(&format!("---\n{text}")),
+        OutputFormat::JsonPath(_) => print_data(&format!("{text}\n")),
+        _ => print_data(&text),
     }
 }

@@ -5,6 +5,7 @@ use anyhow::{Context as _, anyhow};
 use serde::Serialize;
 use skiff_client::{Api, ApiError};
 use skiff_daemon::debug::{DebugRequest, MachineReport, PATH, ProcessReport};
+use skiff_daemon::escape::Escape as _;
 use skiff_daemon::tasks::TaskState;
 use skiff_json::json;
 use std::time::Duration;
@@ -70,7 +71,7 @@ impl std::fmt::Display for FailingTask {
         let line = format!("{machine}: {process} task {task}{subject} has been failing for {seconds} s: {last_error}");
 
         // Text from another machine must not control the terminal.
-        f.write_str(&line.replace(char::is_control, " "))
+        f.write_str(&line.one_line())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Writes the output of a command to stdout, as text or JSON.
 
+use skiff_daemon::escape::Escape as _;
 use skiff_json::json;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 
 /// The flag `-o json` of commands that list things other than API objects.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -18,9 +19,14 @@ impl JsonArgs {
     }
 }
 
-/// Writes to stdout and flushes.
+/// Writes to stdout and flushes. Control characters are escaped.
 pub fn print_text(text: &str) -> anyhow::Result<()> {
-    print_bytes(text.as_bytes())
+    print_bytes(text.printable().as_bytes())
+}
+
+/// Prints a format that programs read, such as YAML. It is escaped only on a terminal.
+pub fn print_data(text: &str) -> anyhow::Result<()> {
+    if std::io::stdout().is_terminal() { print_text(text) } else { print_bytes(text.as_bytes()) }
 }
 
 pub fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {

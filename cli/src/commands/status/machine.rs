@@ -10,6 +10,7 @@ use anyhow::ensure;
 use serde::Serialize;
 use skiff_client::{Api, ApiError};
 use skiff_daemon::debug::DebugRequest;
+use skiff_daemon::escape::Escape as _;
 use std::path::{Path, PathBuf};
 
 const NO_QUORUM: &str = "the servers have no quorum: start those that are down and check the network, or if they are \
@@ -212,9 +213,7 @@ impl MachineStatus {
         let recent = self.failing_tasks.iter().filter(|task| !task.persistent);
         rows.extend(recent.map(|task| ("Warning", task.to_string())));
         rows.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));
-        let line = |(label, value): &(&str, String)| {
-            format!("{:<9}{}", format!("{label}:"), value.replace(char::is_control, " "))
-        };
+        let line = |(label, value): &(&str, String)| format!("{:<9}{}", format!("{label}:"), value.one_line());
         rows.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 }

@@ -3,6 +3,7 @@
 use anyhow::Context as _;
 use serde::de::DeserializeOwned;
 use skiff_client::Api;
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ impl DoctorReport {
             .chain(self.untested.iter().map(|line| format!("not tested: {line}")))
             .chain([format!("{summary}; {verdict}")]);
         // Strip control characters so that text from a node cannot control the terminal.
-        lines.map(|line| line.replace(char::is_control, " ") + "\n").collect()
+        lines.map(|line| line.one_line() + "\n").collect()
     }
 }
 
@@ -69,7 +70,7 @@ mod tests {
         };
         assert_eq!(text(0, 0), "s; nothing is wrong\n");
         assert_eq!(text(0, 1), "not tested: u\ns; no faults found, not tested: 1\n");
-        assert_eq!(text(1, 1), "f \nnot tested: u\ns; faults: 1\n");
+        assert_eq!(text(1, 1), "f\\u001b\nnot tested: u\ns; faults: 1\n");
 
         let report = DoctorReport { warnings: vec!["w".into()], ..Default::default() };
         assert_eq!(report.text("s"), "warning: w\ns; no faults found, warnings: 1\n");

@@ -1,5 +1,6 @@
 //! The text of `skiff storage status`.
 
+use skiff_daemon::escape::Escape as _;
 use skiff_storage::status::{Health, MachineStatus, Status, size};
 
 pub fn text(status: &Status) -> String {
@@ -25,7 +26,7 @@ pub fn text(status: &Status) -> String {
 
     lines.extend(status.problems.iter().map(|problem| format!("problem: {problem}")));
     // Text from a node must not control the terminal.
-    lines.iter().map(|line| line.replace(char::is_control, " ") + "\n").collect()
+    lines.iter().map(|line| line.one_line() + "\n").collect()
 }
 
 fn cells(machine: &MachineStatus) -> [String; 6] {

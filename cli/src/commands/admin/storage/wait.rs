@@ -5,6 +5,7 @@ use crate::progress::ProgressArgs;
 use anyhow::ensure;
 use skiff_api::meta;
 use skiff_client::Api;
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_storage::status::{Health, Status};
 use std::time::{Duration, Instant};
@@ -87,5 +88,5 @@ fn pod_problem(pod: &Value) -> Option<String> {
     let cause = exited.into_iter().flatten().next().or(container["state"]["waiting"]["message"].as_str())?;
 
     let line = cause.trim_end().lines().last().filter(|_| container["ready"] != true)?;
-    Some(format!("pod kube-system/{}: {}", meta::name(pod), line.replace(char::is_control, " ")))
+    Some(format!("pod kube-system/{}: {}", meta::name(pod), line.one_line()))
 }

@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use skiff_api::custom::{self, Definition};
 use skiff_api::kinds::{self, Kind, Registry};
 use skiff_api::{defaults, meta, size, validate};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_view::{Key, Resource, View};
 use std::io::BufRead;
@@ -19,7 +20,7 @@ const ERRORS_MAX: usize = 3;
 
 pub fn run() -> anyhow::Result<()> {
     let findings = Evaluation::of(std::io::stdin().lock())?.findings;
-    let lines: String = findings.iter().map(|finding| finding.replace(char::is_control, " ") + "\n").collect();
+    let lines: String = findings.iter().map(|finding| finding.one_line() + "\n").collect();
     print_text(&format!("{HEADER}{lines}"))
 }
 

@@ -10,6 +10,7 @@ use crate::commands::shared::encode;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use skiff_client::Api;
+use skiff_daemon::escape::Escape as _;
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -34,7 +35,7 @@ pub async fn report(api: &Api, binaries: &[Binary], progress: ProgressArgs) {
         Err(error) => warnings.push(format!("the stored objects were not checked: {error:#}")),
     }
     for warning in warnings {
-        eprintln!("warning: {}", warning.replace(char::is_control, " "));
+        eprintln!("warning: {}", warning.one_line());
     }
 }
 

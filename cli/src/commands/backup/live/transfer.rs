@@ -10,6 +10,7 @@ use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, anyhow, ensure};
 use axum::body::Body;
 use skiff_client::{Api, response_value};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
 use skiff_types::local_volumes::{LocalVolume, USED, hostname_of, location_spec};
 use skiff_types::volume_classes::Class;
@@ -95,7 +96,7 @@ async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Result
     }
     // A response that comes before the end of the request can be lost, so the node keeps its error.
     let kept = call(api, node, Action::Inspect, &[restore]).await.ok().and_then(|mut status| status.errors.remove(id));
-    Err(kept.map_or(error, |cause| anyhow!("node {node}: {}", cause.replace(char::is_control, " "))))
+    Err(kept.map_or(error, |cause| anyhow!("node {node}: {}", cause.one_line())))
 }
 
 async fn install(api: &Api, node: &str, restores: &[&Restore]) -> anyhow::Result<()> {

@@ -1,5 +1,6 @@
 //! Text layout for `skiff describe`: name-value columns, nested sections and small tables.
 
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use std::fmt::Write as _;
 
@@ -20,6 +21,11 @@ pub fn format_value(value: &Value) -> String {
         Value::Null => "<none>".into(),
         other => other.to_string(),
     }
+}
+
+/// Keeps all lines of a value in its column, so that none looks like a field.
+fn indented(value: &str) -> String {
+    value.trim_end().replace('\n', &format!("\n{:NAMES_WIDTH$}   ", ""))
 }
 
 /// Converts `hostPath` to `Host Path`. Other keys, such as `ca.crt`, are unchanged.
@@ -48,13 +54,13 @@ impl Page {
 
     /// Writes a name and its value, indented by `depth` levels.
     pub fn line(&mut self, depth: usize, name: &str, value: &str) {
-        let label = format!("{}{name}:", "  ".repeat(depth));
-        let _ = writeln!(self.text, "{label:<NAMES_WIDTH$} {}", value.trim_end());
+        let label = format!("{}{}:", "  ".repeat(depth), name.one_line());
+        let _ = writeln!(self.text, "{label:<NAMES_WIDTH$} {}", indented(value));
     }
 
     /// Writes a section heading.
     pub fn section(&mut self, depth: usize, name: &str) {
-        let _ = writeln!(self.text, "{}{name}:", "  ".repeat(depth));
+        let _ = writeln!(self.text, "{}{}:", "  ".repeat(depth), name.one_line());
     }
 
     /// Writes a map as `a=b` lines.
@@ -64,7 +70,7 @@ impl Page {
         let mut pairs = pairs.iter();
         self.line(depth, name, pairs.next().map_or("<none>", String::as_str));
         for pair in pairs {
-            let _ = writeln!(self.text, "{:NAMES_WIDTH$} {pair}", "");
+            let _ = writeln!(self.text, "{:NAMES_WIDTH$} {}", "", indented(pair));
         }
     }
 
@@ -80,7 +86,7 @@ impl Page {
         let rule: Vec<String> = head.iter().map(|h| "-".repeat(h.len())).collect();
         for row in [&head, &rule].into_iter().chain(rows) {
             let cells: Vec<String> = row.iter().zip(&widths).map(|(c, w)| format!("{c:<w$}")).collect();
-            let _ = writeln!(self.text, "  {}", cells.join("  ").trim_end());
+            let _ = writeln!(self.text, "  {}", cells.join("  ").trim_end().one_line());
         }
     }
 

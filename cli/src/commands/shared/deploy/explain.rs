@@ -35,7 +35,7 @@ pub async fn explain(api: &Api, target: &Target, headline: String, problem: Opti
             }
         }
     }
-    lines.join("\n").replace(|letter: char| letter.is_control() && !matches!(letter, '\n' | '\t'), "")
+    lines.join("\n")
 }
 
 async fn last_warning(api: &Api, scope: &str, pod: &str) -> anyhow::Result<Option<String>> {

@@ -5,6 +5,7 @@ use super::target::Target;
 use crate::commands::shared::{encode, query};
 use anyhow::{Context as _, bail};
 use skiff_client::{Api, ApiConnection, ApiError};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_reconcile::deploy::{Goal, Monitor, Problem, Rollout, cause, revision_resource};
 use skiff_types::meta;
@@ -139,7 +140,7 @@ impl Waiter<'_> {
     /// A closed stderr must not stop a rollback.
     pub(super) fn show(&self, line: &str) {
         if !self.is_quiet {
-            let _ = writeln!(std::io::stderr(), "{line}");
+            let _ = writeln!(std::io::stderr(), "{}", line.printable());
         }
     }
 
@@ -173,7 +174,7 @@ impl Waiter<'_> {
         let rollout = Rollout { workload: &workload, revisions: &revisions, pods: &pods, events: &events };
 
         let generation = meta::generation(&workload);
-        let annotation = meta::annotation(&workload, cause::ANNOTATION).unwrap_or_default();
+        let annotation = cause::ANNOTATION.get(&workload).unwrap_or_default();
         let change = cause::between(annotation, *state.first_generation.get_or_insert(generation), generation);
         state.aborted = change.filter(|text| text.starts_with(cause::ROLLED_BACK)).map(String::from);
         if state.aborted.is_some() {

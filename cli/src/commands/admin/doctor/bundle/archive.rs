@@ -3,6 +3,7 @@
 use super::scrub::Scrubber;
 use anyhow::{Context as _, ensure};
 use flate2::{Compression, write::GzEncoder};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,7 @@ impl Archive {
 
     /// Records in the index that something could not be collected, and why.
     pub fn note_missing(&mut self, line: &str) {
-        self.missing.push(self.scrubber.text(line).replace(char::is_control, " "));
+        self.missing.push(self.scrubber.text(line).one_line());
     }
 
     fn append(&mut self, path: &str, content: &str) -> anyhow::Result<()> {
