@@ -132,7 +132,12 @@ impl Leader {
     /// Whether a returning node gets a fencing lease.
     pub fn grants_lease(&self, term: u64, node: &str) -> bool {
         let view = self.leading.view.read();
-        let is_marked = view.nodes.get(&Key::new("", node)).is_some_and(|node| is_lease_withheld(node));
+        let object = view.nodes.get(&Key::new("", node));
+        if object.is_some_and(|object| skiff_reconcile::has_orphaned_pods(&view, object)) {
+            return false;
+        }
+
+        let is_marked = object.is_some_and(|object| is_lease_withheld(object));
         self.renewals.renew(node, term, is_marked, view.revision).is_some()
     }
 

@@ -88,4 +88,5 @@ pub use external::{acme, gateway, harmless, unserved};
 pub use liveness::{Liveness, NodeLiveness, Stage};
 pub use nodes::{NODE_LOST, is_ready as is_node_ready};
 pub use order::chains;
+pub use podgc::has_orphaned_pods;
 pub use queries::queries;

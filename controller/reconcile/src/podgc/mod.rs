@@ -40,6 +40,10 @@ const DELETION_TIME: SignedDuration = SignedDuration::from_secs(2);
 /// The disruption reason for a pod whose Node is gone.
 const NO_NODE: &str = "DeletionByPodGC";
 
+/// The reason that precedes [`NO_NODE`] on a fenced pod. Either one keeps a Node that joins again from getting a lease,
+/// so the time of the second is after the last lease, however long each write took.
+const LEASE_WITHHELD: &str = "NodeDeleted";
+
 impl Controller for OrphanedPods {
     fn name(&self) -> &'static str {
         "pods"
@@ -77,7 +81,7 @@ impl Controller for OrphanedPods {
             None if pod.is_deleting() && pod.identity.finalizers.is_empty() => unscheduled(c, key, pod, &mut plan),
             Some(None) => orphaned(c, key, pod, &mut plan),
             Some(Some(node)) if pod.is_deleting() && is_out_of_service(node) => fail_and_delete(key, pod, &mut plan),
-            // The node has joined again and renews its lease, so the wait after another deletion must start anew.
+            // The node has joined again. It gets a lease once the mark is gone, and another deletion starts a new wait.
             Some(Some(_)) if is_marked_orphaned(pod) && !pod.is_finished() => {
                 plan.push(pods::clear_disrupted(pod, c.now))
             }
@@ -104,7 +108,22 @@ fn unscheduled(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
 }
 
 fn is_marked_orphaned(pod: &Pod) -> bool {
-    pod.disrupted.as_ref().is_some_and(|disruption| disruption.reason.as_deref() == Some(NO_NODE))
+    pod.disrupted
+        .as_ref()
+        .is_some_and(|disruption| matches!(disruption.reason.as_deref(), Some(NO_NODE | LEASE_WITHHELD)))
+}
+
+fn is_fenced(view: &View, pod: &Pod) -> bool {
+    view.runs_once(pod) || pod.lease != Lease::None
+}
+
+/// Whether a fenced pod of an earlier Node of this name may be about to be replaced. The node gets no lease meanwhile.
+pub fn has_orphaned_pods(view: &View, node: &Node) -> bool {
+    let joined = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let is_from_before = |pod: &Pod| joined.is_none_or(|joined| pod.created <= Some(joined));
+
+    view.pods_on(node.metadata.name.as_deref().unwrap_or_default())
+        .any(|(_, pod)| is_marked_orphaned(pod) && !pod.is_finished() && is_from_before(pod) && is_fenced(view, pod))
 }
 
 /// Handles a pod whose Node is gone.
@@ -116,16 +135,21 @@ fn orphaned(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
     if pod.is_finished() {
         return plan.push(force_delete(key, pod));
     }
-    let condition = pod.disrupted.as_ref().filter(|_| is_marked_orphaned(pod));
+
+    let is_fenced = is_fenced(c.view, pod);
+    if is_fenced && !is_marked_orphaned(pod) {
+        return plan.push(pods::mark_disrupted(pod, c.now, LEASE_WITHHELD, "The node gets no new fencing lease"));
+    }
+
+    let condition = pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() == Some(NO_NODE));
     if condition.is_none() {
         plan.push(pods::mark_disrupted(pod, c.now, NO_NODE, "PodGC: node no longer exists"));
     }
+
     // The machine may be healthy and run the pod until its fencing lease expires.
-    if c.view.runs_once(pod) || pod.lease != Lease::None {
-        let over = after(condition.and_then(|disruption| disruption.since).unwrap_or(c.now), LEASE_EXPIRY);
-        if c.now < over {
-            return plan.requeue_at(over);
-        }
+    let over = after(condition.and_then(|disruption| disruption.since).unwrap_or(c.now), LEASE_EXPIRY);
+    if is_fenced && c.now < over {
+        return plan.requeue_at(over);
     }
     fail_and_delete(key, pod, plan);
 }

@@ -57,11 +57,34 @@ fn deletes_pod_of_deleted_node() {
 fn deletes_fenced_pod_after_lease_expires() {
     let member =
         || with(pod("n", OLD), json!({"metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "s")}}));
-    is("the condition is set", World::of([member()]), &[ENDS[0], "again +6.5s"]);
+    is("the condition is set", World::of([member()]), &ENDS[..1]);
     let at = |reason: &str, at: &str| World::of([with(member(), disruption_status(reason, at))]);
+    is("the wait starts once no lease can follow", at(LEASE_WITHHELD, OLD), &[ENDS[0], "again +6.5s"]);
     is("it may still run", at(NO_NODE, "1970-01-01T00:16:35Z"), &["again +1.5s"]);
     is("it has ended", at(NO_NODE, "1970-01-01T00:16:33Z"), &ENDS[1..]);
-    is("the condition has a different reason", at("EvictionByEvictionAPI", OLD), &[ENDS[0], "again +6.5s"]);
+    is("the condition has a different reason", at("EvictionByEvictionAPI", OLD), &ENDS[..1]);
+}
+
+/// Otherwise a second deletion, before the mark is cleared, would count its wait from the first.
+#[test]
+fn a_returning_node_gets_no_lease_while_its_fenced_pod_is_marked() {
+    let fenced = || json!({"metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "s")}});
+    let joined = "1970-01-01T00:16:00Z";
+
+    for (what, created, rest, reason, expected) in [
+        ("its wait has not begun", OLD, fenced(), LEASE_WITHHELD, true),
+        ("it waits", OLD, fenced(), NO_NODE, true),
+        ("it is evicted", OLD, fenced(), "EvictionByEvictionAPI", false),
+        ("it may run twice", OLD, json!({}), NO_NODE, false),
+        ("it has ended", OLD, with(fenced(), json!({"status": {"phase": "Failed"}})), NO_NODE, false),
+        ("its owner wrote the mark", "1970-01-01T00:16:01Z", fenced(), NO_NODE, false),
+    ] {
+        let node = object("v1", "Node", "n", json!({"metadata": {"creationTimestamp": joined}}));
+        let world = World::of([node, with(with(pod("n", created), disruption_status(reason, OLD)), rest)]);
+
+        let node = world.view.nodes.get(&Key::new("", "n")).unwrap();
+        assert_eq!(has_orphaned_pods(&world.view, node), expected, "{what}");
+    }
 }
 
 #[test]

@@ -24,6 +24,10 @@ async fn renew_lease(shared: Arc<ServerState>, node: String) -> Option<u64> {
     }
     let view = shared.view.read();
     let object = view.nodes.get(&Key::new("", node.as_str()))?;
+    if skiff_reconcile::has_orphaned_pods(&view, object) {
+        return None;
+    }
+
     let revision = shared.renewals.renew(&node, term, is_lease_withheld(object), view.revision)?;
 
     // An earlier leader's mark says that storage extends no lease of this node, which a renewal would make untrue.

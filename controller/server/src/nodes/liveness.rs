@@ -50,6 +50,10 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         for Change { key, .. } in &changed {
             server.renewals.set_liveness(&key.name, new.stage(&key.name).is_some());
         }
+        // If a deleted Node joins again, it has to learn which of its pods were replaced before it uses a lease.
+        for deleted in old.0.keys().filter(|name| !new.0.contains_key(*name)) {
+            server.renewals.set_liveness(deleted, true);
+        }
         let _ = leading.changes.send(Changes::These(changed.into()));
     }
     Ok(())
