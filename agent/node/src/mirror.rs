@@ -22,14 +22,14 @@ pub fn is_mirror(pod: &Pod) -> bool {
         && pod.metadata.annotations.as_ref().is_some_and(|notes| notes.contains_key(MIRROR))
 }
 
-/// Returns the node-local UID of an API pod.
+/// Returns the node-local UID of an API pod. A pod that is not a mirror runs under its own, whatever its annotation says.
 pub fn local_uid(pod: &Pod) -> &str {
     let meta = &pod.metadata;
     let named = || {
         let uid = meta.annotations.as_ref()?.get(MIRROR)?;
         uid.starts_with(&hash(&format!("{}/{}", meta.namespace.as_ref()?, meta.name.as_ref()?))).then_some(uid)
     };
-    named().or(meta.uid.as_ref()).map_or("", String::as_str)
+    named().filter(|_| is_mirror(pod)).or(meta.uid.as_ref()).map_or("", String::as_str)
 }
 
 /// Maps a node-local UID to the API UID, using the desired state.
@@ -43,12 +43,16 @@ mod tests {
 
     #[test]
     fn mirror_annotation_must_match_pod_name() {
-        let check = |named: &str, expect: &str| {
-            let meta = skiff_json::json!({"namespace": "d", "name": "a", "uid": "own", "annotations": {MIRROR: named}});
+        let check = |named: &str, owner: &str, expect: &str| {
+            let owners = skiff_json::json!([{"apiVersion": "v1", "kind": owner, "name": "n", "uid": "n"}]);
+            let meta = skiff_json::json!({
+                "namespace": "d", "name": "a", "uid": "own", "annotations": {MIRROR: named}, "ownerReferences": owners
+            });
             assert_eq!(local_uid(&Pod { metadata: skiff_json::from_value(meta).unwrap(), ..Pod::default() }), expect);
         };
-        check(&static_uid("d", "a", ""), &static_uid("d", "a", ""));
-        check(&static_uid("d", "b", ""), "own");
-        check("a-victims-uid", "own");
+        check(&static_uid("d", "a", ""), "Node", &static_uid("d", "a", ""));
+        check(&static_uid("d", "a", ""), "ReplicaSet", "own");
+        check(&static_uid("d", "b", ""), "Node", "own");
+        check("a-victims-uid", "Node", "own");
     }
 }
