@@ -11,7 +11,6 @@ use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::replicated::image_of;
-use skiff_view::Key;
 use skiff_view::claims::volume_name;
 use std::sync::Arc;
 
@@ -85,7 +84,7 @@ pub(super) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterSt
     let view = shared.view.read();
     let claims = view.persistent_volume_claims.iter().filter_map(|(key, claim)| {
         let volume = volume_name(claim)?;
-        let stored = view.persistent_volumes.get(&Key::new("", volume))?;
+        let stored = view.volume_of(key)?;
         (LocalVolume::of(stored).is_some() || image_of(stored).is_some()).then(|| (volume.to_owned(), key.to_string()))
     });
     Ok(ClusterStatus { now: Timestamp::now(), servers, claims: claims.collect() })

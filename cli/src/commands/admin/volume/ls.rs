@@ -8,6 +8,7 @@ use indicatif::HumanBytes;
 use jiff::Timestamp;
 use skiff_backup::ClusterStatus;
 use skiff_client::Api;
+use skiff_daemon::escape::Escape as _;
 use skiff_json::json;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::meta;
@@ -66,8 +67,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
     let mut rows = Vec::new();
     for (key, claim) in view.persistent_volume_claims.iter().filter(|(key, _)| is_shown(&key.namespace)) {
-        let volume = volume_name(claim);
-        let stored = volume.and_then(|name| view.persistent_volumes.get(&Key::new("", name)));
+        let stored = view.volume_of(key);
+        let is_foreign = |name: &str| stored.is_none() && view.persistent_volumes.get(&Key::new("", name)).is_some();
+        let volume = volume_name(claim).filter(|name| !is_foreign(name));
         let local = stored.and_then(|stored| LocalVolume::of(stored));
         let replicated = stored.is_some_and(|stored| image_of(stored).is_some());
         let restoring = stored.filter(|stored| is_restoring(stored));
@@ -175,7 +177,7 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
 
     let line = |row: &[String; N]| {
         let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        cells.join("   ").trim_end().replace(char::is_control, " ") + "\n"
+        cells.join("   ").trim_end().one_line() + "\n"
     };
     rows.iter().map(line).collect()
 }

@@ -61,7 +61,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let volume =
         volume_name(claim).with_context(|| format!("{key} has no volume yet; it gets one on its first pod's node"))?;
     let immovable = || format!("{key} cannot move: it is ephemeral, deleted, or not a local-path or replicated volume");
-    let stored = view.persistent_volumes.get(&Key::new("", volume)).with_context(immovable)?;
+    let stored = view.volume_of(&key).with_context(|| format!("{key} is not bound to the volume that it names"))?;
     let moved = MovedVolume::of(stored).or_else(|| MovedVolume::of_replicated(stored)).with_context(immovable)?;
     let node = LocalVolume::of(stored).map(|local| local.node);
     let earlier = active_moves(view).find(|moving| moving.includes(volume));

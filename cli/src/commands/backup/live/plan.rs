@@ -104,7 +104,7 @@ impl<'a> Planner<'a> {
     }
 
     async fn decide(&self, saved: &Saved, live: Option<&Value>) -> anyhow::Result<ClaimAction> {
-        let listed = self.data.backup.summary.volumes.iter().find(|volume| volume.name == volume_name(&saved.object));
+        let listed = self.data.backup.summary.volumes.iter().find(|volume| Some(&volume.name) == saved.volume.as_ref());
         let copy = listed.filter(|volume| volume.is_included());
         if self.replaces {
             ensure!(copy.is_some(), "the backup has no copy of its data; see `skiff backup verify`, and try another");
@@ -122,6 +122,7 @@ impl<'a> Planner<'a> {
         let is_retained = |volume: &PersistentVolume| {
             let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
             policy == Some("Retain")
+                && saved.volume.is_some()
                 && volume.metadata.deletion_timestamp.is_none()
                 && claim_of(volume).as_ref() == Some(&saved.key)
                 && LocalVolume::of(volume).is_none_or(|local| is_up(self.view, local.node))
@@ -300,14 +301,17 @@ pub fn volume_name(claim: &Value) -> &str {
     meta::str_at(claim, &["spec", "volumeName"])
 }
 
-/// Describes a new volume for a claim. An interrupted restore may have named it already.
+/// Describes a new volume for a claim. An interrupted restore may have named it already, and so may the claim's owner,
+/// who must not choose another volume's directory or image.
 fn new_volume(saved: &Saved, live: Option<&Value>) -> MovedVolume {
     let named = live.map(volume_name).filter(|name| !name.is_empty());
-    let name = named.map_or_else(|| format!("restored-{:012x}", rand::random::<u64>() >> 16), Into::into);
+    let unused = format!("restored-{:012x}", rand::random::<u64>() >> 16);
+    let name = named.map_or_else(|| unused.clone(), Into::into);
+    let directory = if saved.volume.as_ref() == Some(&name) { name.clone() } else { unused };
     let spec = &live.unwrap_or(&saved.object)["spec"];
 
     MovedVolume {
-        directory: name.clone(),
+        directory,
         name,
         namespace: saved.key.namespace.clone(),
         claim: saved.key.name.clone(),

@@ -9,6 +9,7 @@ use skiff_view::Key;
 use std::path::Path;
 
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
+const VOLUMES: &str = "persistentvolumes";
 const STORE_ROOT: &str = "/registry/";
 /// What the cluster has recorded on a claim.
 const CLAIM_STATE: [&str; 3] =
@@ -21,17 +22,21 @@ pub struct Saved {
     pub object: Value,
     /// Where it is restored.
     pub key: Key,
+    /// For a claim, the PersistentVolume that was bound to it. Its `volumeName` can name anyone's.
+    pub volume: Option<String>,
 }
 
 /// Reads a namespace and its objects from an extracted backup.
 pub fn read(dir: &Path, namespace: &str) -> anyhow::Result<Vec<Saved>> {
     let keyring = Keyring::new(skiff_server::ServerFiles::new(dir.to_owned())?.encryption_keys()?)?;
     let mut objects = Vec::new();
+    let mut volumes = Vec::new();
 
     for record in skiff_store::snapshot_range(&dir.join(skiff_backup::SNAPSHOT), STORE_ROOT)? {
         let path = String::from_utf8_lossy(&record.key[STORE_ROOT.len()..]);
         let (group, plural, key) = match path.split('/').collect::<Vec<_>>()[..] {
             ["core", "namespaces", name] if name == namespace => ("core", "namespaces", Key::new("", name)),
+            ["core", VOLUMES, name] => ("core", VOLUMES, Key::new("", name)),
             [group, plural, found, name] if found == namespace => (group, plural, Key::new(namespace, name)),
             _ => continue,
         };
@@ -39,14 +44,35 @@ pub fn read(dir: &Path, namespace: &str) -> anyhow::Result<Vec<Saved>> {
         let decrypted = keyring.open(&record.key, &record.value).with_context(|| format!("decrypting {path}"))?;
         let object = skiff_json::from_slice(decrypted.as_deref().unwrap_or(&record.value));
         let object = object.with_context(|| format!("decoding {path}"))?;
+        if (group, plural) == ("core", VOLUMES) {
+            volumes.push(object);
+            continue;
+        }
+
         objects.push(Saved {
             group: if group == "core" { "" } else { group }.into(),
             plural: plural.into(),
             object,
             key,
+            volume: None,
         });
     }
+
+    for claim in objects.iter_mut().filter(|saved| saved.is_claim()) {
+        claim.volume =
+            volumes.iter().find(|volume| is_bound(&claim.object, volume)).map(|volume| meta::name(volume).into());
+    }
     Ok(objects)
+}
+
+/// Whether a claim and a volume name each other. Another UID means an earlier claim with the same name.
+fn is_bound(claim: &Value, volume: &Value) -> bool {
+    let reference = |key| meta::str_at(volume, &["spec", "claimRef", key]);
+
+    claim["spec"]["volumeName"] == meta::name(volume)
+        && reference("namespace") == meta::namespace(claim)
+        && reference("name") == meta::name(claim)
+        && ["", meta::uid(claim)].contains(&reference("uid"))
 }
 
 fn remove(object: &mut Value, pointer: &str, is_removed: impl Fn(&str) -> bool) {
@@ -188,5 +214,28 @@ impl Saved {
 impl std::fmt::Display for Saved {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", meta::kind(&self.object), self.key.to_string().trim_start_matches('/').escape_debug())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_has_only_the_volume_that_names_it() {
+        let claim = json!({"metadata": {"namespace": "a", "name": "data", "uid": "1"}, "spec": {"volumeName": "v"}});
+
+        for (name, reference, expected) in [
+            ("v", json!({"namespace": "a", "name": "data", "uid": "1"}), true),
+            ("v", json!({"namespace": "a", "name": "data"}), true),
+            ("v", json!({"namespace": "b", "name": "data", "uid": "2"}), false),
+            ("v", json!({"namespace": "a", "name": "other"}), false),
+            ("v", json!({"namespace": "a", "name": "data", "uid": "0"}), false),
+            ("v", json!(null), false),
+            ("w", json!({"namespace": "a", "name": "data", "uid": "1"}), false),
+        ] {
+            let volume = json!({"metadata": {"name": name}, "spec": {"claimRef": reference}});
+            assert_eq!(is_bound(&claim, &volume), expected, "{volume}");
+        }
     }
 }
