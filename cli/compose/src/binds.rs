@@ -3,7 +3,7 @@
 use crate::names::for_path;
 use crate::output::Context;
 use crate::record::{Bind, Place};
-use crate::{claims, files};
+use crate::{claims, earlier, files};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
@@ -28,11 +28,15 @@ pub struct Request<'r> {
     pub is_copied: bool,
 }
 
+pub fn mounts_of(service: &Value) -> &[Value] {
+    meta::list_at(service, &["volumes"])
+}
+
 /// The sources that any service of the project writes to, and whether each is relative.
 fn written_sources(document: &Value) -> impl Iterator<Item = (&Path, bool)> {
     let services = document["services"].as_object().into_iter().flat_map(|services| services.values());
     services
-        .flat_map(|service| meta::list_at(service, &["volumes"]))
+        .flat_map(mounts_of)
         .filter(|mount| mount["type"] == "bind" && mount["read_only"] != true && mount["read_only"] != "true")
         .map(|mount| (Path::new(meta::str_at(mount, &["source"])), mount["relative"] == true))
         .filter(|(source, is_relative)| *is_relative || !is_system_path(source))
@@ -53,7 +57,13 @@ impl Request<'_> {
         let binds = &context.result.record.binds;
         let by_key = binds.get(&self.key(&context.project.dir));
         let found = by_key.or_else(|| binds.values().find(|bind| bind.source == self.source));
-        found.filter(|_| !self.is_rebound(context)).cloned()
+        let is_allowed = |bind: &&Bind| bind.place != Place::Copy || self.is_of_project(context);
+        found.filter(is_allowed).filter(|_| !self.is_rebound(context)).cloned()
+    }
+
+    /// Any other path may be meant for a node, so the record alone cannot make it leave this machine.
+    fn is_of_project(&self, context: &Context<'_>) -> bool {
+        self.is_relative || self.source.starts_with(&context.project.dir)
     }
 
     fn is_rebound(&self, context: &Context<'_>) -> bool {
@@ -93,7 +103,7 @@ impl Request<'_> {
             let is_in_file = written_sources(&context.project.document).any(|(source, _)| source == path);
             self.is_relative && below.file_name().is_some() && path.ends_with(below) && !is_in_file
         };
-        let claim = for_path("", &below.to_string_lossy());
+        let claim = self.claim_name(context);
         let has_claim = self.is_relative && claims::predates_records(context, &claim);
         let adopted = &context.result.record.adopted;
         let elsewhere = || adopted.iter().find(|(path, _)| !has_claim && !self.is_copied && is_same_mount(path));
@@ -107,7 +117,7 @@ impl Request<'_> {
             return Some(bind);
         }
 
-        let place = if self.is_copied && !self.is_written(context) {
+        let place = if self.is_copied && self.is_of_project(context) && !self.is_written(context) {
             Place::Copy
         } else if has_claim {
             Place::Volume { claim, path: PathBuf::new() }
@@ -124,8 +134,8 @@ impl Request<'_> {
         match &bind.place {
             Place::Copy => {}
             Place::Volume { claim, .. } => {
-                if !settings.claims.contains_key(claim) && !context.result.record.unfilled.contains_key(claim) {
-                    self.fill_again(context, &bind);
+                if !settings.claims.contains_key(claim) || context.result.record.unfilled.contains_key(claim) {
+                    self.outermost_in(context, claim).fill_again(context, claim);
                 }
                 if settings.claims.contains_key(claim) {
                     context.warn(format!(
@@ -152,15 +162,97 @@ impl Request<'_> {
         bind
     }
 
-    /// A PVC that was deleted starts with the source's content again, unless the source is only a part of it.
-    fn fill_again(&self, context: &mut Context<'_>, bind: &Bind) {
-        let Place::Volume { claim, .. } = &bind.place else { return };
-        let is_above = |other: &Bind| {
-            other.source != bind.source && bind.source.starts_with(&other.source) && other.place != Place::Copy
-        };
-        if has_content(self.source) && !context.result.record.binds.values().any(is_above) {
-            context.result.record.unfilled.insert(claim.clone(), self.source.to_owned());
+    /// The mount of the file that has all of a PVC, of which this one may have a part.
+    fn outermost_in<'p>(&self, context: &Context<'p>, claim: &str) -> Request<'p>
+    where
+        Self: 'p,
+    {
+        let is_in_claim = |request: &Request<'_>| request.recorded(context).is_some_and(|bind| bind.place.is_in(claim));
+
+        written_sources(&context.project.document)
+            .filter(|(source, _)| self.source.starts_with(source))
+            .map(|(source, is_relative)| Request { source, is_relative, needs_node: false, is_copied: false })
+            .filter(is_in_claim)
+            .min_by_key(|request| request.source)
+            .unwrap_or(*self)
+    }
+
+    /// A PVC that was deleted or only partly filled gets the source's content again, unless the source is only a part
+    /// of it.
+    fn fill_again(&self, context: &mut Context<'_>, claim: &str) {
+        let own = self.recorded(context).map_or_else(|| self.source.to_owned(), |bind| bind.source);
+        let is_above =
+            |other: &Bind| other.source != own && own.starts_with(&other.source) && other.place != Place::Copy;
+        let is_part = context.result.record.binds.values().any(is_above);
+        let is_local = self.is_of_project(context)
+            || (self.is_written(context) && !self.needs_node && context.settings.node.is_none());
+
+        if is_local && !is_part && has_content(self.source) {
+            self.fill(context, claim);
+        } else if context.settings.claims.contains_key(claim) && !context.result.fills.contains_key(claim) {
+            context.result.missing.push(format!(
+                "copying {} to the volume {claim} was interrupted; repeat the command where that folder is, or delete \
+                 the PVC to start empty",
+                self.source.display()
+            ));
+        } else if !context.result.fills.contains_key(claim) {
+            context.result.record.unfilled.remove(claim);
         }
+    }
+
+    fn fill(&self, context: &mut Context<'_>, claim: &str) {
+        context.result.record.unfilled.insert(claim.to_owned(), self.source.to_owned());
+        context.result.fills.insert(claim.to_owned(), self.source.to_owned());
+    }
+
+    /// The place that a release without records chose, for a service that cannot run on this machine.
+    fn place_beside_volumes(&self, context: &mut Context<'_>) -> anyhow::Result<Option<Place>> {
+        let settings = context.settings;
+        let node = earlier::other_node_of(context, self.source).filter(|_| !self.is_rebound(context));
+        let Some(node) = node.filter(|_| settings.node.is_none()) else { return Ok(None) };
+
+        if !self.is_relative {
+            return Ok(earlier::was_on_any_node(self.source).then(|| Place::Node(node.clone())));
+        }
+        if settings.own_node.is_none() || !self.source.exists() || files::read(self.source)?.is_none() {
+            return Ok(None);
+        }
+
+        if self.is_written(context) {
+            context.warn(format!(
+                "{} stays a read-only copy, because the service's volumes are on {node}; add :ro, or move them to this \
+                 node with `skiff volume move`",
+                self.source.display()
+            ));
+        }
+        Ok(Some(Place::Copy))
+    }
+
+    /// The place of a writable mount in printed manifests, where a PVC would lack the content. `None` is a node's path.
+    fn place_in_manifests(&self, context: &mut Context<'_>) -> Option<Place> {
+        let shown = self.source.display();
+        let found = match self.source.exists() {
+            _ if !self.is_relative => Ok(None),
+            true => files::read(self.source),
+            false => Ok(Some(Vec::new())),
+        };
+
+        let (place, result) = match found {
+            Ok(Some(found)) if found.is_empty() => return Some(self.new_volume(context)),
+            Ok(Some(_)) => (Some(Place::Copy), "a read-only copy".to_owned()),
+            Ok(None) => (None, "a path of the node".to_owned()),
+            Err(error) => (None, format!("a path of the node ({error:#})")),
+        };
+        context.warn(format!(
+            "{shown} is mounted as {result}; pass --node for the original, or --storage-class for the empty PVC {}",
+            self.claim_name(context)
+        ));
+        place
+    }
+
+    fn claim_name(&self, context: &Context<'_>) -> String {
+        let below = self.source.strip_prefix(&context.project.dir).unwrap_or(self.source);
+        for_path("", &below.to_string_lossy())
     }
 
     fn choose(&self, context: &mut Context<'_>) -> anyhow::Result<Option<Bind>> {
@@ -173,6 +265,10 @@ impl Request<'_> {
             return Ok(Some(bind));
         }
 
+        if let Some(place) = self.place_beside_volumes(context)? {
+            return Ok(Some(Bind { source: self.source.to_owned(), place }));
+        }
+
         // A copy lets the service move to another node, but a folder of this machine may gain files at any time.
         let is_mobile = context.result.record.storage_class.is_some() && has_content(self.source);
         let is_remote = settings.own_node.is_none() && (node.is_none() || has_content(self.source));
@@ -180,8 +276,12 @@ impl Request<'_> {
         let place = match node {
             _ if prefers_copy && (!self.source.exists() || files::read(self.source)?.is_some()) => Place::Copy,
             Some(node) => Place::Node(node.clone()),
-            None if is_written && !self.needs_node => self.new_volume(context),
-            None => return Ok(None),
+            None if !is_written || self.needs_node => return Ok(None),
+            None if settings.prints_manifests && settings.record.storage_class.is_none() => {
+                let Some(place) = self.place_in_manifests(context) else { return Ok(None) };
+                place
+            }
+            None => self.new_volume(context),
         };
         Ok(Some(Bind { source: self.source.to_owned(), place }))
     }
@@ -208,10 +308,9 @@ impl Request<'_> {
     }
 
     fn new_volume(&self, context: &mut Context<'_>) -> Place {
-        let below = self.source.strip_prefix(&context.project.dir).unwrap_or(self.source);
-        let claim = claims::unused_name(context, &for_path("", &below.to_string_lossy()));
+        let claim = claims::unused_name(context, &self.claim_name(context));
         let start = if has_content(self.source) {
-            context.result.record.unfilled.insert(claim.clone(), self.source.to_owned());
+            self.fill(context, &claim);
             "with its content"
         } else {
             "empty"
@@ -230,7 +329,7 @@ impl Request<'_> {
         for other in context.settings.record.binds.values().filter(|other| other.source != self.source) {
             if let Place::Volume { claim, .. } = &other.place
                 && other.source.starts_with(self.source)
-                && !matches!(&bind.place, Place::Volume { claim: own, .. } if own == claim)
+                && !bind.place.is_in(claim)
             {
                 let [outer, inner] = [self.source, &other.source].map(Path::display);
                 context.warn(format!("the mount of {outer} lacks the data of {inner}, which is in the PVC {claim}"));

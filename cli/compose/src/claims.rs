@@ -2,7 +2,7 @@
 
 use crate::names::dns_label;
 use crate::output::Context;
-use crate::record::{Place, Record};
+use crate::record::Record;
 use skiff_json::{Value, json};
 use skiff_types::meta;
 
@@ -27,7 +27,11 @@ pub fn add(context: &mut Context<'_>, name: &str, purpose: &str) -> Value {
 
 /// Whether a release without records created this PVC.
 pub fn predates_records(context: &Context<'_>, name: &str) -> bool {
-    context.settings.claims.get(name).is_some_and(|claim| meta::annotation(claim, PURPOSE).is_none())
+    context.settings.claims.get(name).is_some_and(lacks_purpose)
+}
+
+pub fn lacks_purpose(claim: &Value) -> bool {
+    meta::annotation(claim, PURPOSE).is_none()
 }
 
 /// `base`, with a number if a PVC has that name.
@@ -45,7 +49,7 @@ pub fn unused_name(context: &Context<'_>, base: &str) -> String {
 /// Whether a PVC holds, or may hold, the data of a bind mount.
 pub fn holds_bind_mount(record: &Record, claim: &Value) -> bool {
     let name = meta::name(claim);
-    if record.binds.values().any(|bind| matches!(&bind.place, Place::Volume { claim, .. } if claim == name)) {
+    if record.binds.values().any(|bind| bind.place.is_in(name)) {
         return true;
     }
     if let Some(purpose) = meta::annotation(claim, PURPOSE) {

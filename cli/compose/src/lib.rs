@@ -15,6 +15,7 @@ mod colocation;
 mod container;
 mod convert;
 mod devices;
+mod earlier;
 mod fields;
 mod files;
 mod kept_files;
@@ -38,7 +39,7 @@ mod volumes_from;
 mod workload;
 
 pub use binds::is_system_path;
-pub use claims::{holds_bind_mount, is_named_volume};
+pub use claims::{holds_bind_mount, is_named_volume, lacks_purpose};
 pub use container::literal;
 pub use convert::convert;
 pub use load::{Project, Source};

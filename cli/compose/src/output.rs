@@ -1,5 +1,6 @@
 //! The settings and the result of a conversion, and the state that its parts share.
 
+use crate::earlier::Folder;
 use crate::fields::Fields;
 use crate::load::Project;
 use crate::names::{PROJECT_LABEL, selector};
@@ -36,6 +37,10 @@ pub struct Settings {
     pub one_off: Option<String>,
     /// The namespace's PVCs by name.
     pub claims: BTreeMap<String, Value>,
+    /// The node of each PVC that is bound to one, where it matters.
+    pub claim_nodes: BTreeMap<String, String>,
+    /// Whether the manifests are printed for another tool, so that nothing will fill their PVCs.
+    pub prints_manifests: bool,
     /// The names of the project's ConfigMaps and Secrets in the cluster.
     pub copies: Vec<String>,
     /// The project's workloads in the cluster.
@@ -60,6 +65,8 @@ pub struct Conversion {
     pub images: Vec<Image>,
     /// The record of the settings, with the new choices.
     pub record: Record,
+    /// The file or folder of this machine that each unfilled PVC is to get. Each is a path in the Compose file.
+    pub fills: BTreeMap<String, PathBuf>,
     /// The sources of bind mounts and devices.
     pub bind_sources: Vec<PathBuf>,
     /// The PVCs of volumes with a `name`, which Docker would share between projects.
@@ -135,6 +142,7 @@ pub struct Draft {
     /// An old and a new pod must not run at once, because of their data, devices or host ports.
     pub is_exclusive: bool,
     pub replicas: u32,
+    pub folders: Vec<Folder>,
     /// Where it has to run because of the services that share its volumes.
     pub shared_node: Option<String>,
     pub volume_group: Option<String>,

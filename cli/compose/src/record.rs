@@ -1,4 +1,6 @@
 //! The choices of earlier deployments, which the cluster stores so that a project's data stays where it is.
+//!
+//! Anyone who may edit the project's namespace can write the record, so no path in it is ever read on this machine.
 
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
@@ -19,6 +21,8 @@ pub struct Record {
     /// The mount points that a release without records gave each service. They also hold the files of any `VOLUME`
     /// below them, which a volume of its own would hide.
     pub adopted_mounts: BTreeMap<String, Vec<PathBuf>>,
+    /// Whether the namespace is older than the record, so that such a release may have run the project and taken it down.
+    pub may_predate_records: Option<bool>,
     /// The `Id` and the configuration of each image, by its name in the file.
     pub images: BTreeMap<String, Value>,
     /// How often each service was recreated on request.
@@ -46,4 +50,10 @@ pub enum Place {
     Volume { claim: String, path: PathBuf },
     /// In a ConfigMap or Secret, which each deployment refreshes.
     Copy,
+}
+
+impl Place {
+    pub fn is_in(&self, name: &str) -> bool {
+        matches!(self, Place::Volume { claim, .. } if claim == name)
+    }
 }

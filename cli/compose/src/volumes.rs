@@ -1,6 +1,7 @@
 //! Converts a service's volumes, bind mounts and tmpfs mounts, and those that its image declares.
 
 use crate::binds::{Request, is_system_path};
+use crate::earlier::{self, Folder};
 use crate::fields::{Fields, scalar};
 use crate::merge::absolute;
 use crate::names::{dns_label, for_path};
@@ -54,7 +55,10 @@ pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow
                 || claims::predates_records(context, meta::str_at(mount, &["name"]));
             point == Path::new(&target) || (is_adopted && Path::new(&target).starts_with(point))
         };
-        if mounts.iter().any(holds_it) || keep_deployed_mount(context, draft, &target)? {
+        if mounts.iter().any(holds_it)
+            || keep_deployed_mount(context, draft, &target)?
+            || earlier::folder_holds_volume(context, draft, &target)
+        {
             continue;
         }
 
@@ -270,6 +274,7 @@ fn named(
         (Some("tmpfs"), ..) => memory(Fields::new(options.path, json!({"size": flag("size=")}))?.bytes("size")?),
         (Some("nfs" | "nfs4"), Some(device), Some(server)) => {
             let path = device.rsplit(':').next();
+            add_folder(draft, mount, None);
             json!({"nfs": {"server": server, "path": path, "readOnly": flag("ro") == Some("")}})
         }
         (_, Some(device), _) if flag("bind").is_some() => {
@@ -313,6 +318,9 @@ fn bind(
         context.settings.node.is_some() || context.settings.own_node.is_some() || request.recorded(context).is_some();
     let is_local = has_node && ["/run", "/var/run", "/dev/shm"].iter().any(|folder| source.starts_with(folder));
     if !request.is_relative && ((is_system_path(source) && !is_local) || is_installed || draft.is_global) {
+        if !is_system_path(source) {
+            add_folder(draft, mount, None);
+        }
         return Ok(Some(json!({"hostPath": {"path": source}})));
     }
 
@@ -333,6 +341,13 @@ fn bind(
             .push(format!("{path}: {shown} is on one machine; name its node with --node, or use a named volume"));
         return Ok(Some(json!({"hostPath": {"path": source}})));
     };
+    let settings = context.settings;
+    let local = match &bind.place {
+        Place::Node(node) => (settings.own_node.as_ref() == Some(node) && bind.source == source).then_some(source),
+        Place::Volume { .. } | Place::Copy => Some(source),
+    };
+    add_folder(draft, mount, local);
+
     match bind.place {
         Place::Node(node) => {
             if context.result.record.storage_class.is_some() {
@@ -357,6 +372,14 @@ fn bind(
             Ok(None)
         }
     }
+}
+
+fn add_folder(draft: &mut Draft, mount: &Value, local: Option<&Path>) {
+    draft.folders.push(Folder {
+        target: clean(meta::str_at(mount, &["mountPath"])).into(),
+        local: local.map(Path::to_owned),
+        is_read_only: mount["readOnly"] == true,
+    });
 }
 
 fn is_file_name(path: &Path) -> bool {

@@ -356,3 +356,121 @@ traefik.http.middlewares.lan.ipallowlist.sourcerange=192.0.2.0/24";
     let ingress = conversion.objects().find(|object| object["kind"] == "Ingress").unwrap();
     assert!(ingress["metadata"]["annotations"].to_string().contains("192.0.2.0/24"));
 }
+
+fn has_mount(conversion: &Conversion, target: &str) -> bool {
+    let mounts = pod(conversion, "a")["containers"][0]["volumeMounts"].as_array().unwrap();
+    mounts.iter().any(|mount| mount["mountPath"] == target)
+}
+
+#[test]
+fn an_edited_record_makes_no_other_file_leave_this_machine() {
+    let private = skiff_test_support::temp_dir("private");
+    std::fs::write(private.path().join("key"), "secret").unwrap();
+    let path = private.path().to_str().unwrap();
+
+    let text = format!(
+        "services: {{a: {{image: i, volumes: ['./data:/data', 'v:/v', '{path}:/node:ro']}}}}\nvolumes: {{v: }}"
+    );
+    let files = [("compose.yaml", text.as_bytes()), ("data/own", b"x")];
+    let first = project(&files, None).unwrap();
+    let own = first.fills.keys().next().unwrap();
+
+    let in_volume = json!({"volume": {"claim": "new", "path": ""}});
+    for edit in [
+        json!({"unfilled": {"v": path}}),
+        json!({"unfilled": {own: path}}),
+        json!({"binds": {"data": {"source": path, "place": in_volume}}}),
+        json!({"binds": {path: {"source": path, "place": in_volume}}, "unfilled": {"new": path}}),
+        json!({"binds": {path: {"source": path, "place": "copy"}}}),
+    ] {
+        let record = skiff_json::from_value(edit.clone()).unwrap();
+        let copies = vec![pod(&first, "a")["volumes"][2]["name"].as_str().unwrap().to_owned()];
+        let second = with_settings(&files, Settings { record, copies, ..after(&first, None) }).unwrap();
+
+        assert!(second.fills.values().all(|source| source.ends_with("My_Shop/data")), "{edit}: {:?}", second.fills);
+        assert!(second.objects().all(|object| object["data"].is_null()), "{edit}");
+    }
+}
+
+#[test]
+fn an_interrupted_copy_is_repeated_from_the_whole_folder_or_reported() {
+    let text: &[u8] =
+        b"services: {a: {image: i, volumes: ['./data/out:/in:ro']}, b: {image: i, volumes: ['./data:/d']}}";
+    let files = [("compose.yaml", text), ("data/out/x", b"x")];
+    let first = project(&files, None).unwrap();
+
+    let repeated = with_settings(&files, Settings { services: vec!["a".into()], ..after(&first, None) }).unwrap();
+    assert!(repeated.fills.values().next().unwrap().ends_with("data"), "{:?}", repeated.fills);
+
+    let elsewhere = with_settings(&files[..1], after(&first, None)).unwrap();
+    assert!(elsewhere.missing[0].contains("was interrupted"), "{:?}", elsewhere.missing);
+}
+
+#[test]
+fn printed_manifests_have_the_content_of_writable_mounts() {
+    let large = vec![0; 200 << 10];
+    for (mount, class, expected) in [
+        ("./conf:/c", None, "configMap"),
+        ("./conf/x.conf:/etc/x.conf", None, "configMap"),
+        ("./large:/d", None, "hostPath"),
+        ("/srv/media:/m", None, "hostPath"),
+        ("./new:/d", None, "persistentVolumeClaim"),
+        ("./conf:/c", Some("local-path".to_owned()), "persistentVolumeClaim"),
+    ] {
+        let text = format!("services: {{a: {{image: i, volumes: ['{mount}']}}}}");
+        let files = [("compose.yaml", text.as_bytes()), ("conf/x.conf", b"the-setting"), ("large/db", &large)];
+        let record = Record { storage_class: class, ..Record::default() };
+        let conversion =
+            with_settings(&files, Settings { prints_manifests: true, record, ..Settings::default() }).unwrap();
+
+        assert!(pod(&conversion, "a")["volumes"][0].get(expected).is_some(), "{mount}: {conversion:?}");
+        let has_content = conversion.objects().any(|object| object["data"]["x.conf"] == "the-setting");
+        assert_eq!(has_content, expected == "configMap", "{mount}");
+    }
+}
+
+#[test]
+fn a_new_volume_hides_no_files_of_an_earlier_release() {
+    for (file, own_node, node, is_earlier, has_volume, warning) in [
+        ("pg/data/rows", Some("n"), None, true, false, "keeps /db/data"),
+        ("pg/data/rows", None, None, true, false, "keeps /db/data"),
+        ("other", None, Some("n"), true, false, "keeps /db/data"),
+        ("pg/other", Some("n"), None, true, true, ""),
+        ("pg/data/rows", Some("n"), None, false, true, "hides the files"),
+    ] {
+        let files = [("compose.yaml", &b"services: {a: {image: i, volumes: ['./pg:/db']}}"[..]), (file, b"x")];
+        let images = [("i".into(), json!({"Id": "1", "Volumes": {"/db/data": {}}}))].into();
+        let record = Record { images, may_predate_records: Some(is_earlier), ..Record::default() };
+        let settings =
+            Settings { record, own_node: own_node.map(Into::into), node: node.map(Into::into), ..Settings::default() };
+
+        let first = with_settings(&files, settings).unwrap();
+        assert_eq!(has_mount(&first, "/db/data"), has_volume, "{first:?}");
+        assert!(first.warnings.concat().contains(warning), "{:?}", first.warnings);
+
+        let second = with_settings(&files, after(&first, own_node)).unwrap();
+        assert_eq!(has_mount(&second, "/db/data"), has_volume, "{second:?}");
+    }
+}
+
+#[test]
+fn a_service_of_an_earlier_release_stays_with_its_volumes() {
+    for (mount, claim_node, volume, node) in [
+        ("./conf:/conf", "far", "configMap", None),
+        ("./conf:/conf:ro", "far", "configMap", None),
+        ("/run/systemd:/host:ro", "far", "hostPath", Some("far")),
+        ("./conf:/conf", "own", "hostPath", Some("own")),
+    ] {
+        let text = format!("services: {{a: {{image: i, volumes: ['{mount}', 'data:/data']}}}}\nvolumes: {{data: }}");
+        let settings = Settings {
+            own_node: Some("own".into()),
+            claims: [("data".into(), json!({"metadata": {"name": "data"}}))].into(),
+            claim_nodes: [("data".into(), claim_node.into())].into(),
+            ..Settings::default()
+        };
+        let conversion = with_settings(&[("compose.yaml", text.as_bytes()), ("conf/a", b"a")], settings).unwrap();
+
+        assert!(pod(&conversion, "a")["volumes"][0].get(volume).is_some(), "{mount}: {conversion:?}");
+        assert_eq!(pod(&conversion, "a")["nodeSelector"]["kubernetes.io/hostname"].as_str(), node, "{mount}");
+    }
+}

@@ -1,8 +1,8 @@
 //! `skiff compose config` and `convert`, which print a project without a cluster.
 
 use super::project::{ConvertArgs, ProjectArgs};
-use crate::commands::shared::print_text;
-use skiff_compose::dns_label;
+use crate::commands::shared::print_data;
+use skiff_compose::{Settings, dns_label};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::BTreeSet;
@@ -58,22 +58,25 @@ pub fn config(project: &ProjectArgs, args: &ConfigArgs) -> anyhow::Result<()> {
             .filter_map(Value::as_str)
             .collect()
     } else if args.format == "json" {
-        return print_text(&format!("{file:#}\n"));
+        return print_data(&format!("{file:#}\n"));
     } else {
         let mut text = String::new();
         skiff_types::yaml::write(&file, &mut text);
-        return print_text(&text);
+        return print_data(&text);
     };
-    names.iter().try_for_each(|name| print_text(&format!("{name}\n")))
+    names.iter().try_for_each(|name| print_data(&format!("{name}\n")))
 }
 
 pub fn convert(project: &ProjectArgs, args: &ConvertArgs) -> anyhow::Result<()> {
-    let conversion = project.convert(args)?;
+    let loaded = project.load()?;
+    let settings = Settings { prints_manifests: true, ..project.settings(&loaded, args) };
+    let conversion = skiff_compose::convert(&loaded, &settings)?;
+
     conversion.warnings.iter().chain(&conversion.missing).for_each(|warning| eprintln!("warning: {warning}"));
     for image in conversion.images.iter().filter(|image| image.build.is_some()) {
         eprintln!("warning: {} needs the image {}; `skiff compose up` builds it", image.service, image.name);
     }
-    for (claim, source) in &conversion.record.unfilled {
+    for (claim, source) in &conversion.fills {
         eprintln!("warning: only `skiff compose up` copies {} to the volume {claim}", source.display());
     }
     if conversion.services.iter().any(|service| !service.depends_on.is_empty()) {
@@ -85,5 +88,5 @@ pub fn convert(project: &ProjectArgs, args: &ConvertArgs) -> anyhow::Result<()> 
         text += "---\n";
         skiff_types::yaml::write(object, &mut text);
     }
-    print_text(&text)
+    print_data(&text)
 }

@@ -44,8 +44,8 @@ pub async fn running(objects: &Objects, service: &str, index: Option<usize>) -> 
 
 impl Container {
     pub fn status(&self) -> &Value {
-        let lists =
-            ["initContainerStatuses", "containerStatuses"].map(|list| meta::list_at(&self.pod, &["status", list]));
+        let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"]
+            .map(|list| meta::list_at(&self.pod, &["status", list]));
         lists.into_iter().flatten().find(|status| status["name"] == self.service.as_str()).unwrap_or(&Value::Null)
     }
 

@@ -228,7 +228,8 @@ pub async fn ensure_volumes_are_mounted(objects: &Objects, services: &[String]) 
             let mut mounts = meta::list_at(spec, &["volumeMounts"]).iter();
             ensure!(
                 mounts.any(|mount| std::path::Path::new(path).starts_with(meta::str_at(mount, &["mountPath"]))),
-                "{} would lose {path}, which an earlier release left in its container; `skiff compose up` moves it to a volume",
+                "{} would lose {path}, which an earlier release left in its container; `skiff compose up` moves it to a \
+                 volume, or with several replicas, `up --force-recreate` discards it",
                 container.service
             );
         }

@@ -5,6 +5,7 @@ mod config;
 mod containers;
 mod cp;
 mod down;
+mod earlier;
 mod exec;
 mod fill;
 mod helper;

@@ -3,10 +3,11 @@
 use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, if_permitted, is_workload, kind};
 use super::record::StoredRecord;
 use anyhow::ensure;
-use skiff_compose::{HOSTNAME, Settings};
+use skiff_compose::{HOSTNAME, Settings, lacks_purpose};
 use skiff_json::{Value, json};
 use skiff_network::Cidr;
 use skiff_types::meta;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 
 pub struct Survey {
@@ -16,6 +17,8 @@ pub struct Survey {
     pub claims: Vec<Value>,
     /// Empty if the user may not list them.
     pub nodes: Vec<Value>,
+    /// The node of each PVC that is bound to one. Empty unless a release without records created any.
+    claim_nodes: BTreeMap<String, String>,
     pub stored: StoredRecord,
     lacks_namespace: bool,
     /// Whether Pod Security lets the project use paths and ports of the nodes.
@@ -35,6 +38,16 @@ fn hostname(node: &Value) -> String {
     meta::label(node, HOSTNAME).unwrap_or(meta::name(node)).to_owned()
 }
 
+/// The name of a PersistentVolume's claim in a namespace, and the only node that can use it.
+fn claim_and_node(volume: &Value, namespace: &str) -> Option<(String, String)> {
+    let claim = Some(&volume["spec"]["claimRef"]).filter(|claim| claim["namespace"] == namespace)?;
+    let term = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
+    let node =
+        term["values"][0].as_str().filter(|_| term["key"] == HOSTNAME && volume["status"]["phase"] == "Bound")?;
+
+    Some((claim["name"].as_str()?.to_owned(), node.to_owned()))
+}
+
 impl Survey {
     pub async fn load(objects: &Objects) -> anyhow::Result<Survey> {
         let kinds = [&WORKLOADS[..], &PARTS].concat();
@@ -49,7 +62,11 @@ impl Survey {
 
         let level =
             namespace.iter().flatten().find_map(|found| meta::label(found, "pod-security.kubernetes.io/enforce"));
+        let has_earlier_claims = claims.iter().any(|claim| objects.owns(claim) && lacks_purpose(claim));
+        let volumes = if has_earlier_claims { objects.in_cluster("PersistentVolume", "").await? } else { Vec::new() };
+
         Ok(Survey {
+            claim_nodes: volumes.iter().filter_map(|volume| claim_and_node(volume, &objects.api.namespace)).collect(),
             stored: StoredRecord::load(objects, &live).await?,
             lacks_namespace: matches!(namespace, Some(None)),
             allows_host_access: level.is_none_or(|level| level == "privileged"),
@@ -85,6 +102,9 @@ impl Survey {
     pub fn complete(&self, settings: &mut Settings) -> anyhow::Result<()> {
         let flags = std::mem::replace(&mut settings.record, self.stored.record.clone());
         settings.record.storage_class = flags.storage_class.or(settings.record.storage_class.take());
+        let has_no_choices = settings.record.binds.is_empty() && settings.record.anonymous.is_empty();
+        settings.record.may_predate_records.get_or_insert(has_no_choices && !self.lacks_namespace);
+        settings.claim_nodes = self.claim_nodes.clone();
         settings.nonce = Some(rand::random());
         settings.own_node = self.own_node().filter(|_| self.allows_host_access).map(hostname);
         if let Some(name) = settings.node.as_mut().filter(|_| !self.nodes.is_empty()) {

@@ -7,7 +7,7 @@ use super::plan::Plan;
 use super::project::{ConvertArgs, ProjectArgs};
 use super::state::{self, WaitArgs};
 use super::survey::Survey;
-use super::{fill, lifecycle, ports, previous_nodes, ps, writers};
+use super::{earlier, fill, lifecycle, ports, previous_nodes, ps, writers};
 use crate::commands::shared::deploy::{Journal, SETTLE_TIME};
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -211,6 +211,9 @@ impl<'a> Deployment<'a> {
         if settings.services.is_empty() {
             conversion.record.images.retain(|name, _| conversion.images.iter().any(|image| image.name == *name));
         }
+        if !changes.force_recreate && !changes.renew_anon_volumes && !changes.no_recreate {
+            earlier::keep_replicas(objects, &survey, &mut conversion).await?;
+        }
         for service in &mut conversion.services {
             let live: Vec<_> =
                 survey.live.iter().filter(|live| super::objects::service(live) == service.name).collect();
@@ -315,7 +318,7 @@ impl<'a> Deployment<'a> {
         let objects = self.objects;
         for service in &self.conversion.services {
             // It stops at once, so that it accepts no write that the copy lacks.
-            if let Some(copied) = fill::from_container(objects, &self.survey, service).await? {
+            if let Some(copied) = earlier::copy_to_volumes(objects, &self.survey, service).await? {
                 lifecycle::halt(objects, std::slice::from_ref(copied), None, self.waiting).await?;
             }
         }

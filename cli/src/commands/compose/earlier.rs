@@ -1,0 +1,253 @@
+//! Preserves the files that a release without records left in a container, under its image's `VOLUME`.
+//!
+//! They are copied to the service's new volume. Replicas get no lasting volume, so they keep their pods until an edit.
+
+use super::containers::{self, Container, specs};
+use super::fill::{FALLBACK_IMAGE, IDLE, MOUNT_POINT, with_volume};
+use super::objects::{Objects, claims_of, if_permitted, is_workload, kind, service, template};
+use super::state::POLL_INTERVAL;
+use super::survey::Survey;
+use super::{cp, exec};
+use anyhow::{Context as _, bail, ensure};
+use sha2::{Digest as _, Sha256};
+use skiff_compose::{Conversion, HASH_ANNOTATION, Service};
+use skiff_json::{Value, json};
+use skiff_types::compose::IMAGE_IDS;
+use skiff_types::meta;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufRead as _, Seek as _};
+use std::time::{Duration, Instant};
+
+/// How often a running container's files are read, until two passes agree.
+const PASSES_MAX: usize = 5;
+/// Allows for the pull of [`FALLBACK_IMAGE`].
+const READER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Prints the root of the first process in another container, from the PID in `$0` on.
+const FIND_ROOT: &str = r#"own=$(readlink /proc/self/ns/mnt)
+for pid in $(ls /proc | grep '^[0-9]' | sort -n); do
+  other=$(readlink /proc/$pid/ns/mnt) && [ $pid -ge $0 ] && [ "$other" != "$own" ] && exec echo /proc/$pid/root
+done
+exit 1"#;
+/// The fields of a container that both releases derive from the file in the same way.
+const SETTINGS: [&str; 8] =
+    ["image", "command", "args", "env", "envFrom", "workingDir", "resources", "securityContext"];
+
+/// The service's workload, if it was deployed without knowledge of its image.
+fn earlier_workload<'s>(survey: &'s Survey, service: &Service) -> Option<&'s Value> {
+    let live = survey.live.iter().find(|live| is_workload(live) && meta::name(live) == service.name);
+    live.filter(|live| meta::annotation(template(live), IMAGE_IDS).is_none())
+}
+
+/// The mount points of a pod whose volume ends with it, or the others.
+fn mount_points(pod: &Value, is_ephemeral: bool) -> BTreeSet<&str> {
+    let volumes = meta::list_at(pod, &["spec", "volumes"]);
+    let ends_with_pod =
+        |mount: &Value| volumes.iter().any(|volume| volume["name"] == mount["name"] && volume["ephemeral"].is_object());
+
+    let mounts = specs(pod).flat_map(|spec| meta::list_at(spec, &["volumeMounts"]));
+    mounts
+        .filter(|mount| ends_with_pod(mount) == is_ephemeral)
+        .map(|mount| meta::str_at(mount, &["mountPath"]))
+        .collect()
+}
+
+/// Whether two pod templates, as the API server stores them, come from the same entry of a file.
+fn is_same_service(before: &Value, after: &Value) -> bool {
+    let settings = |pod| specs(pod).map(|spec| SETTINGS.map(|key| &spec[key])).collect::<Vec<_>>();
+
+    settings(before) == settings(after)
+        && before["metadata"]["labels"] == after["metadata"]["labels"]
+        && mount_points(before, false) == mount_points(after, false)
+}
+
+/// Leaves the pods of each unedited service whose replicas would get empty volumes in place of their files.
+pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut Conversion) -> anyhow::Result<()> {
+    let Conversion { services, images, record, .. } = conversion;
+
+    for own in services {
+        let Some(live) = earlier_workload(survey, own) else { continue };
+        let Some((workload, parts)) = own.objects.split_last_mut() else { continue };
+        let paths = Vec::from_iter(mount_points(template(workload), true)).join(", ");
+        if paths.is_empty() || kind(workload) != kind(live) || kind(live) == "Job" {
+            continue;
+        }
+
+        let has_new_content = parts.iter().any(|part| {
+            survey.find(part).is_some_and(|old| old["data"] != part["data"] || old["binaryData"] != part["binaryData"])
+        });
+        let built = images.iter().find(|image| image.service == own.name && image.build.is_some());
+        let has_new_image = built.and_then(|image| record.images.get(&image.name)?["Id"].as_str()).is_some_and(|id| {
+            !meta::annotation(template(live), HASH_ANNOTATION).is_some_and(|hash| hash.ends_with(id))
+        });
+
+        let mut trial = workload.clone();
+        if kind(live) == "Deployment" {
+            trial["spec"]["strategy"] = live["spec"]["strategy"].clone();
+        }
+        let stored = objects.apply(&trial, true).await?;
+        if has_new_content || has_new_image || !is_same_service(template(live), template(&stored)) {
+            eprintln!("warning: the pods of {} are replaced, and their files in {paths} end with them", own.name);
+            continue;
+        }
+
+        eprintln!(
+            "warning: {} keeps the pods of an earlier release, because they have files in {paths}; a change of its image, \
+             command, variables or mounts replaces them, and --force-recreate applies any other",
+            own.name
+        );
+        workload["spec"]["template"] = template(live).clone();
+        own.image_volumes.clear();
+
+        let is_missing = |copy: &&Value| !own.objects.iter().any(|object| survey.find(object) == Some(copy));
+        let copies = survey.live.iter().filter(|copy| matches!(kind(copy), "ConfigMap" | "Secret"));
+        let copies: Vec<_> = copies.filter(|copy| service(copy) == own.name).filter(is_missing).cloned().collect();
+        own.objects.splice(..0, copies);
+    }
+    Ok(())
+}
+
+/// Copies the files of a service's container to its new volumes. Returns its workload if there were any.
+pub async fn copy_to_volumes<'s>(
+    objects: &Objects,
+    survey: &'s Survey,
+    service: &Service,
+) -> anyhow::Result<Option<&'s Value>> {
+    let Some(workload) = service.objects.last() else { return Ok(None) };
+    let Some(live) = earlier_workload(survey, service) else { return Ok(None) };
+
+    let mut copied = None;
+    for (target, claim) in &service.image_volumes {
+        // A claim with a user has data of its own.
+        let is_used = survey.live.iter().flat_map(|live| claims_of(template(live))).any(|name| name == claim);
+        let is_mounted = mount_points(template(live), false).iter().any(|point| point.trim_end_matches('/') == target);
+        if is_used || is_mounted {
+            continue;
+        }
+
+        let running = containers::list(objects, std::slice::from_ref(&service.name)).await?;
+        let Some(container) = running.iter().find(|container| container.is_running()) else { continue };
+
+        let copy = async |helper: &Container| {
+            let (reader, root) = reader_of(objects, container).await?;
+            let dir = format!("{root}{target}");
+            if succeeds(objects, &reader, &["test", "!", "-e", &dir]).await? {
+                return Ok(());
+            }
+
+            let archive = steady_archive(objects, &reader, &dir).await?;
+            cp::extract(objects, helper, MOUNT_POINT, Box::new(archive), true).await
+        };
+        with_volume(objects, workload, claim, copy).await.with_context(|| {
+            format!(
+                "{0} keeps {target} in its container, and copying it to a volume failed; stop its clients and try again, or \
+                 discard those files with `skiff compose down {0}`",
+                service.name
+            )
+        })?;
+        eprintln!("copied {target} of {} from its container to the volume {claim}", service.name);
+        copied = Some(live);
+    }
+    Ok(copied)
+}
+
+async fn succeeds(objects: &Objects, container: &Container, command: &[&str]) -> anyhow::Result<bool> {
+    let status = exec::stream(objects, container, command, false, Box::new(io::empty()), &mut io::sink()).await?;
+    Ok(status["status"] == "Success")
+}
+
+/// A container that has `tar`, and the path at which it sees the files of `container`.
+async fn reader_of(objects: &Objects, container: &Container) -> anyhow::Result<(Container, String)> {
+    if succeeds(objects, container, &["sh", "-c", "command -v tar && env test -d /"]).await? {
+        return Ok((container.clone(), String::new()));
+    }
+
+    let reader = add_reader(objects, container).await;
+    let reader = reader.with_context(|| format!("its image has no tar, so it needs {FALLBACK_IMAGE} beside it"))?;
+
+    // In a shared PID namespace, the first process is the pod's own.
+    let first_pid = if container.pod["spec"]["shareProcessNamespace"] == true { "2" } else { "1" };
+    let mut root = Vec::new();
+    exec::check(objects, &reader, &["sh", "-c", FIND_ROOT, first_pid], Box::new(io::empty()), &mut root)
+        .await
+        .context("Pod Security lets no other container read its files")?;
+    Ok((reader, String::from_utf8(root)?.trim_end().to_owned()))
+}
+
+/// Starts an ephemeral container in the PID namespace of `target`.
+async fn add_reader(objects: &Objects, target: &Container) -> anyhow::Result<Container> {
+    let name = format!("compose-reader-{:08x}", rand::random::<u32>());
+    let path = format!("{}/{}/ephemeralcontainers", objects.collection("Pod"), meta::name(&target.pod));
+    let add = async |security: &Value| {
+        let spec = json!({
+            "name": name, "image": FALLBACK_IMAGE, "imagePullPolicy": "IfNotPresent", "command": IDLE,
+            "targetContainerName": target.service, "securityContext": security
+        });
+        let patch = json!({"spec": {"ephemeralContainers": [spec]}});
+        objects.api.patch(&path, "application/strategic-merge-patch+json", &patch).await
+    };
+
+    // Without this capability, only a process of the same user may read them.
+    let privileged = json!({"runAsUser": 0, "runAsNonRoot": false, "capabilities": {"add": ["SYS_PTRACE"]}});
+    if if_permitted(add(&privileged).await)?.is_none() {
+        add(&target.pod["spec"]["containers"][0]["securityContext"]).await?;
+    }
+
+    let begun = Instant::now();
+    loop {
+        let pod = objects.get(&target.pod).await?.context("its pod was deleted")?;
+        let reader = Container { pod, service: name.clone() };
+        if reader.is_running() {
+            return Ok(reader);
+        }
+
+        let state = &reader.status()["state"];
+        let has_failed = state["terminated"].is_object() || state["waiting"]["message"].is_string();
+        ensure!(!has_failed && begun.elapsed() < READER_TIMEOUT, "the container {name} did not start: {state}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// An archive of a folder that did not change while it was read.
+async fn steady_archive(objects: &Objects, container: &Container, dir: &str) -> anyhow::Result<File> {
+    let mut previous = None;
+    for _ in 0..PASSES_MAX {
+        let mut archive = cp::download(objects, container, dir, ".").await?;
+        let mut hasher = Sha256::new();
+        let mut reader = io::BufReader::new(&archive);
+        while let chunk @ [_, ..] = reader.fill_buf()? {
+            hasher.update(chunk);
+            let length = chunk.len();
+            reader.consume(length);
+        }
+
+        let digest = hasher.finalize();
+        if previous.replace(digest) == Some(digest) {
+            archive.rewind()?;
+            return Ok(archive);
+        }
+    }
+    bail!("the files keep changing")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_edit_makes_a_service_differ() {
+        let before = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"image": "db:1"}]}});
+        let check = |container: Value, volume: Value, expected: bool| {
+            let mut after = before.clone();
+            after["spec"] = json!({"containers": [container], "volumes": [volume]});
+            assert_eq!(is_same_service(&before, &after), expected, "{after}");
+        };
+        let mounting = || json!({"image": "db:1", "volumeMounts": [{"name": "v", "mountPath": "/db"}]});
+
+        check(mounting(), json!({"name": "v", "ephemeral": {}}), true);
+        check(mounting(), json!({"name": "v", "hostPath": {}}), false);
+        check(json!({"image": "db:1", "readinessProbe": {}}), json!({}), true);
+        check(json!({"image": "db:2"}), json!({}), false);
+        check(json!({"image": "db:1", "env": [{"name": "A"}]}), json!({}), false);
+    }
+}
