@@ -1,31 +1,45 @@
 //! Sends generated requests to this API server and to a real kube-apiserver, and compares the responses.
 //!
-//! This file starts our server; `differential/compare.py` does the rest and lists the environment variables.
+//! This file starts our server; the scripts in `differential` do the rest and list their environment variables.
 
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, TokenSigner};
+use skiff_test_support::require_variable;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 const TOKEN: &str = "differential";
 
 mod long {
-    use skiff_test_support::require_variable;
-
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     #[ignore = "needs kube-apiserver and Python"]
     async fn responses_match_kube_apiserver() -> anyhow::Result<()> {
-        require_variable("SKIFF_KUBERNETES");
-        let python = require_variable("SKIFF_PYTHON");
-        let address = crate::start().await?;
-
-        let mut command = tokio::process::Command::new(python);
-        command.args(["-B", "tests/differential/compare.py", &address.port().to_string(), crate::TOKEN]);
-        let status = command.status().await?;
-
-        anyhow::ensure!(status.success(), "compare.py failed ({status}); see its report above");
-        Ok(())
+        crate::run("compare.py").await
     }
+
+    mod recorded {
+        #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+        #[ignore = "needs kube-apiserver, Python and the files in SKIFF_MANIFESTS"]
+        async fn openapi_documents_match_kube_apiserver() -> anyhow::Result<()> {
+            skiff_test_support::require_dir("SKIFF_MANIFESTS");
+
+            crate::run("openapi.py").await
+        }
+    }
+}
+
+/// Runs a script against a new server.
+async fn run(script: &str) -> anyhow::Result<()> {
+    require_variable("SKIFF_KUBERNETES");
+    let python = require_variable("SKIFF_PYTHON");
+    let address = start().await?;
+
+    let mut command = tokio::process::Command::new(python);
+    command.args(["-B", &format!("tests/differential/{script}"), &address.port().to_string(), TOKEN]);
+    let status = command.status().await?;
+
+    anyhow::ensure!(status.success(), "{script} failed ({status}); see its report above");
+    Ok(())
 }
 
 /// Starts an API server with an empty store and no controllers.

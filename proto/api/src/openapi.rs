@@ -3,6 +3,9 @@
 //! Clients use them for validation and `kubectl explain`. The server adds the paths. Descriptions are Skiff's own, one
 //! file per group in `schema/words/`.
 
+pub use crate::custom::published::Dialect;
+
+use crate::custom::published;
 use crate::kinds::{self, Kind, Registry};
 use crate::schema::{self, Absent, Field, ListMerge, ListOwnership, ListShape, Schema, Shape, TypeDef};
 use skiff_json::{Map, Value, json};
@@ -11,6 +14,11 @@ use std::sync::{Arc, LazyLock};
 
 /// The OpenAPI v3 document of one group and version (`v1`, `apps/v1`) of a registry, without its paths.
 pub fn openapi_v3(group_version: &str, registry: &Registry) -> Value {
+    document(group_version, registry, Dialect::V3)
+}
+
+/// The same, with the schemas of custom resources limited to what `dialect` can express.
+pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> Value {
     let publisher = Publisher { registry, descriptions: descriptions() };
     let mut schemas: BTreeMap<String, Value> = BTreeMap::new();
     let mut wanted: Vec<&TypeDef> = Vec::new();
@@ -18,7 +26,7 @@ pub fn openapi_v3(group_version: &str, registry: &Registry) -> Value {
     for kind in registry.served().iter().filter(|k| k.api_version() == group_version) {
         match &kind.schema {
             kinds::Schema::Document(document) => {
-                schemas.insert(kind.openapi_name(), custom_schema(kind, document.schema()));
+                schemas.insert(kind.openapi_name(), custom_schema(kind, document.schema(), dialect));
                 wanted.extend(Schema::by_name("meta.v1.ObjectMeta"));
             }
             kinds::Schema::BuiltIn(def) => wanted.push(def),
@@ -63,24 +71,21 @@ fn built_in(kind: &Kind) -> Option<&TypeDef> {
     }
 }
 
-/// A CRD's schema as given, plus the standard object fields.
-fn custom_schema(kind: &Kind, mut schema: Value) -> Value {
-    if !schema.is_object() {
-        schema = json!({"type": "object"});
-    }
-    let properties = &mut schema["properties"];
-    if !properties.is_object() {
-        *properties = json!({});
-    }
-    // Upstream's conformance test of `kubectl explain` matches the start of these descriptions.
-    let version = format!("APIVersion defines the group and version of this object: {}.", kind.api_version());
-    properties["apiVersion"] = json!({"type": "string", "description": version});
-    properties["kind"] = json!({"type": "string", "description": format!("Kind of the object: {}.", kind.kind)});
-    let described = "Standard object's metadata: name, namespace, labels and annotations.";
-    properties["metadata"] =
-        json!({"allOf": [reference(&schema::full_name("meta.v1.ObjectMeta"))], "description": described});
-    schema["x-kubernetes-group-version-kind"] = json!([gvk(kind, &kind.kind)]);
+/// A CRD's schema as it is published, with the standard object fields.
+fn custom_schema(kind: &Kind, schema: Value, dialect: Dialect) -> Value {
+    let mut schema = published::schema(schema, &reference(&schema::full_name("meta.v1.ObjectMeta")), dialect);
+    mark_kind(&mut schema, kind, &kind.kind);
     schema
+}
+
+/// Adds the extensions that name a kind, or its list, and the selectable fields of a custom one.
+fn mark_kind(schema: &mut Value, kind: &Kind, name: &str) {
+    schema["x-kubernetes-group-version-kind"] = json!([gvk(kind, name)]);
+
+    let selectable = kind.rules.selectable().filter(|fields| !kind.is_builtin() && !fields.is_empty());
+    if let Some(fields) = selectable {
+        schema["x-kubernetes-selectable-fields"] = fields.iter().map(|field| json!({"fieldPath": field})).collect();
+    }
 }
 
 /// Collects the types that a shape references.
@@ -93,8 +98,10 @@ fn references<'a>(shape: &'a Shape, found: &mut Vec<&'a TypeDef>) {
     }
 }
 
-fn list_name(kind: &Kind) -> String {
-    format!("{}List", kind.openapi_name())
+/// The name of the schema of a kind's list. A CRD can name its list freely.
+pub fn list_name(kind: &Kind) -> String {
+    let name = kind.openapi_name();
+    format!("{}{}", name.strip_suffix(&kind.kind).unwrap_or(&name), kind.list_kind)
 }
 
 fn reference(name: &str) -> Value {
@@ -284,7 +291,7 @@ fn gvk(kind: &Kind, name: &str) -> Value {
 }
 
 fn list_schema(kind: &Kind) -> Value {
-    json!({
+    let mut schema = json!({
         "type": "object",
         "description": format!("A list of {} objects.", kind.kind),
         "properties": {
@@ -294,8 +301,9 @@ fn list_schema(kind: &Kind) -> Value {
             "items": {"type": "array", "items": {"allOf": [reference(&kind.openapi_name())], "default": {}}},
         },
         "required": ["items"],
-        "x-kubernetes-group-version-kind": [gvk(kind, &kind.list_kind)],
-    })
+    });
+    mark_kind(&mut schema, kind, &kind.list_kind);
+    schema
 }
 
 /// Descriptions by `TYPE` and `TYPE.FIELD`.

@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha512};
 use skiff_api::Kind;
 use skiff_api::kinds::Registry;
-use skiff_api::openapi::openapi_v3;
+use skiff_api::openapi::{self, Dialect};
 use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,8 +22,8 @@ pub fn documents(kinds: &Registry) -> BTreeMap<String, (String, Vec<Arc<Kind>>)>
     all
 }
 
-pub fn build_document(kinds: &Registry, version: &str) -> Value {
-    let mut document = openapi_v3(version, kinds);
+pub fn build_document(kinds: &Registry, version: &str, dialect: Dialect) -> Value {
+    let mut document = openapi::document(version, kinds, dialect);
     document["paths"] = super::paths::of(kinds, version);
     document
 }
@@ -57,7 +57,7 @@ impl OpenApiHashes {
             if let Some(known) = cache.get(&path).filter(|known| is_same(&known.of, &of)) {
                 return (path, known.hash.clone());
             }
-            let hash = hash(build_document(kinds, &version).to_string().as_bytes());
+            let hash = hash(build_document(kinds, &version, Dialect::V3).to_string().as_bytes());
             cache.insert(path.clone(), Hashed { of, hash: hash.clone() });
             (path, hash)
         };

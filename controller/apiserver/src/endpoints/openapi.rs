@@ -10,6 +10,7 @@ use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
 use http::header::{CACHE_CONTROL, ETAG, HeaderName, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
+use skiff_api::openapi::Dialect;
 use skiff_api::status::Status;
 use skiff_json::{Map, json};
 
@@ -47,8 +48,9 @@ pub fn v3(
         set(&mut response, LOCATION, &format!("/openapi/v3/{path}?hash={current}"));
         return Ok(response);
     }
-    let mut response =
-        tagged(request, current, || ("application/json", build_document(&kinds, &version).to_string().into_bytes()));
+    let mut response = tagged(request, current, || {
+        ("application/json", build_document(&kinds, &version, Dialect::V3).to_string().into_bytes())
+    });
     if !given.is_empty() {
         // A response that is addressed by its hash can be cached forever.
         set(&mut response, CACHE_CONTROL, "public, immutable");
@@ -80,8 +82,9 @@ pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGrou
     let theirs: String = others().map(|document| document.tag.as_str()).collect();
     let tag = hash(format!("{proto}{all}{theirs}").as_bytes());
     let mut response = tagged(request, &tag, || {
-        let mut document =
-            openapi_v2::from_v3(documents(&kinds).values().map(|(version, _)| build_document(&kinds, version)));
+        let mut document = openapi_v2::from_v3(
+            documents(&kinds).values().map(|(version, _)| build_document(&kinds, version, Dialect::V2)),
+        );
         openapi_v2::join(&mut document, others().map(|other| &other.openapi_v2));
         match proto {
             true => (openapi_proto::MEDIA_TYPES[1], openapi_proto::encode(&document)),

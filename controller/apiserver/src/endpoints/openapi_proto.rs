@@ -1,7 +1,7 @@
 //! Protobuf encoding of OpenAPI v2, which Go clients request.
 //!
 //! The messages come from the public `openapi.v2` protocol (OpenAPIv2.proto of the gnostic project), limited to the
-//! fields that Skiff's documents use. Untyped values (defaults, `x-` members) are sent as JSON text, which is valid
+//! fields that Skiff's documents use. Untyped values (enums, `x-` members) are sent as JSON text, which is valid
 //! YAML.
 
 use skiff_json::{Map, Value};
@@ -104,10 +104,8 @@ fn schema(out: &mut Message, of: &Value) {
     out.text(1, &of["$ref"]);
     out.text(2, &of["format"]);
     out.text(4, &of["description"]);
-    if let Some(default) = of.get("default") {
-        out.any(5, default);
-    }
     out.texts(19, &of["required"]);
+    of["enum"].as_array().into_iter().flatten().for_each(|value| out.any(20, value));
     if let Some(inner) = of.get("additionalProperties") {
         out.message(21, |item| item.message(1, |m| schema(m, inner)));
     }

@@ -1,7 +1,7 @@
-//! Converts the OpenAPI v3 documents to v2, which kubectl before 1.28 uses for apply and explain.
+//! Converts the OpenAPI v3 documents to v2, which Argo CD, OpenTofu and kubectl's client-side validation read.
 //!
 //! v2 is a single document. It places references and request bodies differently, has no schema alternatives, and puts
-//! the type directly on each parameter.
+//! the type directly on each parameter. The schemas of custom resources arrive already limited to what v2 can express.
 
 use skiff_json::{Map, Value, json};
 
@@ -43,53 +43,36 @@ pub fn join<'o>(document: &mut Value, others: impl Iterator<Item = &'o Value>) {
     }
 }
 
-/// Converts a schema recursively. Constraints that v2 cannot express are dropped, which only makes the schema more
-/// permissive.
+/// Converts a schema recursively.
 ///
-/// Source: OpenAPI 2.0 "Schema Object", and what upstream omits from custom resources for kubectl.
+/// Source: OpenAPI 2.0 "Schema Object". As upstream, v2 has no defaults.
 fn to_v2(schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else { return };
-    // v3 wraps a reference in allOf to give it a default, which v2 cannot express.
-    if let Some([only]) = map.get("allOf").and_then(Value::as_array).map(Vec::as_slice)
-        && let Some(target) = only.get("$ref").cloned()
-    {
-        map.shift_remove("default");
+    map.shift_remove("default");
+
+    // v3 wraps a reference in allOf to give it siblings.
+    if let Some(target) = map.shift_remove("allOf").and_then(|all| all.pointer("/0/$ref").cloned()) {
         map.insert("$ref".into(), target);
     }
     if let Some(Value::String(target)) = map.get_mut("$ref") {
         *target = target.replace("#/components/schemas/", "#/definitions/");
     }
+
     // Quantities and int-or-string values can both be written as strings.
-    if !map.contains_key("type") && map.get("oneOf").is_some_and(is_choice_of_types) {
+    if map.shift_remove("oneOf").is_some() {
         map.insert("type".into(), "string".into());
     }
-    for composition in ["allOf", "anyOf", "oneOf", "not"] {
-        map.shift_remove(composition);
-    }
-    let is_nullable = map.shift_remove("nullable").is_some_and(|nullable| nullable == true);
-    if is_nullable {
-        map.shift_remove("type");
-    }
-    // kubectl rejects fields that a schema with properties does not name, so an open schema publishes none.
-    let is_open = map.get("x-kubernetes-preserve-unknown-fields").is_some_and(|open| open == true);
-    if is_open && map.contains_key("x-kubernetes-group-version-kind") {
-        map.retain(|key, _| key == "x-kubernetes-group-version-kind");
-        map.insert("type".into(), "object".into());
-    } else if is_nullable || is_open {
-        map.shift_remove("items");
+
+    // kubectl rejects fields that a schema with properties does not name.
+    if map.contains_key("x-kubernetes-preserve-unknown-fields") {
         map.shift_remove("properties");
     }
+
     for key in ["items", "additionalProperties"] {
         map.get_mut(key).into_iter().for_each(to_v2);
     }
     let properties = map.get_mut("properties").and_then(Value::as_object_mut);
     properties.into_iter().flat_map(|all| all.values_mut()).for_each(to_v2);
-}
-
-/// Whether each alternative specifies only a type.
-fn is_choice_of_types(alternatives: &Value) -> bool {
-    let is_type_only = |one: &Value| one.as_object().is_some_and(|one| one.len() == 1 && one.contains_key("type"));
-    alternatives.as_array().is_some_and(|all| all.iter().all(is_type_only))
 }
 
 fn path_item(mut item: Value) -> Value {
@@ -167,32 +150,5 @@ mod tests {
         assert_eq!(at("/paths/~1x/put/parameters/1"), json!({"name": "dryRun", "in": "query", "type": "string"}));
         assert_eq!(at("/paths/~1x/put/responses/200/schema/$ref"), "#/definitions/X");
         assert_eq!(at("/paths/~1x/parameters/0/type"), "string");
-    }
-
-    #[test]
-    fn drops_constraints_unsupported_in_v2() {
-        let check = |mut schema: Value, expect: Value| {
-            to_v2(&mut schema);
-            assert_eq!(schema, expect);
-        };
-        // Objects keep their type, regardless of other constraints.
-        check(
-            json!({"type": "object", "oneOf": [{"required": ["a"]}, {"required": ["b"]}], "properties": {"a": {"type": "string", "not": {"enum": ["x"]}}, "b": {}}}),
-            json!({"type": "object", "properties": {"a": {"type": "string"}, "b": {}}}),
-        );
-        // A property may have the name of a schema keyword.
-        check(
-            json!({"type": "object", "properties": {"oneOf": {"type": "array", "items": {"anyOf": []}}, "allOf": {"type": "array"}, "nullable": {"type": "boolean"}}}),
-            json!({"type": "object", "properties": {"oneOf": {"type": "array", "items": {}}, "allOf": {"type": "array"}, "nullable": {"type": "boolean"}}}),
-        );
-        check(json!({"type": "object", "nullable": true, "properties": {"a": {}}}), json!({}));
-        check(
-            json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "x-kubernetes-group-version-kind": [], "properties": {"kind": {}, "spec": {}}}),
-            json!({"type": "object", "x-kubernetes-group-version-kind": []}),
-        );
-        check(
-            json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}),
-            json!({"x-kubernetes-int-or-string": true}),
-        );
     }
 }

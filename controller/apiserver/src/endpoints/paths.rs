@@ -3,6 +3,7 @@
 
 use skiff_api::Kind;
 use skiff_api::kinds::Registry;
+use skiff_api::openapi::list_name;
 use skiff_api::schema::openapi_name;
 use skiff_json::{Map, Value, json};
 
@@ -194,8 +195,10 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
         "deletecollection" => &["dryRun", "fieldSelector", "gracePeriodSeconds", "labelSelector", "propagationPolicy"],
         _ => &[],
     };
-    let name = if verb == "list" { format!("{}List", path_kind.kind) } else { path_kind.kind.clone() };
-    let schema = openapi_name(&path_kind.group, &path_kind.version, &name);
+    let schema = match verb {
+        "list" => list_name(kind),
+        _ => openapi_name(&path_kind.group, &path_kind.version, &path_kind.kind),
+    };
     let reference = json!({"$ref": format!("#/components/schemas/{schema}")});
     let words = match verb {
         "get" => ("read", ""),

@@ -18,6 +18,7 @@ mod conversion;
 mod definition;
 mod kind;
 mod names;
+pub(crate) mod published;
 mod versions;
 
 pub use conversion::{Conversion, failed as conversion_failed};
