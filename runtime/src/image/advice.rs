@@ -48,9 +48,20 @@ fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<S
             "there is no such tag or digest: check the name (without a tag it means :latest), and that it was pushed"
                 .into()
         }
+        405 if pushing => "it is read-only, as a mirror or cache is: push to the registry behind it".into(),
+        407 => "the proxy needs a password: add it to HTTPS_PROXY".into(),
+        413 => "raise the limit for request bodies in the proxy in front of it (nginx: client_max_body_size)".into(),
+        400 | 409 | 412 if pushing && cause.to_ascii_lowercase().contains("immutable") => {
+            "the tag exists and cannot be changed: push another tag".into()
+        }
+        400 | 415 if pushing && cause.contains("MANIFEST_INVALID") => {
+            "it does not accept the manifest: check that it supports OCI images, and allows this tag".into()
+        }
         429 if pushing => "its rate limit is reached: wait".into(),
         429 if with_password => format!("its rate limit is reached: wait, or {mirror}"),
         429 => format!("its rate limit is reached: wait, {sign_in}, or {mirror}"),
+        501 | 505 => "it lacks a part of the OCI API: check that the name's host is a registry".into(),
+        507 => "its storage is full: delete images there".into(),
         500.. => "the registry has an internal error: try again later".into(),
         _ => return None,
     })
@@ -130,5 +141,11 @@ mod tests {
         check(pull, 404, "BLOB_UNKNOWN", "push it again");
         check(pull, 429, "", "/etc/skiff/registries/r/mirrors");
         check(pull, 503, "", "later");
+
+        let push = Attempt { pushing: true, ..pull };
+        check(push, 405, "UNSUPPORTED", "read-only");
+        check(push, 413, "", "client_max_body_size");
+        check(push, 400, "TAG_INVALID: the repository is immutable", "another tag");
+        check(push, 400, "MANIFEST_INVALID", "OCI images");
     }
 }

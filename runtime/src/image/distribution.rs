@@ -1,21 +1,27 @@
 //! OCI distribution protocol client. Registries are untrusted, so every manifest, token and error body has a size
 //! limit.
 //!
+//! A password goes only to the registry in the image's name, and to the token server that this registry names. Another
+//! host, which a redirect or an upload leads to, gets only an anonymous token for its own challenge.
+//!
 //! Source: OCI Distribution Specification, "Pull" and "Push"; Distribution's "Token Authentication Specification".
 
+use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
+use futures_util::{Stream, TryStreamExt as _};
 use http_body_util::StreamBody;
-use hyper::body::Frame;
+use hyper::body::{Bytes, Frame};
 use reqwest::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE,
+    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RANGE,
+    RETRY_AFTER, WWW_AUTHENTICATE,
 };
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use tokio::sync::{Mutex, Notify};
-use tokio_util::io::ReaderStream;
 
+use super::challenge::Challenge;
 use super::credentials::{Credentials, IDENTITY_TOKEN};
 use super::digest::Digest;
 use super::hosts::Endpoint;
@@ -37,8 +43,12 @@ const REDIRECTS_MAX: usize = 10;
 /// Retries of a request that was rate-limited, and the longest `Retry-After` that is waited for.
 const RETRIES_MAX: usize = 3;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-/// Chunk size for blob uploads.
-const CHUNK_BYTES: usize = 64 << 10;
+/// The hosts whose challenge one request may meet.
+const CHALLENGES_MAX: usize = 3;
+const BINARY: &str = "application/octet-stream";
+
+/// The `Authorization` header of each origin.
+type Authorizations = HashMap<String, HeaderValue>;
 
 /// A failed registry operation.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +60,12 @@ pub enum RegistryError {
     /// An error status and its message.
     #[error("the registry returned {0}: {1}")]
     Status(StatusCode, String),
+    /// A host that gets no password has denied access.
+    #[error(
+        "the registry leads to {0}, which returned {1}: {2}; a password goes only to the registry in the image's name, \
+         so name that host there if the repository is private, or correct the address that the registry reports"
+    )]
+    DeniedElsewhere(String, StatusCode, String),
     #[error("the registry sent more than {0} bytes of {1}")]
     TooLong(usize, &'static str),
     #[error("the registry's {0} cannot be read: {1}")]
@@ -86,7 +102,18 @@ impl RegistryError {
     pub fn is_not_found(&self) -> bool {
         let RegistryError::Status(status, text) = self else { return matches!(self, RegistryError::NoVariant(_)) };
         let text = text.to_ascii_lowercase();
-        *status == StatusCode::NOT_FOUND || ["not found", "not_found", "unknown"].iter().any(|word| text.contains(word))
+        // A server error has the code UNKNOWN.
+        let is_stated = ["not found", "not_found", "unknown"].iter().any(|word| text.contains(word));
+        *status == StatusCode::NOT_FOUND || (is_stated && status.is_client_error())
+    }
+
+    /// Whether the same request may succeed later.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            RegistryError::Transport(_) | RegistryError::Stalled | RegistryError::Interrupted(..) => true,
+            RegistryError::Status(status, _) => matches!(status.as_u16(), 408 | 499 | 500 | 502..=504 | 520..),
+            _ => false,
+        }
     }
 }
 
@@ -98,7 +125,7 @@ pub struct Repository {
     base: Url,
     repository: String,
     credentials: Option<Credentials>,
-    authorization: Mutex<Option<HeaderValue>>,
+    authorizations: Mutex<Authorizations>,
     /// The token scope's actions: `pull` or `pull,push`.
     actions: &'static str,
     /// Notified for each uploaded chunk.
@@ -133,7 +160,7 @@ impl Repository {
             base,
             repository: at.repository.clone(),
             credentials,
-            authorization: Mutex::default(),
+            authorizations: Mutex::default(),
             actions: "pull",
             progress: Arc::default(),
         })
@@ -163,8 +190,12 @@ impl Repository {
 
     /// Authenticates if the registry requires it.
     pub async fn authenticate(&self) -> Result<(), RegistryError> {
-        let response = self.send(self.client.get(format!("{}/", self.base))).await?;
-        self.handle_challenge(&response).await
+        let response = self.send(&|| self.client.get(format!("{}/", self.base)), &Authorizations::new()).await?;
+        // Another host may know the repository by another name, which only a request for it shows.
+        if self.is_registry(response.url()) {
+            self.handle_challenge(&response).await?;
+        }
+        Ok(())
     }
 
     /// Fetches the raw manifest of a tag or digest, up to `bytes_max`.
@@ -191,33 +222,42 @@ impl Repository {
         match self.call(|| self.client.head(self.url(&format!("blobs/{digest}")))).await {
             Ok(_) => Ok(true),
             // A HEAD response has no body with the reason, so the upload is attempted to get the real error.
-            Err(RegistryError::Status(..)) => Ok(false),
+            Err(RegistryError::Status(..) | RegistryError::DeniedElsewhere(..)) => Ok(false),
             Err(fault) => Err(fault),
         }
     }
 
-    /// Sends a blob of `length` bytes, in one part. `on_bytes` receives the size of each piece.
-    pub async fn push_blob(
-        &self,
-        digest: &str,
-        length: u64,
-        file: std::fs::File,
-        on_bytes: impl Fn(u64) + Send + Sync + 'static,
-    ) -> Result<(), RegistryError> {
-        let progress = self.progress.clone();
-        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), CHUNK_BYTES);
-        let pieces = pieces.inspect_ok(move |piece| on_bytes(piece.len() as u64));
-        let pieces = pieces.inspect_ok(move |_| progress.notify_one()).map_ok(Frame::data);
-        let body = reqwest::Body::wrap(StreamBody::new(pieces));
+    /// Starts the upload of a blob. Returns its URL, and the smallest part that the registry accepts.
+    pub async fn start_upload(&self) -> Result<(Url, u64), RegistryError> {
         let started = self.call(|| self.client.post(self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;
-        let part = self.client.patch(location(&started)?).header(CONTENT_TYPE, "application/octet-stream");
-        let sent =
-            self.send(self.authorize_upload(part.header(CONTENT_LENGTH, length).body(body), &started).await).await?;
-        let sent = accepted(sent).await?;
-        let mut end = location(&sent)?;
-        end.query_pairs_mut().append_pair("digest", digest);
-        let end = self.client.put(end).header(CONTENT_LENGTH, 0);
-        accepted(self.send(self.authorize_upload(end, &sent).await).await?).await.map(drop)
+        let minimum = started.headers().get("oci-chunk-min-length").and_then(|value| value.to_str().ok()?.parse().ok());
+        Ok((location(&started)?, minimum.unwrap_or(0)))
+    }
+
+    /// Sends a part of a blob of `length` bytes, and returns the upload's next URL. `body` is called for each attempt.
+    pub async fn upload_part<S: Stream<Item = std::io::Result<Vec<u8>>> + Send + Sync + 'static>(
+        &self,
+        upload: Url,
+        part: Range<u64>,
+        length: u64,
+        body: impl Fn() -> S,
+    ) -> Result<Url, RegistryError> {
+        let patch = || {
+            let progress = self.progress.clone();
+            let frames = body().inspect_ok(move |_| progress.notify_one()).map_ok(Bytes::from).map_ok(Frame::data);
+            let mut request = self.client.patch(upload.clone()).header(CONTENT_TYPE, BINARY);
+            if part != (0..length) {
+                request = request.header(CONTENT_RANGE, format!("{}-{}", part.start, part.end - 1));
+            }
+            request.header(CONTENT_LENGTH, part.end - part.start).body(reqwest::Body::wrap(StreamBody::new(frames)))
+        };
+        location(&self.call(patch).await?)
+    }
+
+    pub async fn finish_upload(&self, mut upload: Url, digest: &str) -> Result<(), RegistryError> {
+        upload.query_pairs_mut().append_pair("digest", digest);
+        let put = || self.client.put(upload.clone()).header(CONTENT_TYPE, BINARY).header(CONTENT_LENGTH, 0);
+        self.call(put).await.map(drop)
     }
 
     /// Uploads a manifest under a tag or digest. Its blobs must already be uploaded.
@@ -227,34 +267,37 @@ impl Repository {
         self.call(put).await.map(drop)
     }
 
-    /// Adds the authorization header only if the upload goes to the registry itself. Other locations (object stores)
-    /// use signed URLs.
-    async fn authorize_upload(&self, request: RequestBuilder, last: &Response) -> RequestBuilder {
-        let is_here = location(last).is_ok_and(|to| to.origin() == self.base.origin());
-        match self.authorization.lock().await.clone().filter(|_| is_here) {
-            Some(authorization) => request.header(AUTHORIZATION, authorization),
-            None => request,
-        }
+    fn is_registry(&self, url: &Url) -> bool {
+        url.origin() == self.base.origin()
     }
 
     fn url(&self, path: &str) -> String {
         format!("{}/{}/{path}", self.base, self.repository)
     }
 
-    /// Sends a request and follows redirects to permitted addresses. All requests go through here. Credentials are
-    /// never forwarded to another origin.
-    async fn send(&self, request: RequestBuilder) -> Result<Response, RegistryError> {
-        let mut request = request.build()?;
+    /// Sends a request and follows redirects to permitted addresses. All requests go through here. Each origin gets
+    /// only its own entry of `authorizations`.
+    async fn send(
+        &self,
+        build: &impl Fn() -> RequestBuilder,
+        authorizations: &Authorizations,
+    ) -> Result<Response, RegistryError> {
         let forbidden = |url: &Url, reason| {
             RegistryError::ForbiddenRedirect(
                 format!("{}://{}", url.scheme(), url.host_str().unwrap_or_default()),
                 reason,
             )
         };
+
+        let mut request = build().build()?;
         for _ in 0..=REDIRECTS_MAX {
             if let Some(reason) = self.reach.block_reason(request.url()) {
                 return Err(forbidden(request.url(), reason));
             }
+            if let Some(authorization) = authorizations.get(&origin(request.url())) {
+                request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+            }
+
             // A form carries a refresh token, which a redirect must not pass on.
             let is_form = request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == FORM);
             if (is_form || request.headers().contains_key(AUTHORIZATION))
@@ -262,88 +305,131 @@ impl Repository {
             {
                 return Err(forbidden(request.url(), "the password would be sent without TLS"));
             }
-            let again = request.try_clone();
+
             let response = unless_stalled(self.client.execute(request), &self.progress).await??;
-            let is_redirect = response.status().is_redirection() && response.headers().contains_key(LOCATION);
-            let Some(again) = again.filter(|_| is_redirect && !is_form) else { return Ok(response) };
-            request = again;
-            *request.url_mut() = location(&response)?;
-            if request.url().origin() != response.url().origin() {
-                request.headers_mut().remove(AUTHORIZATION);
+            if is_form || !response.status().is_redirection() || !response.headers().contains_key(LOCATION) {
+                return Ok(response);
             }
+            request = build().build()?;
+            *request.url_mut() = location(&response)?;
         }
         Err(forbidden(request.url(), "too many redirects"))
     }
 
     /// Sends an authenticated request, renewing an expired token and retrying when rate-limited.
-    async fn call(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, RegistryError> {
-        let call = async || {
-            let mut request = request();
-            if let Some(authorization) = self.authorization.lock().await.clone() {
-                request = request.header(AUTHORIZATION, authorization);
+    async fn call(&self, build: impl Fn() -> RequestBuilder) -> Result<Response, RegistryError> {
+        let mut challengers = Vec::new();
+        let mut retries = 0;
+
+        loop {
+            let authorizations = self.authorizations.lock().await.clone();
+            let response = self.send(&build, &authorizations).await?;
+            if response.status().is_success() {
+                return Ok(response);
             }
-            self.send(request).await
-        };
-        let mut response = call().await?;
-        if response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
-            self.handle_challenge(&response).await?;
-            response = call().await?;
-        }
-        for _ in 0..RETRIES_MAX {
-            let Some(pause) = retry_after(&response) else { break };
+
+            let from = origin(response.url());
+            let is_new = challengers.len() < CHALLENGES_MAX && !challengers.contains(&from);
+            if response.status() == StatusCode::UNAUTHORIZED && is_new && self.handle_challenge(&response).await? {
+                challengers.push(from);
+                continue;
+            }
+
+            let Some(pause) = retry_pause(&response).filter(|_| retries < RETRIES_MAX) else {
+                let url = response.url().clone();
+                return Err(self.attribute(status_error(response).await, &url));
+            };
             tokio::time::sleep(pause).await;
-            response = call().await?;
+            retries += 1;
+            challengers.clear();
         }
-        accepted(response).await
     }
 
-    async fn handle_challenge(&self, response: &Response) -> Result<(), RegistryError> {
-        let challenges = response.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-        let challenges: Vec<&str> = challenges.collect();
-        // A redirect target must not control where the credentials are sent.
-        if challenges.is_empty() || response.url().origin() != self.base.origin() {
-            return Ok(());
+    /// Does not blame the password for the denial of a host that never got it.
+    fn attribute(&self, fault: RegistryError, url: &Url) -> RegistryError {
+        match fault {
+            RegistryError::Status(status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), text)
+                if !self.is_registry(url) =>
+            {
+                RegistryError::DeniedElsewhere(origin(url), status, text)
+            }
+            fault => fault,
         }
-        let bearer = challenges.iter().find_map(|text| Challenge::read(text));
-        let authorization = match (bearer, &self.credentials) {
-            (Some(challenge), _) => Some(self.token(&challenge).await?),
-            (None, Some(credentials)) => Some(basic(credentials)?),
-            (None, None) => None,
+    }
+
+    /// Stores an authorization for the origin of a challenge, and returns whether there is one.
+    async fn handle_challenge(&self, response: &Response) -> Result<bool, RegistryError> {
+        let url = response.url();
+        // A redirect's target must not control where the credentials are sent.
+        let credentials = self.credentials.as_ref().filter(|_| self.is_registry(url));
+        let headers = response.headers().get_all(WWW_AUTHENTICATE);
+        let bearer = headers.iter().find_map(|value| Challenge::read(value.to_str().ok()?));
+
+        let authorization = match (bearer, credentials) {
+            (Some(challenge), _) => {
+                self.token(&challenge, url, credentials).await.map_err(|fault| self.attribute(fault, url))?
+            }
+            (None, Some(credentials)) if response.headers().contains_key(WWW_AUTHENTICATE) => basic(credentials)?,
+            (None, _) => return Ok(false),
         };
-        *self.authorization.lock().await = authorization;
-        Ok(())
+        self.authorizations.lock().await.insert(origin(url), authorization);
+        Ok(true)
     }
 
-    /// A token for this repository.
-    async fn token(&self, challenge: &Challenge) -> Result<HeaderValue, RegistryError> {
-        let malformed = |reason: String| RegistryError::Malformed("token server", reason);
-        let mut url = Url::parse(&challenge.realm).map_err(|error| malformed(error.to_string()))?;
-        let endpoint = url.clone();
-        url.query_pairs_mut().append_pair("scope", &format!("repository:{}:{}", self.repository, self.actions));
+    /// Requests a token for the URL that was rejected.
+    async fn token(
+        &self,
+        challenge: &Challenge,
+        rejected: &Url,
+        credentials: Option<&Credentials>,
+    ) -> Result<HeaderValue, RegistryError> {
+        let realm = Url::parse(&challenge.realm);
+        let realm = realm.map_err(|error| RegistryError::Malformed("token server", error.to_string()))?;
+        let scopes = challenge.scopes(rejected, &self.repository, self.actions);
+        let mut url = realm.clone();
         if !challenge.service.is_empty() {
             url.query_pairs_mut().append_pair("service", &challenge.service);
         }
-        let request = match &self.credentials {
-            Some(credentials) if credentials.username == IDENTITY_TOKEN => {
-                let grant = [("grant_type", "refresh_token"), ("client_id", "skiff")];
-                url.query_pairs_mut().extend_pairs(grant).append_pair("refresh_token", &credentials.password);
-                let form = url.query().unwrap_or_default().to_owned();
-                self.client.post(endpoint).header(CONTENT_TYPE, FORM).body(form)
-            }
-            Some(credentials) => self.client.get(url).header(AUTHORIZATION, basic(credentials)?),
-            None => self.client.get(url),
-        };
-        let response = self.send(request.timeout(BODY_TIMEOUT)).await?;
-        if !response.status().is_success() {
-            return Err(status_error(response.status(), response).await);
+
+        let mut authorizations = Authorizations::new();
+        let refresh_token = credentials.filter(|credentials| credentials.username == IDENTITY_TOKEN);
+        if let Some(Credentials { password, .. }) = refresh_token {
+            let grant = [("grant_type", "refresh_token"), ("client_id", "skiff"), ("refresh_token", password)];
+            url.query_pairs_mut().extend_pairs(grant).append_pair("scope", &scopes.join(" "));
+        } else {
+            url.query_pairs_mut().extend_pairs(scopes.iter().map(|scope| ("scope", scope)));
+            authorizations.extend(credentials.map(basic).transpose()?.map(|header| (origin(&realm), header)));
         }
+        let build = || {
+            let form = || url.query().unwrap_or_default().to_owned();
+            let request = match refresh_token {
+                Some(_) => self.client.post(realm.clone()).header(CONTENT_TYPE, FORM).body(form()),
+                None => self.client.get(url.clone()),
+            };
+            request.timeout(BODY_TIMEOUT)
+        };
+
+        let mut response = self.send(&build, &authorizations).await?;
+        for _ in 0..RETRIES_MAX {
+            let Some(pause) = retry_pause(&response) else { break };
+            tokio::time::sleep(pause).await;
+            response = self.send(&build, &authorizations).await?;
+        }
+        if !response.status().is_success() {
+            return Err(status_error(response).await);
+        }
+
         let text = read(response, TOKEN_BYTES_MAX, "a token").await?;
         let body: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| RegistryError::Malformed("token", error.to_string()))?;
-        let token = ["token", "access_token"].iter().find_map(|name| body[*name].as_str());
+        let token = ["token", "access_token"].iter().filter_map(|name| body[*name].as_str()).find(|t| !t.is_empty());
         let token = token.ok_or_else(|| RegistryError::Malformed("token", "the response contains no token".into()))?;
         secret(format!("Bearer {token}"))
     }
+}
+
+fn origin(url: &Url) -> String {
+    url.origin().ascii_serialization()
 }
 
 /// Waits for a response for as long as the request's body makes progress.
@@ -356,8 +442,8 @@ async fn unless_stalled<T>(response: impl Future<Output = T>, progress: &Notify)
 }
 
 /// The pause before a rate-limited request is repeated; none if it should fail now.
-fn retry_after(response: &Response) -> Option<Duration> {
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+fn retry_pause(response: &Response) -> Option<Duration> {
+    let seconds = retry_after_seconds(response.headers(), jiff::Timestamp::now());
     let seconds = match response.status() {
         StatusCode::TOO_MANY_REQUESTS => seconds.unwrap_or(1),
         StatusCode::SERVICE_UNAVAILABLE => seconds?,
@@ -366,38 +452,19 @@ fn retry_after(response: &Response) -> Option<Duration> {
     Some(Duration::from_secs(seconds)).filter(|pause| *pause <= RETRY_AFTER_MAX)
 }
 
-async fn accepted(response: Response) -> Result<Response, RegistryError> {
-    match response.status() {
-        status if status.is_success() => Ok(response),
-        status => Err(status_error(status, response).await),
-    }
+/// The header has seconds or a date (RFC 9110, section 10.2.3).
+fn retry_after_seconds(headers: &HeaderMap, now: jiff::Timestamp) -> Option<u64> {
+    let value = headers.get(RETRY_AFTER)?.to_str().ok()?;
+    value.parse().ok().or_else(|| {
+        let date = jiff::fmt::rfc2822::parse(value).ok()?.timestamp();
+        Some(u64::try_from(date.as_second() - now.as_second()).unwrap_or(0))
+    })
 }
 
 /// Resolves the `Location` header, which may be absolute or relative.
 fn location(response: &Response) -> Result<Url, RegistryError> {
     let text_value = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
     response.url().join(text_value).map_err(|error| RegistryError::Malformed("Location", error.to_string()))
-}
-
-/// A bearer token challenge: `Bearer realm="https://auth.example/token",service="registry.example"`.
-#[derive(Debug, PartialEq, Eq)]
-struct Challenge {
-    realm: String,
-    service: String,
-}
-
-impl Challenge {
-    fn read(text: &str) -> Option<Challenge> {
-        let (scheme, rest) = text.trim().split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("bearer") {
-            return None;
-        }
-        let value = |name: &str| {
-            let at = rest.find(&format!("{name}=\""))? + name.len() + 2;
-            rest[at..].split('"').next().map(String::from)
-        };
-        Some(Challenge { realm: value("realm")?, service: value("service").unwrap_or_default() })
-    }
 }
 
 fn basic(credentials: &Credentials) -> Result<HeaderValue, RegistryError> {
@@ -430,7 +497,7 @@ async fn read(mut response: Response, limit: usize, what: &'static str) -> Resul
 }
 
 /// Builds an error from the status and the start of the body.
-async fn status_error(status: StatusCode, mut response: Response) -> RegistryError {
+async fn status_error(mut response: Response) -> RegistryError {
     let (mut text, deadline) = (Vec::new(), tokio::time::Instant::now() + BODY_TIMEOUT);
     while text.len() < ERROR_BYTES_MAX
         && let Ok(Ok(Some(piece))) = tokio::time::timeout_at(deadline, response.chunk()).await
@@ -449,12 +516,10 @@ async fn status_error(status: StatusCode, mut response: Response) -> RegistryErr
     // Removes control characters, because the message is printed to terminals.
     let mut text_value: String =
         text_value.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(500).collect();
-    if let Some(seconds) =
-        response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok())
-    {
+    if let Some(seconds) = retry_after_seconds(response.headers(), jiff::Timestamp::now()) {
         text_value += &format!(" (retry in {seconds} s)");
     }
-    RegistryError::Status(status, text_value)
+    RegistryError::Status(response.status(), text_value)
 }
 
 #[cfg(test)]
@@ -462,20 +527,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn challenges() {
-        let check = |text: &str, expect: Option<(&str, &str)>| {
-            let found = Challenge::read(text);
-            let found = found.as_ref().map(|c| (c.realm.as_str(), c.service.as_str()));
-            assert_eq!(found, expect, "{text}");
-        };
-        let full =
-            r#"Bearer realm="https://auth.example/token",service="registry.example",scope="repository:a/b:pull""#;
-        check(full, Some(("https://auth.example/token", "registry.example")));
-        check(r#"bearer service="s", realm="r""#, Some(("r", "s")));
-        check(r#"Bearer realm="r"#, Some(("r", "")));
-        check(r#"Basic realm="r""#, None);
-        check("Bearer", None);
-        check(r#"Bearer service="s""#, None);
+    fn retry_after_has_seconds_or_a_date() {
+        let now = jiff::Timestamp::from_second(60).unwrap();
+        let dates = [("Thu, 01 Jan 1970 00:01:20 GMT", Some(20)), ("Thu, 01 Jan 1970 00:00:00 GMT", Some(0))];
+        for (value, expect) in [("7", Some(7)), ("soon", None)].into_iter().chain(dates) {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static(value))]);
+            assert_eq!(retry_after_seconds(&headers, now), expect, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_server_error_does_not_mean_that_the_image_is_missing() {
+        let error = |status, text: &str| RegistryError::Status(status, text.into());
+        assert!(error(StatusCode::BAD_REQUEST, "NAME_UNKNOWN: no such name").is_not_found());
+        assert!(!error(StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN: unknown error").is_not_found());
     }
 
     #[tokio::test(start_paused = true)]

@@ -127,12 +127,7 @@ fn start(range: Option<&str>, length: Option<u64>, have: u64, size: u64) -> Resu
 
 /// The backoff before reconnecting; `None` if the error is permanent or retries are exhausted.
 fn pause(fault: &RegistryError, stalled_attempts: usize) -> Option<Duration> {
-    let is_transient = match fault {
-        RegistryError::Transport(_) | RegistryError::Stalled | RegistryError::Interrupted(..) => true,
-        RegistryError::Status(status, _) => status.is_server_error(),
-        _ => false,
-    };
-    BACKOFF_MS.get(stalled_attempts).filter(|_| is_transient).copied().map(Duration::from_millis)
+    BACKOFF_MS.get(stalled_attempts).filter(|_| fault.is_transient()).copied().map(Duration::from_millis)
 }
 
 #[cfg(test)]

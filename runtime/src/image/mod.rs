@@ -6,7 +6,9 @@
 
 mod advice;
 mod archive;
+mod blob_push;
 mod build;
+mod challenge;
 mod closure_cache;
 mod commit;
 mod copy_up;

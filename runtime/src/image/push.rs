@@ -1,6 +1,7 @@
 //! Image push (OCI distribution specification, "Push"). Blobs that the registry already has are skipped.
 
 use super::advice::{Attempt, explain};
+use super::blob_push::{Blob, push_blob, retrying};
 use super::credentials::Credentials;
 use super::digest::Digest;
 use super::distribution::{RegistryError, Repository};
@@ -40,30 +41,16 @@ impl ImageStore {
         for manifest in order.iter().rev() {
             let content = self.content(manifest)?;
             for blob in &content.blobs {
-                self.push_blob(&repository, blob, on_bytes.clone()).await?.map_err(fault)?;
+                let content = Blob::new(self.open_blob(blob)?, self.blob_bytes(blob).unwrap_or(0), on_bytes.clone());
+                push_blob(&repository, blob, &content).await.map_err(fault)?;
             }
             let reference = match &to.tag {
                 Some(tag) if manifest == root => tag.clone(),
                 _ => manifest.to_string(),
             };
             let text = self.document_text(manifest)?;
-            repository.push_manifest(&reference, &content.media_type, &text).await.map_err(fault)?;
+            retrying(|| repository.push_manifest(&reference, &content.media_type, &text)).await.map_err(fault)?;
         }
         Ok(())
-    }
-
-    async fn push_blob(
-        &self,
-        repository: &Repository,
-        blob: &Digest,
-        on_bytes: impl Fn(u64) + Send + Sync + 'static,
-    ) -> Result<std::result::Result<(), RegistryError>> {
-        match repository.has_blob(blob.as_str()).await {
-            Ok(false) => {}
-            known => return Ok(known.map(drop)),
-        }
-        let file = self.open_blob(blob)?;
-        let length = self.blob_bytes(blob).unwrap_or(0);
-        Ok(repository.push_blob(blob.as_str(), length, file, on_bytes).await)
     }
 }

@@ -129,17 +129,22 @@ pub fn passwords_stay_with_their_registry() -> Result<(), Failed> {
 }
 
 /// An object store that the registry redirects to demands a token from a realm that it chooses.
-pub fn ignores_token_realm_after_redirect() -> Result<(), Failed> {
+pub fn a_redirects_token_server_gets_no_password() -> Result<(), Failed> {
     let thief = Server::plain(|_| respond("200 OK", br#"{"token":"t"}"#));
     let head = format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\"", thief.host);
     let objects = Server::plain(move |_| respond(&head, b""));
     let moved = format!("307 Temporary Redirect\r\nLocation: http://{}/", objects.host);
     let origin = Server::plain(move |request| challenge(request).unwrap_or_else(|| respond(&moved, b"")));
     let machine = TestStore::new()?;
-    fails(machine.pull(&origin.name(), Some("right")), "401")?;
+    fails(
+        machine.pull(&origin.name(), Some("right")),
+        &format!("leads to http://{}, which returned 401", objects.host),
+    )?;
+    ensure_that("its token was anonymous", !thief.requests().is_empty() && !thief.received_credentials())?;
+    let is_own_token = |header: &str| header == "Bearer t";
     ensure_that(
-        "the challenge was received but not followed",
-        !objects.requests().is_empty() && thief.requests().is_empty(),
+        "it got only that token",
+        objects.requests().iter().all(|request| request.header("authorization").is_none_or(is_own_token)),
     )?;
     fails(machine.pull(&objects.name(), Some("right")), "401")?;
     ensure_that("the same of a registry itself is", thief.received_credentials())

@@ -6,6 +6,7 @@ mod peers;
 mod plugins;
 mod requests;
 mod server;
+mod tokens;
 mod transfers;
 
 use std::path::{Path, PathBuf};
@@ -23,7 +24,10 @@ pub const TESTS: &[Test] = &[
     ("pulls::mirrors_come_first", hosts::mirrors_come_first),
     ("pulls::errors_give_next_step", hosts::errors_give_next_step),
     ("pulls::passwords_stay_with_their_registry", hosts::passwords_stay_with_their_registry),
-    ("pulls::ignores_token_realm_after_redirect", hosts::ignores_token_realm_after_redirect),
+    ("pulls::a_redirects_token_server_gets_no_password", hosts::a_redirects_token_server_gets_no_password),
+    ("pulls::a_domain_may_redirect_to_a_registry_with_tokens", tokens::a_domain_may_redirect_to_a_registry_with_tokens),
+    ("pulls::a_push_outlasts_its_tokens", tokens::a_push_outlasts_its_tokens),
+    ("pulls::a_push_falls_back_to_chunks", tokens::a_push_falls_back_to_chunks),
     ("pulls::an_index_has_an_image_for_each_platform", hosts::an_index_has_an_image_for_each_platform),
     ("pulls::a_cached_image_needs_only_head_requests", requests::a_cached_image_needs_only_head_requests),
     ("pulls::a_rate_limited_request_is_retried", requests::a_rate_limited_request_is_retried),

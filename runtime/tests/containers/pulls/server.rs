@@ -19,8 +19,12 @@ impl Request {
         self.0[0].split(' ').nth(1).unwrap_or_default()
     }
 
+    pub fn method(&self) -> &str {
+        self.0[0].split(' ').next().unwrap_or_default()
+    }
+
     pub fn is_get(&self) -> bool {
-        self.0[0].starts_with("GET ")
+        self.method() == "GET"
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
