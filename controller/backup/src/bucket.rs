@@ -1,21 +1,23 @@
 //! Backups in an S3-compatible bucket.
 
 use crate::Stored;
+use crate::rejection::{describe, if_exists};
 use crate::retry::{OUTAGE_MAX, retrying};
+use crate::transport::Transport;
 use anyhow::Context as _;
+use base64::Engine as _;
+use http::{HeaderMap, HeaderName};
+use md5::{Digest as _, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::multipart::MultipartStore as _;
 use object_store::path::Path;
 use object_store::{ClientOptions, MultipartId, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 
 /// S3 allows 10,000 parts, of at least 5 MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
 const PARTS_MAX: u64 = 9000;
-/// Enough for one part or pack on a slow link. A longer download continues with a new request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How to reach a bucket. Credentials are always explicit: no instance metadata service is asked.
 #[derive(Clone, Default)]
@@ -35,6 +37,23 @@ pub struct Bucket {
     pub(crate) path: Path,
 }
 
+/// The clients of a bucket, which share their connections.
+pub(crate) struct Connection {
+    builder: AmazonS3Builder,
+    pub store: Arc<AmazonS3>,
+}
+
+impl Connection {
+    /// A client that sends this payload with its checksum, as a bucket with Object Lock requires. Every service accepts
+    /// `Content-MD5`, unlike the library's `x-amz-checksum-*`, and the library signs it only as a default header.
+    pub fn store_for(&self, payload: &PutPayload) -> anyhow::Result<AmazonS3> {
+        let digest = payload.iter().fold(Md5::new(), Md5::chain_update).finalize();
+        let checksum = base64::engine::general_purpose::STANDARD.encode(digest);
+        let headers = HeaderMap::from_iter([(HeaderName::from_static("content-md5"), checksum.try_into()?)]);
+        Ok(self.builder.clone().with_client_options(ClientOptions::new().with_default_headers(headers)).build()?)
+    }
+}
+
 impl Bucket {
     /// `url` is `s3://BUCKET[/PATH]`. Nothing is sent yet.
     pub fn new(url: &str, options: BucketOptions) -> anyhow::Result<Bucket> {
@@ -43,10 +62,7 @@ impl Bucket {
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         anyhow::ensure!(name.chars().all(is_valid), "{name:?} is not a bucket name; give a host as the S3 endpoint");
-        // A backup is encrypted and a request is signed, so plain HTTP reveals no secret.
-        let client = ClientOptions::new().with_allow_http(true).with_timeout(REQUEST_TIMEOUT);
         let mut builder = AmazonS3Builder::new()
-            .with_client_options(client)
             .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
             .with_disable_bulk_delete(true)
             .with_bucket_name(name)
@@ -58,6 +74,7 @@ impl Bucket {
         }
         if let Some(endpoint) = options.endpoint {
             let endpoint = if endpoint.contains("://") { endpoint } else { format!("https://{endpoint}") };
+            // A backup is encrypted and a request is signed, so plain HTTP reveals no secret.
             let is_url =
                 endpoint.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
             anyhow::ensure!(is_url, "the S3 endpoint {endpoint:?} is not of the form https://HOST[:PORT]");
@@ -70,42 +87,46 @@ impl Bucket {
         format!("s3://{}/{}", self.name, self.path).trim_end_matches('/').to_owned()
     }
 
-    pub(crate) fn store(&self) -> anyhow::Result<Arc<AmazonS3>> {
-        Ok(Arc::new(self.builder.clone().build()?))
+    pub(crate) fn connect(&self) -> anyhow::Result<Connection> {
+        let builder = self.builder.clone().with_http_connector(Transport::new()?);
+        Ok(Connection { store: Arc::new(builder.clone().build()?), builder })
     }
 
-    /// Formats an error once, because each of `object_store`'s repeats its causes.
-    pub(crate) fn failed(&self, action: &str, error: impl std::fmt::Display) -> anyhow::Error {
-        let Bucket { name, path, .. } = self;
-        anyhow::anyhow!("{action} s3://{name}/{path}: {error}; check the endpoint, the bucket and the credentials")
+    pub(crate) fn failed(&self, action: &str, error: &object_store::Error) -> anyhow::Error {
+        anyhow::anyhow!("{action} s3://{}/{}: {}", self.name, self.path, describe(error))
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<Stored>> {
-        let found = self.store()?.list_with_delimiter(Some(&self.path)).await;
+        let found = self.connect()?.store.list_with_delimiter(Some(&self.path)).await;
+        let objects = found.map_err(|error| self.failed("listing", &error))?.objects;
+
         let stored = |object: object_store::ObjectMeta| Stored {
             location: format!("s3://{}/{}", self.name, object.location),
             server: None,
             bytes: object.size,
             modified: jiff::Timestamp::from_second(object.last_modified.timestamp()).unwrap_or_default(),
         };
-        Ok(found.map_err(|error| self.failed("listing", error))?.objects.into_iter().map(stored).collect())
+        // A web console creates a folder as an empty object with its name.
+        Ok(objects.into_iter().filter(|object| object.location != self.path).map(stored).collect())
     }
 
     /// Uploads a file into this folder. It appears there only when it is complete. An upload that breaks continues with
     /// the part that it was sending.
     pub async fn upload(&self, backup: &Stored) -> anyhow::Result<()> {
-        let store = self.store()?;
+        let connection = self.connect()?;
+        let store = &connection.store;
         let path = self.path.clone().join(backup.name());
-        let failed = |error| self.failed("uploading to", error);
+        let failed = |error| self.failed("uploading to", &error);
 
         if backup.bytes <= PART_BYTES_MIN {
             let content =
                 tokio::fs::read(&backup.location).await.with_context(|| format!("reading {}", backup.location))?;
-            return store.put(&path, content.into()).await.map(drop).map_err(failed);
+            let payload = PutPayload::from(content);
+            return connection.store_for(&payload)?.put(&path, payload).await.map(drop).map_err(failed);
         }
 
         let id = store.create_multipart(&path).await.map_err(failed)?;
-        let uploaded = self.upload_parts(&store, &path, &id, backup).await;
+        let uploaded = self.upload_parts(&connection, &path, &id, backup).await;
         if uploaded.is_err() && store.abort_multipart(&path, &id).await.is_err() {
             return uploaded.context("an unfinished upload remains in the bucket");
         }
@@ -114,12 +135,12 @@ impl Bucket {
 
     async fn upload_parts(
         &self,
-        store: &AmazonS3,
+        connection: &Connection,
         path: &Path,
         id: &MultipartId,
         backup: &Stored,
     ) -> anyhow::Result<()> {
-        let failed = |error| self.failed("uploading to", error);
+        let failed = |error| self.failed("uploading to", &error);
         let reading = || format!("reading {}", backup.location);
         let mut file = tokio::fs::File::open(&backup.location).await.with_context(reading)?;
         let part_bytes = PART_BYTES_MIN.max(backup.bytes / PARTS_MAX);
@@ -129,20 +150,28 @@ impl Bucket {
             let mut part = Vec::with_capacity(part_bytes as usize);
             (&mut file).take(part_bytes).read_to_end(&mut part).await.with_context(reading)?;
             let part = PutPayload::from(part);
+            let store = connection.store_for(&part)?;
             parts.push(retrying(OUTAGE_MAX, || store.put_part(path, id, number, part.clone())).await.map_err(failed)?);
         }
 
-        retrying(OUTAGE_MAX, || store.complete_multipart(path, id, parts.clone())).await.map(drop).map_err(failed)
+        let store = &connection.store;
+        match retrying(OUTAGE_MAX, || store.complete_multipart(path, id, parts.clone())).await {
+            Ok(_) => Ok(()),
+            // The response to an earlier attempt was lost.
+            Err(_) if store.head(path).await.is_ok_and(|object| object.size == backup.bytes) => Ok(()),
+            Err(error) => Err(failed(error)),
+        }
     }
 
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
-        self.store()?.delete(&self.path.clone().join(name)).await.map_err(|error| self.failed("deleting from", error))
+        let deleted = self.connect()?.store.delete(&self.path.clone().join(name)).await;
+        if_exists(deleted).map(drop).map_err(|error| self.failed("deleting from", &error))
     }
 
     /// Opens this object, and returns its size and its content. A download that breaks continues where it was.
     pub async fn open(&self) -> anyhow::Result<(u64, impl tokio::io::AsyncRead + Unpin + Send + use<>)> {
-        let store = self.store()?;
-        let object = store.get(&self.path).await.map_err(|error| self.failed("reading", error))?;
+        let store = self.connect()?.store;
+        let object = store.get(&self.path).await.map_err(|error| self.failed("reading", &error))?;
         Ok((object.meta.size, tokio_util::io::StreamReader::new(crate::download::resuming(store, object))))
     }
 }

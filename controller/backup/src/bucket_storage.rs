@@ -1,22 +1,24 @@
 //! The files of a restic repository in a bucket.
 
+use crate::bucket::Connection;
+use crate::rejection::{Rejection, if_exists};
 use crate::retry::{OUTAGE_MAX, retrying};
 use crate::{Bucket, RepositoryFiles};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
+use http::StatusCode;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload};
+use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutPayload};
 use skiff_restic::Storage;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
 pub struct BucketStorage {
     bucket: Bucket,
-    store: Arc<dyn ObjectStore>,
+    connection: Connection,
     runtime: Handle,
     /// Only a transfer that has begun waits through an outage, so that a wrong setting is reported at once.
     has_responded: AtomicBool,
@@ -26,18 +28,16 @@ fn join(base: &Path, path: &str) -> Path {
     path.split('/').fold(base.clone(), |joined, name| joined.join(name))
 }
 
-fn if_exists<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
-    match result {
-        Err(object_store::Error::NotFound { .. }) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 impl BucketStorage {
     pub fn new(bucket: &Bucket, path: &str) -> anyhow::Result<BucketStorage> {
         let mut bucket = bucket.clone();
         bucket.path = join(&bucket.path, path);
-        Ok(BucketStorage { store: bucket.store()?, bucket, runtime: Handle::current(), has_responded: false.into() })
+        Ok(BucketStorage {
+            connection: bucket.connect()?,
+            bucket,
+            runtime: Handle::current(),
+            has_responded: false.into(),
+        })
     }
 
     fn call<T, F: Future<Output = object_store::Result<T>>>(
@@ -48,15 +48,15 @@ impl BucketStorage {
         let limit = if self.has_responded.load(Ordering::Relaxed) { OUTAGE_MAX } else { Duration::ZERO };
         let result = self.runtime.block_on(retrying(limit, request));
         self.has_responded.store(result.is_ok(), Ordering::Relaxed);
-        result.map_err(|error| io::Error::other(self.bucket.failed(action, error)))
+        result.map_err(|error| io::Error::other(self.bucket.failed(action, &error)))
     }
 
     fn objects(&self, dir: &Path) -> io::Result<Vec<ObjectMeta>> {
-        self.call("listing", || self.store.list(Some(dir)).try_collect())
+        self.call("listing", || self.connection.store.list(Some(dir)).try_collect())
     }
 
     fn delete(&self, path: &Path) -> io::Result<()> {
-        self.call("deleting from", || async { if_exists(self.store.delete(path).await).map(drop) })
+        self.call("deleting from", || async { if_exists(self.connection.store.delete(path).await).map(drop) })
     }
 }
 
@@ -68,13 +68,21 @@ impl Storage for BucketStorage {
 
     fn read(&self, path: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
         let path = join(&self.bucket.path, path);
-        self.call("reading", || async { if_exists(self.store.get_range(&path, range.clone()).await) })
+        let is_past_end = |rejection: &Rejection| rejection.status == StatusCode::RANGE_NOT_SATISFIABLE;
+
+        self.call("reading", || async {
+            match self.connection.store.get_range(&path, range.clone()).await {
+                Err(error) if Rejection::behind(&error).is_some_and(is_past_end) => Ok(Some(Bytes::new())),
+                result => if_exists(result),
+            }
+        })
     }
 
     fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()> {
         let path = join(&self.bucket.path, path);
         let payload = PutPayload::from_iter(parts);
-        self.call("uploading to", || self.store.put(&path, payload.clone())).map(drop)
+        let store = self.connection.store_for(&payload).map_err(io::Error::other)?;
+        self.call("uploading to", || store.put(&path, payload.clone())).map(drop)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {

@@ -2,6 +2,7 @@
 //!
 //! `object_store` does that only a few times, and only within the first minutes of a request.
 
+use crate::rejection::{describe, is_transient};
 use crate::retry::{OUTAGE_MAX, RETRY_DELAY};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -36,9 +37,9 @@ impl Download {
                     return Ok(Some(chunk));
                 }
                 Ok(Ok(None)) => "the response ended early".to_owned(),
-                Ok(Err(error @ object_store::Error::Generic { .. })) => error.to_string(),
+                Ok(Err(error)) if is_transient(&error) => error.to_string(),
                 // The object has changed or is gone, or the credentials have expired.
-                Ok(Err(error)) => return Err(io::Error::other(error.to_string())),
+                Ok(Err(error)) => return Err(io::Error::other(describe(&error))),
                 Err(_) => "the response stalled".to_owned(),
             };
 

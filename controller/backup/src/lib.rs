@@ -8,10 +8,13 @@
 mod archive;
 mod bucket;
 mod bucket_storage;
+#[cfg(test)]
+mod bucket_tests;
 mod download;
 mod folder_storage;
 mod format;
 mod keys;
+mod rejection;
 mod repositories;
 mod repository_files;
 mod retention;
@@ -19,6 +22,7 @@ mod retry;
 mod schedule;
 mod sparing;
 mod stored;
+mod transport;
 
 pub use archive::{Backup, Writer, read, read_entry};
 pub use bucket::{Bucket, BucketOptions};

@@ -1,0 +1,145 @@
+//! Buckets and their repositories against a mock of S3 on the loopback.
+
+use crate::bucket_storage::BucketStorage;
+use crate::{Bucket, BucketOptions, list_folder};
+use axum::body::Bytes;
+use axum::extract::DefaultBodyLimit;
+use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use md5::{Digest as _, Md5};
+use skiff_restic::{Storage as _, WHOLE_FILE};
+use std::sync::{Arc, Mutex};
+use tokio::runtime::Runtime;
+
+struct Mock {
+    runtime: Runtime,
+    endpoint: String,
+    requests: Arc<Mutex<Vec<Parts>>>,
+}
+
+impl Mock {
+    fn new(respond: impl Fn(&Parts, Bytes) -> Response + Send + Sync + 'static) -> Mock {
+        // Another test may have installed it.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let log = requests.clone();
+        let respond = Arc::new(respond);
+        let handler = move |request: Parts, body: Bytes| {
+            let response = respond(&request, body);
+            log.lock().unwrap().push(request);
+            std::future::ready(response)
+        };
+        let router = axum::Router::new().fallback(handler).layer(DefaultBodyLimit::disable());
+        runtime.spawn(axum::serve(listener, router).into_future());
+        Mock { runtime, endpoint, requests }
+    }
+
+    fn bucket(&self) -> Bucket {
+        let options = BucketOptions {
+            endpoint: Some(self.endpoint.clone()),
+            region: None,
+            access_key: "id".into(),
+            secret_key: "key".into(),
+            session_token: Some("token".into()),
+        };
+        Bucket::new("s3://bucket/site", options).unwrap()
+    }
+
+    fn storage(&self) -> BucketStorage {
+        let _entered = self.runtime.enter();
+        BucketStorage::new(&self.bucket(), "repository").unwrap()
+    }
+
+    fn request_count(&self) -> usize {
+        self.requests.lock().unwrap().len()
+    }
+}
+
+fn error(status: u16, code: &str) -> Response {
+    (StatusCode::from_u16(status).unwrap(), format!("<Error><Code>{code}</Code></Error>")).into_response()
+}
+
+#[test]
+fn a_full_response_serves_any_range() {
+    let mock = Mock::new(|_, _| "0123456789".into_response());
+    let storage = mock.storage();
+
+    for (range, expect) in [(WHOLE_FILE, "0123456789"), (0..4, "0123"), (7..99, "789"), (10..20, "")] {
+        assert_eq!(storage.read("config", range).unwrap().unwrap(), expect);
+    }
+    assert_eq!(mock.request_count(), 4);
+}
+
+/// A bucket with Object Lock needs a checksum. The first response to the upload's completion is lost.
+#[test]
+fn every_upload_has_a_signed_checksum() {
+    const LARGE_BYTES: usize = (8 << 20) + 1;
+    let mock = Mock::new(|request, body| {
+        let header = |name| request.headers.get(name).map_or("", |value| value.to_str().unwrap());
+        let is_summed = header("content-md5") == base64::engine::general_purpose::STANDARD.encode(Md5::digest(body));
+        match request.method {
+            Method::PUT if is_summed && header("authorization").contains("content-md5") => {
+                [("etag", "1")].into_response()
+            }
+            Method::PUT => error(400, "InvalidRequest"),
+            Method::HEAD => [("content-length", LARGE_BYTES.to_string())].into_response(),
+            _ if request.uri.to_string().contains("uploadId") => error(404, "NoSuchUpload"),
+            _ => "<Result><UploadId>1</UploadId></Result>".into_response(),
+        }
+    });
+
+    mock.storage().write("config", vec!["in ".into(), "parts".into()]).unwrap();
+
+    let dir = skiff_test_support::temp_dir("bucket");
+    std::fs::write(dir.path().join("small"), "small").unwrap();
+    std::fs::write(dir.path().join("large"), vec![0; LARGE_BYTES]).unwrap();
+    for backup in list_folder(dir.path()).unwrap() {
+        mock.runtime.block_on(mock.bucket().upload(&backup)).unwrap();
+    }
+    assert_eq!(mock.requests.lock().unwrap().iter().filter(|request| request.method == Method::PUT).count(), 4);
+}
+
+#[test]
+fn only_an_error_that_can_pass_is_retried() {
+    let responses = Mutex::new(vec![
+        error(404, "NoSuchKey"),
+        error(400, "InvalidRequest"),
+        error(404, "NoSuchKey"),
+        error(404, "NoSuchBucket"),
+        error(400, "RequestTimeout"),
+        error(503, "SlowDown"),
+        "content".into_response(),
+        "<html>a login page".into_response(),
+    ]);
+    let mock = Mock::new(move |_, _| responses.lock().unwrap().remove(0));
+    let storage = mock.storage();
+    let read = || storage.read("config", WHOLE_FILE);
+
+    assert_eq!(read().unwrap(), None);
+    assert!(storage.write("config", Vec::new()).unwrap_err().to_string().contains("400 Bad Request: InvalidRequest"));
+    assert_eq!(read().unwrap(), None);
+    assert!(read().unwrap_err().to_string().contains("create the bucket"));
+    assert_eq!(read().unwrap().unwrap(), "content");
+    assert!(storage.list("keys").unwrap_err().to_string().contains("check the endpoint"));
+    assert_eq!(mock.request_count(), 8);
+}
+
+#[test]
+fn a_redirect_gets_no_token_and_names_the_region() {
+    let other = Mock::new(|_, _| "".into_response());
+    let target = other.endpoint.clone();
+    let mock = Mock::new(move |_, _| {
+        let headers = [("location", target.as_str()), ("x-amz-bucket-region", "eu-west-3")];
+        (StatusCode::TEMPORARY_REDIRECT, headers).into_response()
+    });
+
+    let error = mock.runtime.block_on(mock.bucket().list()).unwrap_err();
+    assert!(error.to_string().contains("set --s3-region eu-west-3"), "{error}");
+    assert_eq!((mock.request_count(), other.request_count()), (1, 0));
+}
