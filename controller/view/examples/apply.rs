@@ -90,10 +90,10 @@ fn main() {
     }
 }
 
-/// This process's resident memory in kB, assuming 4 kB pages.
+/// This process's resident memory in kB.
 fn resident_kb() -> f64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split(' ').nth(1).and_then(|pages| pages.parse::<f64>().ok()).unwrap_or(0.0) * 4.0
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok()).unwrap_or(0.0)
 }
 
 /// The snapshot that a reader holds while the next batch is applied.

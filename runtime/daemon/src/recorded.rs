@@ -68,14 +68,11 @@ pub fn process() -> String {
     let fields: Vec<_> = own.rsplit_once(") ").unwrap_or_default().1.split(' ').collect();
     let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse::<f64>().ok()).unwrap_or_default();
     let boot = system.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok()).unwrap_or_default();
-    let resident_kib = read("/proc/self/status")
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<f64>().ok());
     let version = format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION"));
     let build = labels(&[("git_version", &version), ("major", "1"), ("minor", "36")]);
     [
         single("process_cpu_seconds_total", "CPU time of this process", (field(14) + field(15)) / 100.0),
-        single("process_resident_memory_bytes", "Resident memory", resident_kib.unwrap_or_default() * 1024.0),
+        single("process_resident_memory_bytes", "Resident memory", crate::memory::resident_bytes() as f64),
         single("process_start_time_seconds", "Start time, in seconds since the epoch", boot + field(22) / 100.0),
         family("kubernetes_build_info", "The Kubernetes version, always 1", [(build, 1.0)]),
     ]

@@ -15,9 +15,6 @@ use crate::spec::resources::{NodeCapacity, containers, inherit_limits, resource_
 use crate::storage::atomic::{File, Files};
 use crate::traits::TokenRequest;
 
-/// Files and directories occupy entire pages, in memory and on disk.
-const PAGE_BYTES: usize = 4096;
-
 /// The token requests for a pod's projected volumes.
 pub fn token_requests(pod: &Pod) -> Vec<TokenRequest> {
     let Some(spec) = &pod.spec else { return Vec::new() };
@@ -84,8 +81,10 @@ impl<'a> Output<'a, '_> {
         mode: Option<i32>,
         owner: Option<u32>,
     ) -> Result<(), String> {
-        let pages = bytes.len().div_ceil(PAGE_BYTES).max(1) + path.matches('/').count();
-        self.budget.charge(pages * PAGE_BYTES)?;
+        // Files and directories occupy entire pages, in memory and on disk.
+        let page_bytes = skiff_daemon::memory::page_bytes();
+        let pages = bytes.len().div_ceil(page_bytes).max(1) + path.matches('/').count();
+        self.budget.charge(pages * page_bytes)?;
         self.files.insert(path, File { bytes, mode: mode.unwrap_or(self.default_mode) as u32, owner });
         Ok(())
     }

@@ -143,8 +143,7 @@ fn fuzz_request(random: &mut Random, served: &Registry) -> FuzzRequest {
 }
 
 fn memory_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
+    skiff_daemon::memory::resident_bytes()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -216,9 +216,7 @@ async fn large_responses_share_memory_budget() -> anyhow::Result<()> {
 
 /// The resident memory of this process.
 fn resident_mb() -> anyhow::Result<usize> {
-    let told = std::fs::read_to_string("/proc/self/statm")?;
-    let pages: usize = told.split(' ').nth(1).unwrap_or_default().parse()?;
-    Ok((pages * 4096) >> 20)
+    Ok(usize::try_from(skiff_daemon::memory::resident_bytes() >> 20)?)
 }
 
 /// Stalled watchers do not buffer events; 60 of them would otherwise hold 2 GB. Other clients continue.

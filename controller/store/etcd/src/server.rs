@@ -12,6 +12,7 @@ use axum::routing::get;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use skiff_daemon::limiter::{Limiter, source_of};
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::{v3electionpb, v3lockpb};
 use skiff_proto::health::health_server::HealthServer;
@@ -29,6 +30,8 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// HTTP/2 keepalive ping interval, and the timeout for its acknowledgement.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECTIONS_MAX: usize = 16_384;
+const CONNECTIONS_PER_SOURCE_MAX: usize = 2_048;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Allowance for encoding overhead on top of the maximum request size.
 const OVERHEAD_BYTES: usize = 512 << 10;
@@ -52,6 +55,7 @@ pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<Cl
     let services = Services::new(api);
     // Dropping this on return closes every connection.
     let mut connections = JoinSet::new();
+    let limiter = Limiter::new("etcd connections", CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE_MAX);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -60,8 +64,10 @@ pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<Cl
         };
         match accepted {
             Ok((stream, from)) => {
+                let Some(slot) = limiter.try_acquire(source_of(from.ip())) else { continue };
                 let _ = stream.set_nodelay(true);
-                connections.spawn(connection(stream, from, tls.clone(), services.clone()));
+                let served = connection(stream, from, tls.clone(), services.clone());
+                connections.spawn(async move { drop((served.await, slot)) });
             }
             Err(e) => {
                 // Most likely out of file descriptors, which frees up as connections close.
@@ -230,13 +236,7 @@ async fn version() -> Response {
 
 async fn metrics(State(api): State<EtcdApi>) -> Response {
     let mut text = api.store.metrics();
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    if let Some(pages) = statm.split(' ').nth(1).and_then(|p| p.parse::<u64>().ok()) {
-        text += &skiff_daemon::metrics::single(
-            "process_resident_memory_bytes",
-            "Resident memory size in bytes.",
-            pages as f64 * 4096.0,
-        );
-    }
+    let resident = skiff_daemon::memory::resident_bytes() as f64;
+    text += &skiff_daemon::metrics::single("process_resident_memory_bytes", "Resident memory size in bytes.", resident);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
 }
