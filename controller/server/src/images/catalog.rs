@@ -14,7 +14,7 @@ fn key(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-fn unavailable(error: impl std::fmt::Display) -> NodeApiError {
+pub(super) fn unavailable(error: impl std::fmt::Display) -> NodeApiError {
     NodeApiError::Unavailable(format!("the image catalog is unavailable: {error}"))
 }
 

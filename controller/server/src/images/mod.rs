@@ -117,6 +117,17 @@ fn match_record<'r>(records: &'r [pb::ImageRecord], name: &ImageName) -> Option<
 /// Resolves a reference by tag, or by the digest of a manifest or of an index that contains it.
 async fn find(shared: &ServerState, reference: &str) -> Result<Option<Digest>, NodeApiError> {
     let name = naming::name(shared, reference).map_err(rejected)?;
+    if let Some(found) = find_by_name(shared, name.clone()).await? {
+        return Ok(Some(found));
+    }
+
+    match naming::by_recorded_host(&shared.store, &name).await.map_err(catalog::unavailable)? {
+        Some(name) => find_by_name(shared, name).await,
+        None => Ok(None),
+    }
+}
+
+async fn find_by_name(shared: &ServerState, name: ImageName) -> Result<Option<Digest>, NodeApiError> {
     let mut records = catalog::of(&shared.store, &name.family()).await?;
     if let Some(old) = name.without_library().filter(|_| match_record(&records, &name).is_none()) {
         records.extend(catalog::of(&shared.store, &old.family()).await?);

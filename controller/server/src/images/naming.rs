@@ -1,20 +1,37 @@
 //! Normalizes the cluster registry's host names: an image pushed to `HOST:PORT/shop/web:1` is stored as
 //! `skiff.local/shop/web:1`, and pods may use either name.
+//!
+//! Workloads keep such a name after its server is gone, so the store records the host names.
 
 use crate::ServerState;
 use skiff_registry::LOCAL_REGISTRY;
 use skiff_runtime::image::ImageName;
+use skiff_store::{Error, KeyRange, Op, RangeRequest, Store, Txn};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// Returns the known host names of this cluster's registry.
-fn aliases(shared: &ServerState) -> Vec<String> {
-    let (options, port) = (&shared.options, shared.options.listen.port());
-    let mut names = shared.servers();
-    names.extend(shared.virtual_ip.get().map(|ip| SocketAddr::new(ip, port).to_string()));
-    names.extend(options.registry_names.iter().cloned());
-    names.extend(options.tls_san.iter().map(|name| format!("{name}:{port}")));
-    names.extend([format!("localhost:{port}"), SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()]);
+/// Followed by `address/ADDRESS`, which stays for good, or by `server/NAME`, which follows that server's flags. Each
+/// value has one host name per line.
+const RECORDS: &str = "/skiff/registry-hosts/";
+
+fn addresses(shared: &ServerState) -> Vec<String> {
+    let mut addresses = shared.servers();
+    addresses.extend(shared.virtual_ip.get().map(|ip| SocketAddr::new(ip, shared.options.listen.port()).to_string()));
+    addresses
+}
+
+fn names_from_flags(shared: &ServerState) -> Vec<String> {
+    let port = shared.options.listen.port();
+    let mut names = shared.options.registry_names.clone();
+    names.extend(shared.options.tls_san.iter().map(|name| format!("{name}:{port}")));
     names
+}
+
+/// Returns the current host names of this cluster's registry.
+fn aliases(shared: &ServerState) -> Vec<String> {
+    let port = shared.options.listen.port();
+    let local = vec![format!("localhost:{port}"), SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()];
+    [addresses(shared), names_from_flags(shared), local].concat()
 }
 
 fn canonicalize(name: ImageName, aliases: &[String]) -> ImageName {
@@ -27,6 +44,38 @@ fn canonicalize(name: ImageName, aliases: &[String]) -> ImageName {
 /// Returns the canonical name of an image reference.
 pub fn name(shared: &ServerState, reference: &str) -> skiff_runtime::Result<ImageName> {
     Ok(canonicalize(ImageName::parse(reference)?, &aliases(shared)))
+}
+
+/// Records the current host names.
+pub async fn record(shared: &ServerState) -> Result<(), Error> {
+    record_hosts(&shared.store, &shared.options.name, &names_from_flags(shared), &addresses(shared)).await
+}
+
+async fn record_hosts(store: &Store, server: &str, names: &[String], addresses: &[String]) -> Result<(), Error> {
+    let recorded = read(store).await?;
+    let own = (format!("{RECORDS}server/{server}"), names.join("\n"));
+    let all = addresses.iter().map(|address| (format!("{RECORDS}address/{address}"), address.clone())).chain([own]);
+
+    for (key, hosts) in all.filter(|(key, hosts)| recorded.get(key).map_or("", String::as_str) != hosts) {
+        store.txn(Txn::of(Op::put(key, hosts))).await?;
+    }
+    Ok(())
+}
+
+/// The canonical name, if the host is a recorded one. Another registry may have that host by now, so it is a fallback.
+pub async fn by_recorded_host(store: &Store, name: &ImageName) -> Result<Option<ImageName>, Error> {
+    if name.registry == LOCAL_REGISTRY {
+        return Ok(None);
+    }
+
+    let is_recorded = read(store).await?.values().flat_map(|hosts| hosts.lines()).any(|host| host == name.registry);
+    Ok(is_recorded.then(|| ImageName { registry: LOCAL_REGISTRY.into(), ..name.clone() }))
+}
+
+async fn read(store: &Store) -> Result<BTreeMap<String, String>, Error> {
+    let request = RangeRequest { range: KeyRange::prefix(RECORDS), serializable: true, ..Default::default() };
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok(store.range(request).await?.kvs.iter().map(|record| (text(&record.key), text(&record.value))).collect())
 }
 
 #[cfg(test)]
@@ -45,5 +94,25 @@ mod tests {
         check("skiff.local/shop/web:1", "skiff.local/shop/web:1");
         check("192.0.2.1:5000/shop/web:1", "192.0.2.1:5000/shop/web:1");
         check("web:1", "docker.io/library/web:1");
+    }
+
+    #[tokio::test]
+    async fn a_host_outlives_its_server_but_not_its_flag() {
+        let store = Store::in_memory().await;
+        record_hosts(&store, "s1", &["s1.example:6443".into()], &["192.0.2.1:6443".into()]).await.unwrap();
+        record_hosts(&store, "s2", &["dropped.example".into()], &["192.0.2.2:6443".into()]).await.unwrap();
+        record_hosts(&store, "s2", &[], &["192.0.2.3:6443".into()]).await.unwrap();
+
+        for (host, is_known) in [
+            ("192.0.2.1:6443", true),
+            ("s1.example:6443", true),
+            ("192.0.2.2:6443", true),
+            ("dropped.example", false),
+            ("192.0.2.1:5000", false),
+        ] {
+            let name = ImageName::parse(&format!("{host}/shop/web:1")).unwrap();
+            let found = by_recorded_host(&store, &name).await.unwrap().map(|name| name.to_string());
+            assert_eq!(found.as_deref(), is_known.then_some("skiff.local/shop/web:1"), "{host}");
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Replicates images between servers. It reconciles local blobs with the catalog on every change, and periodically in
 //! case a source server was unavailable.
 
-use super::blocking;
 use super::catalog::{self, PREFIX};
+use super::{blocking, naming};
 use crate::ServerState;
 use anyhow::Context as _;
 use skiff_client::grpc;
@@ -53,6 +53,8 @@ async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
 }
 
 async fn reconcile(shared: &Arc<ServerState>) -> Result<(), NodeApiError> {
+    naming::record(shared).await.map_err(catalog::unavailable)?;
+
     let catalogue = adopt(shared, catalog::all(&shared.store).await?).await?;
     let store = shared.images.store.clone();
     let missing = blocking(move || {
