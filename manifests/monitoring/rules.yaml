@@ -45,6 +45,14 @@ groups:
         annotations:
           summary: The scheduled backup on {{ $labels.instance }} is overdue.
           description: "`skiff status` on that server shows the last backup."
+      - alert: SkiffCertificateExpiring
+        # Lower the threshold for a CA whose certificates live less than 45 days.
+        expr: skiff_acme_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The ACME certificate in {{ $labels.namespace }}/{{ $labels.secret }} expires within a week.
+          description: The event CertificateFailed in that namespace gives the reason.
       - alert: SkiffControllerBacklog
         expr: min_over_time(workqueue_depth[10m]) > 100 and skiff_controller_acting
         labels: {severity: warning}

@@ -12,7 +12,8 @@ use skiff_fleet::{Calls, Heartbeats, Publisher, Renewals, UsageReports, Welcome}
 use skiff_identity::Subject;
 use skiff_manager::{LeaderContext, LivenessSender};
 use skiff_store::{PeerPem, PeerTls, Store};
-use skiff_view::{Changes, SharedView};
+use skiff_view::{Changes, Key, SharedView};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{broadcast, watch};
@@ -57,6 +58,8 @@ pub(crate) struct ServerState {
     pub backups: watch::Sender<skiff_backup::ServerStatus>,
     /// The state of replicated storage, while this server leads.
     pub storage: watch::Sender<Option<skiff_storage::status::Status>>,
+    /// When the certificate in each ACME Secret expires, while this server leads.
+    pub certificate_expiries: watch::Sender<BTreeMap<Key, jiff::Timestamp>>,
     pub traffic: Arc<skiff_fleet::traffic::Traffic>,
     pub elections: crate::timeline::elections::Elections,
     /// Notified when `skiff recover` asks this server to continue alone.

@@ -76,6 +76,7 @@ pub fn certificates(kubectl: &Kubectl<'_>, outside: &ExternalClient) -> anyhow::
     is_served("c.example")?;
     apply(kubectl, &ingress("astray", &["astray.example"]))?;
     kubectl.wait_for_output("get events", &["CertificateIssued", "ACME validation failed", "connection refused"])?;
+    kubectl.wait_for_output("get --raw /metrics", &["skiff_acme_certificate_expiry_timestamp_seconds{"])?;
     ensure!(system.run("get secret skiff-acme-accounts -o yaml")? == account, "another account was made");
     system.run("delete configmap/skiff-acme secret/skiff-acme-accounts").map(drop)
 }

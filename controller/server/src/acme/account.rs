@@ -1,4 +1,4 @@
-//! The cluster's ACME account, created once and stored in a Secret for any leader to use.
+//! The configured ACME server, and the cluster's account there. That is created once, and stored in a Secret.
 
 use super::retry_after::RetryAfter;
 use super::secrets;
@@ -17,12 +17,15 @@ pub const SYSTEM: &str = "kube-system";
 pub const CONFIG: &str = "skiff-acme";
 const ACCOUNTS: &str = "skiff-acme-accounts";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Names the program and its library (RFC 8555, section 6.1).
+const USER_AGENT: &str = concat!("skiff/", env!("CARGO_PKG_VERSION"), " instant-acme");
 
-struct Https(reqwest::Client, RetryAfter);
+pub struct Https(reqwest::Client, RetryAfter);
 
 impl HttpClient for Https {
     fn request(&self, request: http::Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        head.headers.insert(http::header::USER_AGENT, http::HeaderValue::from_static(USER_AGENT));
         let request = self.0.request(head.method, head.uri.to_string()).headers(head.headers);
         let retry_after = self.1.clone();
         Box::pin(async move {
@@ -43,33 +46,49 @@ fn https(ca_bundle: &str, retry_after: &RetryAfter) -> reqwest::Result<Https> {
     builder.build().map(|client| Https(client, retry_after.clone()))
 }
 
-pub async fn open(client: &Client, retry_after: &RetryAfter) -> anyhow::Result<Account> {
-    let config = client.find(&*secrets::kind("configmaps")?, SYSTEM, CONFIG).await?.unwrap_or_default();
-    let setting = |name: &str| config["data"][name].as_str().unwrap_or_default().trim();
-    let (directory, email) = (setting("directory"), setting("email"));
-    ensure!(
-        directory.starts_with("https://")
-            && directory.parse::<http::Uri>().is_ok()
-            && setting("agree-to-terms") == "true",
-        "no ACME server is configured; the ConfigMap {SYSTEM}/{CONFIG} needs directory=https://... and agree-to-terms=true"
-    );
-    let builder = Account::builder_with_http(Box::new(
-        https(setting("ca.crt"), retry_after).context("reading the trusted CAs (ca.crt)")?,
-    ));
-    // One account per directory and email, so switching back reuses the old account.
-    let name: String = hex::encode(&Sha256::digest(format!("{directory} {email}"))[..8]);
-    let key = Key::new(SYSTEM, ACCOUNTS);
-    if let Some(stored) = secrets::read(client, &key).await?.and_then(|secret| secrets::entry(&secret, &name)) {
-        // Drop the parser's error, which could quote the key in events that tenants read.
-        let stored =
-            skiff_json::from_slice(&stored).ok().with_context(|| format!("the Secret {key} is damaged; delete it"))?;
-        return builder.from_credentials(stored).await.with_context(|| format!("contacting {directory}"));
+pub struct AcmeServer {
+    pub http: Https,
+    pub directory: String,
+    email: String,
+}
+
+impl AcmeServer {
+    pub async fn configured(client: &Client, retry_after: &RetryAfter) -> anyhow::Result<AcmeServer> {
+        let config = client.find(&*secrets::kind("configmaps")?, SYSTEM, CONFIG).await?.unwrap_or_default();
+        let setting = |name: &str| config["data"][name].as_str().unwrap_or_default().trim();
+        let directory = setting("directory");
+        ensure!(
+            directory.starts_with("https://")
+                && directory.parse::<http::Uri>().is_ok()
+                && setting("agree-to-terms") == "true",
+            "no ACME server is configured; the ConfigMap {SYSTEM}/{CONFIG} needs directory=https://... and agree-to-terms=true"
+        );
+
+        let http = https(setting("ca.crt"), retry_after).context("reading the trusted CAs (ca.crt)")?;
+        Ok(AcmeServer { http, directory: directory.into(), email: setting("email").into() })
     }
-    let contact = format!("mailto:{email}");
-    let contact = (!email.is_empty()).then_some(contact.as_str());
-    let new = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
-    let made = builder.create(&new, directory.into(), None).await;
-    let (account, credentials) = made.with_context(|| format!("creating an account with {directory}"))?;
-    secrets::write(client, &key, "Opaque", &[(&name, &skiff_json::to_string(&credentials)?)]).await?;
-    Ok(account)
+
+    pub async fn account(self, client: &Client) -> anyhow::Result<Account> {
+        let AcmeServer { http, directory, email } = self;
+        let builder = Account::builder_with_http(Box::new(http));
+
+        // One account per directory and email, so switching back reuses the old account.
+        let name: String = hex::encode(&Sha256::digest(format!("{directory} {email}"))[..8]);
+        let key = Key::new(SYSTEM, ACCOUNTS);
+        if let Some(stored) = secrets::read(client, &key).await?.and_then(|secret| secrets::entry(&secret, &name)) {
+            // Drop the parser's error, which could quote the key in events that tenants read.
+            let stored = skiff_json::from_slice(&stored).ok();
+            let stored = stored.with_context(|| format!("the Secret {key} is damaged; delete it"))?;
+            return builder.from_credentials(stored).await.with_context(|| format!("contacting {directory}"));
+        }
+
+        let contact = format!("mailto:{email}");
+        let contact = (!email.is_empty()).then_some(contact.as_str());
+        let new =
+            NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
+        let created = builder.create(&new, directory.clone(), None).await;
+        let (account, credentials) = created.with_context(|| format!("creating an account with {directory}"))?;
+        secrets::write(client, &key, "Opaque", &[(&name, &skiff_json::to_string(&credentials)?)]).await?;
+        Ok(account)
+    }
 }

@@ -4,19 +4,29 @@
 //! The ACME server is configured in kube-system, so tenants cannot choose what a server connects to.
 
 mod account;
+mod certificate;
 mod order;
+mod problems;
 mod rate_limit;
+mod renewal_info;
 mod retry_after;
 mod secrets;
+mod stored;
 
+use crate::ServerState;
 use crate::state::Leader;
-use account::{CONFIG, SYSTEM};
+use account::{AcmeServer, CONFIG, SYSTEM};
 use anyhow::{Context as _, ensure};
+use certificate::Certificate;
+use instant_acme::CertificateIdentifier;
 use jiff::Timestamp;
-use rate_limit::OrderLimiter;
+use rate_limit::{Attempt, OrderLimiter, Severity};
+use renewal_info::{RenewalInfo, Suggestion};
 use retry_after::RetryAfter;
+use sha2::{Digest as _, Sha256};
 use skiff_api::status::Status;
 use skiff_apiserver::Client;
+use skiff_daemon::metrics::{family, labels};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_fleet::Heartbeats;
 use skiff_manager::LeaderContext;
@@ -25,42 +35,53 @@ use skiff_reconcile::{EventNote, MANAGER, gateway};
 use skiff_view::{Change, Changes, Key};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
 /// Resync interval.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
+/// Once a namespace has taken this long, its other certificates wait until every other namespace has had a turn.
+const TURN: Duration = Duration::from_secs(1);
 
 struct AcmeController {
     leading: LeaderContext,
     client: Client,
     beats: Arc<Heartbeats>,
     pace: OrderLimiter,
+    renewal_info: RenewalInfo,
+    /// The Secrets that have a failure in the store.
+    stored: BTreeSet<Key>,
     /// Certificates and keys whose Secret write failed, cached because CAs limit duplicate certificates.
     unwritten: BTreeMap<Key, [String; 2]>,
 }
 
 /// Runs while this server leads.
 pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
+    leading.wait_for_view().await?;
     let mut changes = leading.changes.subscribe();
+    let failures = stored::read(&leading).await?;
     let mut controller = AcmeController {
         client: leading.client(MANAGER),
         leading,
         beats: server.heartbeats.clone(),
-        pace: OrderLimiter::default(),
+        stored: failures.keys().cloned().collect(),
+        pace: OrderLimiter::resume(failures),
+        renewal_info: RenewalInfo::default(),
         unwritten: BTreeMap::new(),
     };
+
     loop {
         // The view already includes all earlier changes.
         changes = changes.resubscribe();
         let wishes = acme::certificate_requests(&controller.leading.view.read());
-        controller.pace.prune(|key| wishes.contains_key(key), Timestamp::now());
-        controller.unwritten.retain(|key, _| wishes.contains_key(key));
-        for (key, wish) in wishes.iter().filter(|(_, wish)| !wish.is_premature || wish.rejection.is_some()) {
-            controller.reconcile(key, wish).await;
+        let is_complete = controller.reconcile_all(&wishes).await;
+        server.certificate_expiries.send_replace(controller.pace.expiries());
+        if !is_complete {
+            continue;
         }
+
         let concerns = |change: &Change| match change.resource.plural.as_str() {
             "secrets" => wishes.contains_key(&change.key),
             "configmaps" => change.key.name == CONFIG,
@@ -76,94 +97,206 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     }
 }
 
+pub fn metrics(server: &ServerState) -> String {
+    let expiries = server.certificate_expiries.borrow();
+    if expiries.is_empty() || !server.store.leadership().borrow().is_leader() {
+        return String::new();
+    }
+
+    let series = expiries
+        .iter()
+        .map(|(key, at)| (labels(&[("namespace", &key.namespace), ("secret", &key.name)]), at.as_second() as f64));
+    family("skiff_acme_certificate_expiry_timestamp_seconds", "When the certificate in a Secret expires.", series)
+}
+
 impl AcmeController {
-    async fn reconcile(&mut self, key: &Key, wish: &CertificateRequest) {
-        // A change of any input resets the backoff.
-        let situation = {
-            let view = self.leading.view.read();
-            let config = view.config_maps.get(&Key::new(SYSTEM, CONFIG)).map(|one| &one.identity.resource_version);
-            self.pace.follow_config(config.map_or("", String::as_str));
-            let secret = view.secrets.get(key).map(|one| &one.identity.resource_version);
-            format!("{:?}", (&wish.hosts, &wish.rejection, config, secret))
-        };
-        if self.pace.waits(key, &situation, Timestamp::now()) {
-            return;
-        }
-        let (warning, message) = match self.ensure_certificate(key, wish).await {
-            Ok(Some(renewal)) => return self.pace.rest(key, situation, renewal),
-            Ok(None) => (false, format!("the Secret {:?} has a new certificate for {:?}", key.name, wish.hosts)),
-            Err(error) => {
-                // Other errors concern one tenant's certificate, and are reported in its events.
-                if error.downcast_ref::<Status>().is_some_and(|status| status.code >= 500) {
-                    tasks::report_item_error(&format_args!("{key}: {error:#}"));
-                }
-                let wait = self.pace.fail(key, situation, &wish.hosts, Timestamp::now());
-                (true, format!("obtaining a certificate for {:?}: {error:#}; retrying in {wait:#}", wish.hosts))
+    /// Returns false if a namespace has used up its turn.
+    async fn reconcile_all(&mut self, wishes: &BTreeMap<Key, CertificateRequest>) -> bool {
+        self.pace.prune(|key| wishes.contains_key(key), Timestamp::now());
+        self.renewal_info.prune(|key| wishes.contains_key(key));
+        self.unwritten.retain(|key, _| wishes.contains_key(key));
+
+        let mut spent = BTreeMap::<&str, Duration>::new();
+        let mut is_complete = true;
+        for (key, wish) in wishes.iter().filter(|(_, wish)| !wish.is_premature || wish.rejection.is_some()) {
+            let situation = self.situation(key, wish);
+            let spent = spent.entry(&key.namespace).or_default();
+
+            if self.pace.waits(key, &situation, Timestamp::now()) {
+                self.report_failure(key, wish).await;
+            } else if *spent < TURN {
+                let begun = Instant::now();
+                self.reconcile(key, wish, situation).await;
+                *spent += begun.elapsed();
+            } else {
+                is_complete = false;
             }
+        }
+
+        let resolved: Vec<_> = self.stored.iter().filter(|key| self.pace.failure(key).is_none()).cloned().collect();
+        for key in resolved {
+            self.store_failure(&key).await;
+        }
+        is_complete
+    }
+
+    /// A hash of all inputs of an order. A change of any of them resets the backoff.
+    fn situation(&mut self, key: &Key, wish: &CertificateRequest) -> String {
+        let view = self.leading.view.read();
+        let config = view.config_maps.get(&Key::new(SYSTEM, CONFIG)).map(|one| &one.identity.resource_version);
+        if self.pace.follow_config(config.map_or("", String::as_str)) {
+            self.renewal_info = RenewalInfo::default();
+        }
+
+        let secret = view.secrets.get(key).map(|one| &one.identity.resource_version);
+        hex::encode(&Sha256::digest(format!("{:?}", (&wish.hosts, &wish.rejection, config, secret)))[..16])
+    }
+
+    async fn reconcile(&mut self, key: &Key, wish: &CertificateRequest, situation: String) {
+        let mut attempt = Attempt { situation, severity: Severity::Local, expiry: None };
+        let error = match self.ensure_certificate(key, wish, &mut attempt).await {
+            Ok(Some(next_check)) => return self.pace.rest(key, attempt, next_check),
+            Ok(None) => {
+                let message = format!("the Secret {:?} has a new certificate for {:?}", key.name, wish.hosts);
+                return self.record(key, wish, false, &message).await;
+            }
+            Err(error) => error,
         };
+
+        if let Some(status) = error.downcast_ref::<Status>() {
+            skiff_manager::report_write(key, Some(status));
+        }
+        let mut reason = format!("{error:#}");
+        if let Some(problem) = problems::behind(&error) {
+            let advice = problems::final_advice(problem);
+            attempt.severity = if advice.is_some() { Severity::Final } else { Severity::Order };
+            reason.extend(advice.map(|advice| format!("; {advice}")));
+        }
+
+        let has_reached_ca = attempt.severity != Severity::Local;
+        self.pace.fail(key, attempt, &wish.hosts, &reason, Timestamp::now());
+        if has_reached_ca {
+            self.store_failure(key).await;
+        }
+        self.report_failure(key, wish).await;
+    }
+
+    /// Makes the store match the limiter for one Secret.
+    async fn store_failure(&mut self, key: &Key) {
+        let failure = self.pace.failure(key);
+        match stored::write(&self.leading, key, failure).await {
+            Ok(()) if failure.is_some() => drop(self.stored.insert(key.clone())),
+            Ok(()) => drop(self.stored.remove(key)),
+            Err(error) => tasks::report_item_error(&error),
+        }
+    }
+
+    async fn report_failure(&mut self, key: &Key, wish: &CertificateRequest) {
+        if let Some(report) = self.pace.take_report(key, Timestamp::now()) {
+            self.record(key, wish, true, &format!("obtaining a certificate for {:?}: {report}", wish.hosts)).await;
+        }
+    }
+
+    async fn record(&self, key: &Key, wish: &CertificateRequest, warning: bool, message: &str) {
         tracing::info!(secret = %key, "{message}");
         for note in &wish.notes {
             let reason = if warning { note.reason } else { "CertificateIssued" };
-            let note = EventNote { warning, reason, message: message.clone(), ..note.clone() };
+            let note = EventNote { warning, reason, message: message.into(), ..note.clone() };
             self.leading.events.record(&self.client, &note, "acme").await;
         }
     }
 
-    /// Obtains a certificate, or returns the existing one's renewal time.
+    /// Obtains a certificate, or returns when to check the existing one again.
     async fn ensure_certificate(
         &mut self,
         key: &Key,
-        CertificateRequest { hosts, rejection: refused, .. }: &CertificateRequest,
+        CertificateRequest { hosts, rejection, .. }: &CertificateRequest,
+        attempt: &mut Attempt,
     ) -> anyhow::Result<Option<Timestamp>> {
-        if let Some(reason) = refused {
+        if let Some(reason) = rejection {
             anyhow::bail!("{reason}");
         }
-        if let Some(renewal) = self.renewal(key, hosts).await?.filter(|at| *at > Timestamp::now()) {
-            return Ok(Some(renewal));
+
+        let stored = secrets::read(&self.client, key).await?.and_then(|secret| secrets::entry(&secret, "tls.crt"));
+        let pem = stored.unwrap_or_default();
+        attempt.expiry = Certificate::covering(&pem, &BTreeSet::new()).map(|any| any.validity.end);
+
+        let mut replaces = None;
+        if let Some(current) = Certificate::covering(&pem, hosts) {
+            let suggestion = self.suggestion(key, &current).await;
+            let window = suggestion.as_ref().and_then(|suggestion| suggestion.window.as_ref());
+            let renewal = current.renewal(window);
+            if renewal > Timestamp::now() {
+                return Ok(Some(suggestion.map_or(renewal, |suggestion| suggestion.next_query.min(renewal))));
+            }
+            replaces = window.and(current.id);
         }
-        let is_good =
-            |pair: &[String; 2]| rate_limit::renewal(pair[0].as_bytes(), hosts).is_some_and(|at| at > Timestamp::now());
-        let pair = match self.unwritten.remove(key).filter(is_good) {
-            Some(pair) => pair,
-            None => self.order(key, hosts).await?,
+
+        let usable = |pair: &[String; 2]| {
+            Certificate::covering(pair[0].as_bytes(), hosts).filter(|new| new.renewal(None) > Timestamp::now())
         };
-        ensure!(
-            is_good(&pair),
-            "the ACME server issued a certificate that is for other hosts or already due for renewal; check this server's clock"
-        );
-        let written =
-            secrets::write(&self.client, key, "kubernetes.io/tls", &[("tls.crt", &pair[0]), ("tls.key", &pair[1])])
-                .await;
+        let pair = match self.unwritten.remove(key).filter(|pair| usable(pair).is_some()) {
+            Some(pair) => pair,
+            None => self.order(key, hosts, replaces.clone(), attempt).await?,
+        };
+        let new = usable(&pair).context(
+            "the ACME server issued a certificate that is for other hosts or already due for renewal; check this server's clock",
+        )?;
+
+        attempt.severity = Severity::Local;
+        let entries = [("tls.crt", pair[0].as_str()), ("tls.key", &pair[1])];
+        let written = secrets::write(&self.client, key, "kubernetes.io/tls", &entries).await;
         written.inspect_err(|_| drop(self.unwritten.insert(key.clone(), pair)))?;
+
+        if let Some(id) = replaces.and(new.id) {
+            self.renewal_info.renewed(key, id, Timestamp::now());
+        }
         Ok(None)
     }
 
-    async fn order(&mut self, key: &Key, hosts: &BTreeSet<String>) -> anyhow::Result<[String; 2]> {
+    /// What the CA suggests for a certificate that has not expired.
+    async fn suggestion(&mut self, key: &Key, certificate: &Certificate) -> Option<Suggestion> {
+        let now = Timestamp::now();
+        let id = certificate.id.as_ref().filter(|_| now < certificate.validity.end)?;
+        if let Some(cached) = self.renewal_info.cached(key, id, now) {
+            return Some(cached);
+        }
+
+        let server = AcmeServer::configured(&self.client, &RetryAfter::default()).await;
+        let server = server.inspect_err(|error| tracing::debug!("no renewal information: {error:#}")).ok()?;
+        Some(self.renewal_info.query((&server.http, &server.directory), key, id, now).await)
+    }
+
+    async fn order(
+        &mut self,
+        key: &Key,
+        hosts: &BTreeSet<String>,
+        replaces: Option<CertificateIdentifier<'static>>,
+        attempt: &mut Attempt,
+    ) -> anyhow::Result<[String; 2]> {
         ensure!(
             self.pace.held_until(hosts, Timestamp::now()).is_none(),
             "the ACME server's Retry-After has not passed"
         );
-        let (retry_after, mut has_account) = (RetryAfter::default(), false);
+
+        let retry_after = RetryAfter::default();
         let ordering = async {
-            let account = account::open(&self.client, &retry_after).await?;
-            has_account = true;
+            let account = AcmeServer::configured(&self.client, &retry_after).await?.account(&self.client).await?;
             ensure!(
                 self.pace.spend(&key.namespace, Timestamp::now()),
                 "this namespace has ordered too many certificates within an hour"
             );
-            order::certificate(&account, hosts, (&self.client, &self.leading, &self.beats)).await
+            attempt.severity = Severity::Order;
+            order::certificate(&account, hosts, replaces, (&self.client, &self.leading, &self.beats)).await
         };
         let ordered = timeout(ORDER_TIMEOUT, ordering).await;
+
+        let has_ordered = attempt.severity == Severity::Order;
         if let Some(until) = retry_after.take().filter(|_| !matches!(ordered, Ok(Ok(_)))) {
             // Most rate limits are per domain, and one tenant's must not block the others' renewals.
-            self.pace.hold(has_account.then(|| hosts.clone()), until);
+            self.pace.hold(has_ordered.then(|| hosts.clone()), until);
         }
         secrets::remove(&self.client, &acme::challenges()).await;
         ordered.context("the ACME order timed out")?
-    }
-
-    async fn renewal(&self, key: &Key, hosts: &BTreeSet<String>) -> anyhow::Result<Option<Timestamp>> {
-        let secret = secrets::read(&self.client, key).await?;
-        Ok(secret.and_then(|secret| rate_limit::renewal(&secrets::entry(&secret, "tls.crt")?, hosts)))
     }
 }

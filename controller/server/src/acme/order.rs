@@ -4,7 +4,8 @@
 use super::secrets;
 use anyhow::Context as _;
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error, Identifier, NewOrder, Order,
+    OrderStatus, RetryPolicy,
 };
 use skiff_apiserver::Client;
 use skiff_fleet::Heartbeats;
@@ -21,10 +22,11 @@ const NODE_SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn certificate(
     account: &Account,
     hosts: &BTreeSet<String>,
+    replaces: Option<CertificateIdentifier<'static>>,
     (client, leading, beats): (&Client, &LeaderContext, &Heartbeats),
 ) -> anyhow::Result<[String; 2]> {
     let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
-    let mut order = account.new_order(&NewOrder::new(&names)).await.context("ordering")?;
+    let mut order = place(account, &names, replaces).await.context("ordering")?;
     let responses = challenges(&mut order, false).await?.join("\n");
     let revision = secrets::write(client, &acme::challenges(), Secret::CHALLENGES, &[("token", &responses)]).await?;
     let applied =
@@ -39,6 +41,23 @@ pub async fn certificate(
 
     let key = order.finalize().await.context("finalizing the order")?;
     Ok([order.poll_certificate(&retry).await.context("fetching the certificate")?, key])
+}
+
+/// Naming the certificate that an order replaces exempts it from rate limits. The CA rejects that for a certificate of
+/// another account, or for one that was already replaced (RFC 9773, section 5).
+async fn place(
+    account: &Account,
+    names: &[Identifier],
+    replaces: Option<CertificateIdentifier<'static>>,
+) -> Result<Order, Error> {
+    if let Some(replaces) = replaces {
+        match account.new_order(&NewOrder::new(names).replaces(replaces)).await {
+            Err(Error::Api(problem)) if matches!(problem.status, Some(429 | 503)) => return Err(problem.into()),
+            Err(error) => tracing::debug!("ordering without naming the replaced certificate: {error}"),
+            placed => return placed,
+        }
+    }
+    account.new_order(&NewOrder::new(names)).await
 }
 
 /// Requests validation and waits for its result.
@@ -141,10 +160,21 @@ mod tests {
         }
     }
 
-    async fn error_with(ca: Ca, timeout: Duration) -> String {
+    async fn account_at(ca: Ca) -> Account {
         let new = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
         let builder = Account::builder_with_http(Box::new(ca));
-        let (account, _) = builder.create(&new, "/directory".into(), None).await.unwrap();
+        builder.create(&new, "/directory".into(), None).await.unwrap().0
+    }
+
+    #[tokio::test]
+    async fn a_certificate_is_renewed_even_if_the_ca_does_not_accept_its_identifier() {
+        let replaces = CertificateIdentifier { authority_key_identifier: "a".into(), serial: "b".into() };
+        let mut order = place(&account_at(Ca::default()).await, &[], Some(replaces)).await.unwrap();
+        assert_eq!(order.state().status, OrderStatus::Pending);
+    }
+
+    async fn error_with(ca: Ca, timeout: Duration) -> String {
+        let account = account_at(ca).await;
         let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns("a.example".into())])).await.unwrap();
 
         let retry = RetryPolicy::new().initial_delay(Duration::from_millis(1)).timeout(timeout);

@@ -1,17 +1,41 @@
 //! Backoff and rate limiting of ACME orders. CAs count orders and failures per account, which all tenants share.
 
 use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
 use skiff_view::Key;
 use std::collections::{BTreeMap, BTreeSet};
-use x509_parser::extensions::GeneralName;
 
 /// Maximum orders per namespace and hour.
 const ORDERS_MAX: usize = 20;
-/// Backoff in minutes after consecutive failures. Let's Encrypt allows five failures per host and hour, and events
-/// expire after an hour.
-const WAITS_MINUTES: [i64; 4] = [1, 5, 20, 55];
+/// Backoff in minutes after consecutive failures. Let's Encrypt allows five failures per host and hour, and pauses a
+/// host that keeps failing more than once a day.
+const WAITS_MINUTES: [i64; 8] = [1, 5, 20, 55, 180, 360, 720, 1440];
+/// Failures that the CA does not see use only the first waits.
+const LOCAL_WAITS: usize = 4;
+/// Events expire after an hour.
+const REPORT_INTERVAL: SignedDuration = SignedDuration::from_mins(55);
+const REASON_BYTES_MAX: usize = 2000;
 
-/// The leader's in-memory limiter state. A new leader starts empty.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Severity {
+    /// No order has failed: the request is invalid, the CA is unreachable, or the Secret cannot be written.
+    Local,
+    /// The CA counts the failure.
+    Order,
+    /// The CA will reject the same request again.
+    Final,
+}
+
+/// What is known about one attempt to get a certificate.
+pub struct Attempt {
+    /// Identifies all of its inputs.
+    pub situation: String,
+    pub severity: Severity,
+    /// When the Secret's current certificate expires.
+    pub expiry: Option<Timestamp>,
+}
+
+/// The leader's limiter state. A new leader gets only the failed orders.
 #[derive(Default)]
 pub struct OrderLimiter {
     waiting: BTreeMap<Key, Wait>,
@@ -22,31 +46,53 @@ pub struct OrderLimiter {
     config: String,
 }
 
-struct Wait {
-    /// All inputs of the last attempt.
+/// The result of a Secret's last attempt. It is a stored format.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Wait {
     situation: String,
     until: Timestamp,
+    expiry: Option<Timestamp>,
     failures: usize,
+    /// `None` after a success.
+    reason: Option<String>,
+    #[serde(skip)]
+    reported: Option<Timestamp>,
 }
 
 impl OrderLimiter {
+    pub fn resume(failures: BTreeMap<Key, Wait>) -> OrderLimiter {
+        OrderLimiter { waiting: failures, ..OrderLimiter::default() }
+    }
+
     pub fn waits(&self, key: &Key, situation: &str, now: Timestamp) -> bool {
         self.waiting.get(key).is_some_and(|wait| wait.situation == situation && now < wait.until)
     }
 
-    pub fn rest(&mut self, key: &Key, situation: String, until: Timestamp) {
-        self.waiting.insert(key.clone(), Wait { situation, until, failures: 0 });
+    pub fn failure(&self, key: &Key) -> Option<&Wait> {
+        self.waiting.get(key).filter(|wait| wait.reason.is_some())
+    }
+
+    pub fn expiries(&self) -> BTreeMap<Key, Timestamp> {
+        self.waiting.iter().filter_map(|(key, wait)| Some((key.clone(), wait.expiry?))).collect()
+    }
+
+    pub fn rest(&mut self, key: &Key, Attempt { situation, expiry, .. }: Attempt, until: Timestamp) {
+        self.waiting.insert(key.clone(), Wait { situation, until, expiry, ..Wait::default() });
     }
 
     pub fn hold(&mut self, hosts: Option<BTreeSet<String>>, until: Timestamp) {
         self.holds.push((hosts, until));
     }
 
-    /// Clears the holds when the ConfigMap changes. A tenant's edits do not clear them.
-    pub fn follow_config(&mut self, version: &str) {
-        if self.config != version {
-            (self.config, self.holds) = (version.to_owned(), Vec::new());
+    /// Clears the holds and returns true if the ConfigMap has changed. A tenant's edits do not clear them.
+    pub fn follow_config(&mut self, version: &str) -> bool {
+        let has_changed = self.config != version;
+        if has_changed {
+            self.config = version.to_owned();
+            self.holds.clear();
         }
+        has_changed
     }
 
     pub fn held_until(&self, hosts: &BTreeSet<String>, now: Timestamp) -> Option<Timestamp> {
@@ -54,19 +100,37 @@ impl OrderLimiter {
         holds.map(|(_, until)| *until).max().filter(|until| *until > now)
     }
 
-    /// Records a failure and returns the time until the next order.
-    pub fn fail(&mut self, key: &Key, situation: String, hosts: &BTreeSet<String>, now: Timestamp) -> SignedDuration {
+    /// Records a failure, and decides when to try again.
+    pub fn fail(&mut self, key: &Key, attempt: Attempt, hosts: &BTreeSet<String>, reason: &str, now: Timestamp) {
+        let Attempt { situation, severity, expiry } = attempt;
         let before = self.waiting.get(key).filter(|wait| wait.situation == situation).map_or(0, |wait| wait.failures);
-        if let Some(until) = self.held_until(hosts, now) {
-            let wait = SignedDuration::from_secs(until.duration_since(now).as_secs().saturating_add(1).max(60));
-            // A longer hold is reported again before its event expires.
-            let until = now + wait.min(SignedDuration::from_mins(WAITS_MINUTES[WAITS_MINUTES.len() - 1]));
-            self.waiting.insert(key.clone(), Wait { situation, until, failures: before });
-            return wait;
+        let step = match severity {
+            Severity::Local => (before + 1).min(LOCAL_WAITS),
+            Severity::Order => (before + 1).min(WAITS_MINUTES.len()),
+            Severity::Final => WAITS_MINUTES.len(),
+        };
+
+        let backoff = now + SignedDuration::from_mins(WAITS_MINUTES[step - 1]);
+        let until = self.held_until(hosts, now).map_or(backoff, |held| held.max(backoff));
+        let reason = Some(reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
+        let wait = Wait { situation, until, expiry, failures: step.max(before), reason, reported: None };
+        self.waiting.insert(key.clone(), wait);
+    }
+
+    /// Describes a new failure, and again each time before its event expires.
+    pub fn take_report(&mut self, key: &Key, now: Timestamp) -> Option<String> {
+        let wait = self.waiting.get_mut(key)?;
+        let is_due = wait.reported.is_none_or(|reported| now >= reported + REPORT_INTERVAL);
+        let reason = wait.reason.as_ref().filter(|_| is_due)?;
+        wait.reported = Some(now);
+
+        let left = SignedDuration::from_mins((wait.until.duration_since(now).as_secs() + 59) / 60);
+        let mut report = format!("{reason}; retrying in {left:#}");
+        if left > REPORT_INTERVAL {
+            report += ", or once you remove the ACME annotation and add it again";
         }
-        let wait = SignedDuration::from_mins(WAITS_MINUTES[before.min(WAITS_MINUTES.len() - 1)]);
-        self.waiting.insert(key.clone(), Wait { situation, until: now + wait, failures: before + 1 });
-        wait
+        report.extend(wait.expiry.map(|expiry| format!("; the current certificate is valid until {expiry}")));
+        Some(report)
     }
 
     /// Counts an order if the namespace is within its limit.
@@ -84,16 +148,6 @@ impl OrderLimiter {
     }
 }
 
-/// Returns the time at two thirds of a certificate's lifetime, or `None` if it does not cover all `hosts`.
-pub fn renewal(pem: &[u8], hosts: &BTreeSet<String>) -> Option<Timestamp> {
-    let (_, first) = x509_parser::pem::parse_x509_pem(pem).ok()?;
-    let certificate = first.parse_x509().ok()?;
-    let names = &certificate.subject_alternative_name().ok()??.value.general_names;
-    let is_named = |host: &String| names.iter().any(|name| matches!(name, GeneralName::DNSName(name) if name == host));
-    let (from, to) = (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
-    Timestamp::from_second(from + (to - from) / 3 * 2).ok().filter(|_| hosts.iter().all(is_named))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,12 +156,55 @@ mod tests {
         Timestamp::from_second(60 * minute).unwrap()
     }
 
+    fn key() -> Key {
+        Key::new("d", "s")
+    }
+
+    fn hosts(names: &str) -> BTreeSet<String> {
+        names.split(' ').map(str::to_owned).collect()
+    }
+
+    /// Returns the minute of the next attempt.
+    fn fail(pace: &mut OrderLimiter, situation: &str, severity: Severity) -> i64 {
+        let attempt = Attempt { situation: situation.into(), severity, expiry: Some(at(9000)) };
+        pace.fail(&key(), attempt, &hosts("a b"), "no way", at(0));
+        pace.failure(&key()).unwrap().until.as_second() / 60
+    }
+
     #[test]
-    fn backoff_grows_until_inputs_change() {
-        let (mut pace, key) = (OrderLimiter::default(), Key::new("d", "s"));
-        assert_eq!([0; 5].map(|_| pace.fail(&key, "a".into(), &BTreeSet::new(), at(0)).as_mins()), [1, 5, 20, 55, 55]);
-        let waits = [("a", 54), ("a", 55), ("b", 0)].map(|(situation, minute)| pace.waits(&key, situation, at(minute)));
-        assert_eq!(waits, [true, false, false]);
+    fn failing_orders_slow_down_to_one_a_day_across_leaders() {
+        let mut pace = OrderLimiter::default();
+        let waits = [0; 9].map(|_| {
+            let minute = fail(&mut pace, "a", Severity::Order);
+            let stored = skiff_json::to_vec(pace.failure(&key()).unwrap()).unwrap();
+            pace = OrderLimiter::resume([(key(), skiff_json::from_slice(&stored).unwrap())].into());
+            minute
+        });
+        assert_eq!(waits, [1, 5, 20, 55, 180, 360, 720, 1440, 1440]);
+
+        let cases = [("a", 1439), ("a", 1440), ("b", 0)];
+        assert_eq!(cases.map(|(situation, minute)| pace.waits(&key(), situation, at(minute))), [true, false, false]);
+        assert_eq!(pace.expiries(), [(key(), at(9000))].into());
+    }
+
+    #[test]
+    fn the_wait_depends_on_what_has_failed() {
+        let mut pace = OrderLimiter::default();
+        assert_eq!([0; 6].map(|_| fail(&mut pace, "a", Severity::Local)), [1, 5, 20, 55, 55, 55]);
+        assert_eq!(fail(&mut pace, "b", Severity::Final), 1440);
+        assert_eq!([Severity::Local, Severity::Order].map(|severity| fail(&mut pace, "b", severity)), [55, 1440]);
+        assert_eq!(fail(&mut pace, "c", Severity::Order), 1);
+    }
+
+    #[test]
+    fn a_long_wait_is_reported_again_before_its_event_expires() {
+        let mut pace = OrderLimiter::default();
+        fail(&mut pace, "a", Severity::Final);
+
+        let reports = [0, 54, 60].map(|minute| pace.take_report(&key(), at(minute)));
+        assert!(reports[0].as_ref().unwrap().starts_with("no way; retrying in 24h, or once"), "{reports:?}");
+        assert_eq!(reports[1], None);
+        assert!(reports[2].as_ref().unwrap().ends_with("valid until 1970-01-07T06:00:00Z"), "{reports:?}");
     }
 
     #[test]
@@ -121,21 +218,10 @@ mod tests {
     }
 
     #[test]
-    fn renews_at_two_thirds_or_on_host_change() {
-        let mut params = rcgen::CertificateParams::new(["a".into(), "b".into()]).unwrap();
-        (params.not_before, params.not_after) = (rcgen::date_time_ymd(1970, 1, 2), rcgen::date_time_ymd(1970, 1, 5));
-        let pem = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
-        assert_eq!(renewal(pem.as_bytes(), &["b".into()].into()), Some(at(3 * 24 * 60)));
-        assert_eq!(renewal(pem.as_bytes(), &["b".into(), "c".into()].into()), None);
-        assert_eq!(renewal(b"none", &BTreeSet::new()), None);
-    }
-
-    #[test]
     fn retry_after_holds_its_hosts_despite_edits() {
-        let (mut pace, key) = (OrderLimiter::default(), Key::new("d", "s"));
-        let hosts = |names: &str| names.split(' ').map(str::to_owned).collect::<BTreeSet<_>>();
+        let mut pace = OrderLimiter::default();
         pace.hold(Some(hosts("a")), at(180));
-        assert_eq!(pace.fail(&key, "edited".into(), &hosts("a b"), at(0)).as_mins(), 180);
+        assert_eq!(fail(&mut pace, "edited", Severity::Local), 180);
         let held = [("a b", 179), ("a", 180), ("c", 0)].map(|(names, now)| pace.held_until(&hosts(names), at(now)));
         assert_eq!(held, [Some(at(180)), None, None]);
         pace.hold(None, at(10));

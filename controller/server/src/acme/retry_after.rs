@@ -14,8 +14,7 @@ pub struct RetryAfter(Arc<Mutex<Option<Timestamp>>>);
 
 impl RetryAfter {
     pub fn record(&self, status: StatusCode, headers: &HeaderMap, now: Timestamp) {
-        let value = headers.get(http::header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-        if let (429 | 503, Some(wait)) = (status.as_u16(), value.and_then(|value| parse(value.trim(), now))) {
+        if let (429 | 503, Some(wait)) = (status.as_u16(), parse(headers, now)) {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(now + wait.clamp(SignedDuration::ZERO, WAIT_MAX));
         }
@@ -27,7 +26,8 @@ impl RetryAfter {
 }
 
 /// Seconds or an HTTP date (RFC 9110, section 10.2.3).
-fn parse(value: &str, now: Timestamp) -> Option<SignedDuration> {
+pub fn parse(headers: &HeaderMap, now: Timestamp) -> Option<SignedDuration> {
+    let value = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?.trim();
     let date = || Some(jiff::fmt::rfc2822::parse(value).ok()?.timestamp().duration_since(now));
     value.parse().ok().map(SignedDuration::from_secs).or_else(date)
 }

@@ -122,6 +122,7 @@ fn metrics(server: &ServerState) -> String {
         placer::metrics(),
         backup::metrics(server),
         crate::storage::metrics(server),
+        crate::acme::metrics(server),
     ];
     families.concat()
 }

@@ -63,6 +63,7 @@ pub(super) async fn start(
         heartbeats: Arc::new(Heartbeats::new(FailureDetector::default())),
         traffic: Arc::new(Traffic::new(jiff::Timestamp::now().as_millisecond())),
         storage: watch::Sender::default(),
+        certificate_expiries: watch::Sender::default(),
         backups: watch::Sender::new(ServerStatus { server: options.name.clone(), ..Default::default() }),
         sealing: keys,
         authority,
