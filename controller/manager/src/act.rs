@@ -2,7 +2,8 @@
 //! leader term.
 
 use crate::events::record_once;
-use crate::failures::{is_missing_permission, is_rejection, report_write};
+use crate::failures::{PANICKED, is_missing_permission, is_rejection, report_write};
+use crate::rejections;
 use crate::runner::Outcome;
 use crate::term::LeaderContext;
 use base64::Engine as _;
@@ -13,7 +14,7 @@ use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, feed};
 use skiff_daemon::supervise;
 use skiff_json::{Value, json};
-use skiff_reconcile::{Action, Context, Controller, EventNote, account};
+use skiff_reconcile::{Action, Context, Controller, EventNote, MANAGER, account};
 use skiff_view::{Identity, Key, Resource};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -75,6 +76,10 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
                 } else if is_rejection(&status) && status.code != 404 && !matches!(action, Action::Sign { .. }) {
                     // A rejection of `Sign` can quote the token.
                     tracing::info!(%key, "a write was rejected: {}", status.message);
+                    let note = rejections::event(&leading.view.read(), action, &status);
+                    if let Some(note) = note {
+                        leading.events.record(&leading.client(MANAGER), &note, name).await;
+                    }
                 }
                 if !is_reported || is_missing_permission(&status) {
                     report_write(key, Some(&status));
@@ -165,7 +170,7 @@ async fn act_in_turn<'a>(
     let mut revision = 0;
     for &action in line {
         let result = supervise::catch_panic_async(source, key, act(leading, action, source)).await;
-        let result = result.unwrap_or_else(|panic| Err(Status::internal_error(panic.0)));
+        let result = result.unwrap_or_else(|panic| Err(Status::failure(500, PANICKED, panic.0)));
         revision = revision.max(result.map_err(|status| (action, status))?);
     }
     Ok(revision)

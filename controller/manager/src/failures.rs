@@ -1,21 +1,33 @@
 //! Classifies failed writes. A conflict or a rejected object is routine; only a fault of the cluster fails a task.
 
-use skiff_api::status::Status;
+use skiff_api::status::{Details, Status};
 use skiff_daemon::tasks;
 use std::fmt::Display;
 
-/// Whether the object itself was rejected, as opposed to a conflict, a server error or a terminating namespace.
+/// The reason of a write that panicked.
+pub(crate) const PANICKED: &str = "Panicked";
+
+/// Whether the object itself was rejected, as opposed to a conflict, an outage or a terminating namespace.
+///
+/// An object can cause a 500: with a failed webhook or conversion, a patch that does not apply to it, or an exhausted
+/// range of ports. An outage of the store has another code.
 pub fn is_rejection(status: &Status) -> bool {
-    let causes = status.details.iter().flat_map(|details| &details.causes);
-    let ends = causes.into_iter().any(|cause| cause["reason"] == "NamespaceTerminating");
-    // A failed webhook call counts as a rejection.
-    let is_webhook_failure = status.code == 500 && status.message.contains("failed calling webhook");
-    is_webhook_failure || (400..500).contains(&status.code) && !matches!(status.code, 409 | 429) && !ends
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    if causes.any(|cause| cause["reason"] == "NamespaceTerminating") {
+        return false;
+    }
+
+    // A webhook chooses the code and the reason of its denial.
+    let is_denial = status.message.starts_with("admission webhook \"");
+    is_denial || (400..=500).contains(&status.code) && !matches!(status.code, 409 | 429) && status.reason != PANICKED
 }
 
-/// Whether an authorizer denied the write. Admission plugins use the same code, with other messages.
+/// Whether an authorizer denied the write. Admission plugins use the same code, and their messages quote the object.
 pub(crate) fn is_missing_permission(status: &Status) -> bool {
-    status.code == 403 && status.message.contains(" is forbidden: User \"system:")
+    let Some(Details { group, kind, name, .. }) = status.details.as_ref().filter(|_| status.code == 403) else {
+        return false;
+    };
+    status.message.starts_with(&Status::forbidden(group, kind, name, "User \"system:").message)
 }
 
 fn is_fault(status: &Status) -> bool {
@@ -43,6 +55,15 @@ mod tests {
             (forbidden("User \"system:kube-scheduler\" cannot delete resource \"pods\""), true),
             (forbidden("exceeded quota: compute"), false),
             (Status::internal_error("failed calling webhook \"a.example\""), false),
+            (forbidden("the annotation ` is forbidden: User \"system:` is invalid"), false),
+            (Status::failure(503, "", "admission webhook \"a.example\" denied the request"), false),
+            (Status::internal_error("add operation does not apply: doc is missing path"), false),
+            (Status::internal_error("failed to allocate a nodePort: range 1-2 is full"), false),
+            (Status::generic("conversion webhook for a.example/v1, Kind=A failed"), false),
+            (Status::too_large("the object has more than 4194304 bytes"), false),
+            (Status::timeout("the result of the write is unknown", 1), true),
+            (Status::failure(507, "InsufficientStorage", "the disk is full"), true),
+            (Status::failure(500, PANICKED, "a bug"), true),
             (Status::conflict("", "pods", "web", Status::MODIFIED), false),
             (Status::not_found("", "pods", "web"), false),
         ];

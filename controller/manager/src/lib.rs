@@ -34,6 +34,7 @@ pub mod leadership;
 mod metrics;
 mod pacing;
 mod queue;
+mod rejections;
 mod runner;
 mod task;
 mod term;

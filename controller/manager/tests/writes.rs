@@ -236,3 +236,37 @@ async fn reports_denied_deletion() {
     task.abort();
     assert!(told["message"].as_str().unwrap().contains("they stay"), "{told}");
 }
+
+#[tokio::test]
+async fn a_rejected_write_is_an_event_of_its_owner_and_fails_no_task() {
+    let leading = lead("", Liveness::default()).await;
+    let client = leading.api.client(UserInfo::apiserver());
+    let kind = |group, plural| skiff_api::kinds::by_resource(group, "v1", plural).unwrap();
+
+    let none = json!({"count/replicasets.apps": "0"});
+    let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": none}});
+    let mut quota = client.create(&kind("", "resourcequotas"), "default", quota).await.unwrap();
+    quota["status"] = json!({"hard": none, "used": none});
+    client.update_subresource(&kind("", "resourcequotas"), "default", "status", quota).await.unwrap();
+
+    let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "web"}]}});
+    let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": pod});
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": spec});
+    let web = client.create(&kind("apps", "deployments"), "default", web).await.unwrap();
+
+    let controller = *CONTROLLERS.iter().find(|one| one.name() == "deployment").unwrap();
+    let mut revision = leading.view.revision.clone();
+    let tasks = skiff_daemon::tasks::Tasks::new(leading);
+    tasks.spawn("deployment", move |leading| run_controller(controller, leading));
+    let event = loop {
+        let select = skiff_apiserver::Select::fields("reason=FailedCreate");
+        if let Some(event) = client.list(&kind("", "events"), &select).await.unwrap().items.pop() {
+            break event;
+        }
+        revision.changed().await.unwrap();
+    };
+
+    assert_eq!(event["involvedObject"]["uid"], web["metadata"]["uid"]);
+    assert!(event["message"].as_str().unwrap().contains("exceeded quota"), "{event}");
+    assert_eq!(skiff_daemon::tasks::statuses().iter().find(|task| task.name == "deployment").unwrap().errors, 0);
+}

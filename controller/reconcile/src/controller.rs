@@ -41,9 +41,10 @@ pub trait Controller: Send + Sync {
     /// The next writes for a key, computed from the view alone. No state is carried between plans.
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan;
 
-    /// Whether a rejection of this write should be reported to users through [`Controller::on_rejected`].
-    fn reports_rejection(&self, on_rejected: &Action) -> bool {
-        matches!(on_rejected, Action::Create { .. })
+    /// Whether a rejection of this write should be reported to users through [`Controller::on_rejected`]. Any other
+    /// becomes an event of the object.
+    fn reports_rejection(&self, _rejected: &Action) -> bool {
+        false
     }
 
     /// The writes that show a rejection on the owner, so users can see why it makes no progress. Called when the API

@@ -87,6 +87,10 @@ impl Controller for CronJobs {
         plan
     }
 
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Create { .. })
+    }
+
     /// A CronJob's status has no condition for a rejected Job, so only an event is recorded.
     fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(cron) = c.view.cron_jobs.get(key) else { return Vec::new() };

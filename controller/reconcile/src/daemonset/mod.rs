@@ -79,6 +79,10 @@ impl Controller for DaemonSets {
         plan
     }
 
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Create { .. })
+    }
+
     fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(set) = c.view.daemon_sets.get(key) else { return Vec::new() };
         replica_failure::report(Parent { workload: &DAEMONS, meta: &set.metadata }, &**set, c.now, why)

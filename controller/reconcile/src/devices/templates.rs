@@ -69,6 +69,10 @@ impl Controller for Templates {
         plan
     }
 
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Create { .. })
+    }
+
     fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let note = c.view.pods.get(key).map(|pod| EventNote {
             resource: Resource::clone(&pod.identity.resource),

@@ -97,6 +97,10 @@ impl Controller for Jobs {
         plan
     }
 
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Create { .. })
+    }
+
     fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(job) = c.view.jobs.get(key).map(|job| job.read()) else { return Vec::new() };
         replica_failure::report(Parent { workload: &JOBS, meta: &job.metadata }, &job, c.now, why)

@@ -61,6 +61,10 @@ impl Controller for ReplicaSets {
         ReplicaSetState { parent, set: &set, selector: &kept.selector, with_status: &with_status }.plan(c)
     }
 
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Create { .. })
+    }
+
     /// Pod creation was rejected, for example by a quota, Pod Security or a missing ServiceAccount.
     fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(set) = c.view.replica_sets.get(key).map(|set| set.packed.read()) else { return Vec::new() };

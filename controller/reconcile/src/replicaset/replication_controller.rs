@@ -54,6 +54,10 @@ impl Controller for ReplicationControllers {
         ReplicaSetState { parent, set: &set, selector: &selector(&selector_of(one)), with_status: &with_status }.plan(c)
     }
 
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Create { .. })
+    }
+
     fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(one) = c.view.replication_controllers.get(key) else { return Vec::new() };
         let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &one.metadata };
