@@ -2,7 +2,8 @@
 //! that pod's replies.
 //!
 //! Flows have no close signal and source addresses can be spoofed. They therefore have a limit separate from
-//! connections, and the longest-idle flow is evicted at that limit.
+//! connections, and the longest-idle flow is evicted at that limit. A source with a quarter of the flows evicts only
+//! its own.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,6 +15,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, send};
 use rand::seq::IndexedRandom as _;
+use skiff_daemon::limiter::source_of;
 use skiff_routing::Action;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -138,7 +140,11 @@ impl Flows {
             all.remove(&key);
             let Some(flow) = self.open_flow(from, table) else { return };
             if all.len() >= self.flows_max {
-                let stalest = all.iter().min_by_key(|(_, flow)| flow.link.last_active_us.load(Ordering::Relaxed));
+                let is_own = |other: &UdpEndpoints| source_of(other.client.ip()) == source_of(ends.client.ip());
+                let has_its_share = all.keys().filter(|(_, other)| is_own(other)).count() * 4 >= self.flows_max;
+
+                let evictable = all.iter().filter(|((_, other), _)| !has_its_share || is_own(other));
+                let stalest = evictable.min_by_key(|(_, flow)| flow.link.last_active_us.load(Ordering::Relaxed));
                 let stalest = stalest.map_or(key, |(key, _)| *key);
                 all.remove(&stalest);
             }

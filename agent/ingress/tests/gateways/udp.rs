@@ -66,6 +66,20 @@ async fn evicts_longest_idle_flow() {
 }
 
 #[tokio::test]
+async fn one_source_does_not_evict_the_flows_of_another() {
+    let pod = socket().await;
+    let world = Fixture::bounded(&to(&pod), ClientLimits { flows: 4, ..ClientLimits::default() }).await;
+    let neighbour = tokio::net::UdpSocket::bind("127.0.0.2:0").await.unwrap();
+    neighbour.connect(("127.0.0.1", world.port)).await.unwrap();
+    let flow = exchange(&neighbour, &pod, b"1").await;
+
+    for _ in 0..10 {
+        exchange(&client(&world).await, &pod, b"2").await;
+    }
+    assert_eq!(exchange(&neighbour, &pod, b"3").await, flow);
+}
+
+#[tokio::test]
 async fn datagrams_to_another_address_are_dropped() {
     let pod = socket().await;
     let mut config = to(&pod);

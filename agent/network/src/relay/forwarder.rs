@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use skiff_daemon::limiter::{Limiter, Slot};
 use skiff_netlink::Cidr;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -29,13 +30,14 @@ pub struct Forwarder {
     pub frontend: Frontend,
     pub frontends: watch::Receiver<Frontends>,
     /// Flow limits for this listener and for the relay, because flows use the agent's file descriptors.
-    pub limits: [Arc<Semaphore>; 2],
+    pub limits: [Limiter; 2],
 }
 
 impl Forwarder {
-    fn permit(&self) -> Option<[OwnedSemaphorePermit; 2]> {
-        let [own, shared] = self.limits.clone().map(|limits| limits.try_acquire_owned().ok());
-        Some([own?, shared?])
+    /// Each address is a source of its own, because a node's pods share a /64.
+    fn permit(&self, from: SocketAddr) -> Option<[Slot; 2]> {
+        let [own, shared] = &self.limits;
+        Some([own.try_acquire(from.ip())?, shared.try_acquire(from.ip())?])
     }
 
     /// Accepts TCP connections, which outlive this task.
@@ -46,7 +48,7 @@ impl Forwarder {
                 continue;
             };
             let to = self.frontends.borrow().choose(self.frontend, from.ip(), turn);
-            if let Some((to, permit)) = to.zip(self.permit()) {
+            if let Some((to, permit)) = to.zip(self.permit(from)) {
                 tokio::spawn(async move { drop((connection(client, to).await, permit)) });
             }
         }
@@ -65,7 +67,7 @@ impl Forwarder {
             if !flows.get(&from).is_some_and(|(to, _)| frontends.allows(self.frontend, from.ip(), *to)) {
                 turn += 1;
                 let to = frontends.choose(self.frontend, from.ip(), turn);
-                let Some((to, permit)) = to.zip(self.permit()) else { continue };
+                let Some((to, permit)) = to.zip(self.permit(from)) else { continue };
                 let ((waiting, datagrams), socket) = (mpsc::channel(DATAGRAMS_WAITING_MAX), socket.clone());
                 tasks.spawn(async move { drop((flow(&socket, from, datagrams, to).await, permit)) });
                 flows.insert(from, (to, waiting));

@@ -12,15 +12,15 @@ use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
+use skiff_daemon::limiter::Limiter;
 use skiff_netlink::route::{Address, Mac, Route, Rt, VethEnd};
 use skiff_netlink::{Cidr, netns};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Runtime;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::config::Protocol;
@@ -46,7 +46,7 @@ pub struct Relay {
     frontends: watch::Sender<Frontends>,
     /// `None` if binding failed, which has been logged.
     open: BTreeMap<Frontend, Option<JoinHandle<()>>>,
-    flow_permits: Arc<Semaphore>,
+    flow_permits: Limiter,
     /// Runs in the node's namespace and isolates relay traffic from the agent's other work. `None` only during drop.
     runtime: Option<Runtime>,
 }
@@ -92,7 +92,7 @@ impl Relay {
             assigned,
             frontends,
             open,
-            flow_permits: Arc::new(Semaphore::new(FLOWS_MAX)),
+            flow_permits: Limiter::new("relayed flows", FLOWS_MAX, FLOWS_MAX / 4),
             runtime: Some(runtime),
         })
     }
@@ -150,7 +150,10 @@ impl Relay {
         let forwarder = Forwarder {
             frontend,
             frontends: self.frontends.subscribe(),
-            limits: [Arc::new(Semaphore::new(FLOWS_MAX / 4)), self.flow_permits.clone()],
+            limits: [
+                Limiter::new("relayed flows of a Service", FLOWS_MAX / 4, FLOWS_MAX / 8),
+                self.flow_permits.clone(),
+            ],
         };
         Ok(match frontend.protocol {
             Protocol::Tcp => tokio::spawn(forwarder.tcp(TcpListener::from_std(bound(SockType::Stream)?.into())?)),

@@ -7,16 +7,19 @@ use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use skiff_daemon::limiter::{Limiter, source_of};
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_ingress::Sockets;
 use skiff_pods::Key;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
 /// The ports are unauthenticated, so concurrent connections per port and their duration are limited.
 const CONNECTIONS_MAX: usize = 64;
+const CONNECTIONS_PER_SOURCE_MAX: usize = 16;
 pub const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -97,16 +100,25 @@ async fn serve_service(sockets: Sockets, port: u16, respond: Handler) -> TaskRes
 }
 
 async fn serve(sockets: &Sockets, port: u16, respond: &Handler) -> std::io::Result<()> {
-    let ((listener, _registration), slots) = (sockets.listen(port)?, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let (listener, _registration) = sockets.listen(port)?;
     tasks::report_success();
+    accept(listener, respond).await
+}
+
+async fn accept(listener: TcpListener, respond: &Handler) -> std::io::Result<()> {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let limiter = Limiter::new("health check connections", usize::MAX, CONNECTIONS_PER_SOURCE_MAX);
 
     while let Ok(slot) = slots.clone().acquire_owned().await {
-        let stream = TokioIo::new(listener.accept().await?.0);
+        let (stream, from) = listener.accept().await?;
+        let Some(share) = limiter.try_acquire(source_of(from.ip())) else { continue };
+
+        let stream = TokioIo::new(stream);
         let respond = respond.clone();
         let handler = service_fn(move |request: Request<_>| std::future::ready(respond(request.uri().path())));
         let connection = hyper::server::conn::http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
         // Detached, so that closing the port drops no request in flight.
-        tokio::spawn(async move { drop((tokio::time::timeout(CONNECTION_TIMEOUT, connection).await, slot)) });
+        tokio::spawn(async move { drop((tokio::time::timeout(CONNECTION_TIMEOUT, connection).await, slot, share)) });
     }
     Ok(())
 }
@@ -126,4 +138,41 @@ fn service_response((namespace, name): &Key, ready: usize, node: NodeHealth) -> 
     json_response(if ready > 0 && is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE })
         .header("x-load-balancing-endpoint-weight", ready)
         .body(body.to_string().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn idle_connections_of_one_source_do_not_block_another() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let respond: Handler = Arc::new(|_| Response::builder().body("healthy".into()));
+        let connect = async |source: &str| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(source.parse().unwrap()).unwrap();
+            socket.connect(address).await.unwrap()
+        };
+
+        let check = async {
+            let mut idle = Vec::new();
+            for _ in 0..CONNECTIONS_MAX {
+                idle.push(connect("127.0.0.2:0").await);
+            }
+
+            let mut balancer = connect("127.0.0.3:0").await;
+            let mut response = String::new();
+            balancer.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+            balancer.read_to_string(&mut response).await.unwrap();
+            assert!(response.ends_with("healthy"), "{response}");
+        };
+
+        // No idle connection times out.
+        tokio::select! {
+            served = accept(listener, &respond) => panic!("{served:?}"),
+            () = skiff_test_support::with_stopped_clock(check) => {}
+        }
+    }
 }
