@@ -52,6 +52,7 @@ pub use helper::{maybe_run_helper, restricted_calls};
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 pub use profile::{InvalidProfile, SeccompProfile};
 pub use signal::signal_number;
+pub use skiff_tree::remove_dir_all;
 pub use spec::{
     ContainerSpec, ContainerState, DetailedStats, Device, ExecSpec, Hook, HookStage, LeaseState, LogSpec, Mount, Phase,
     PodSpec, PodState, Resources, Rlimit, Security, Stats, Tmpfs,

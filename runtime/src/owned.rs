@@ -66,7 +66,7 @@ impl ProcessDir {
 impl Drop for ProcessDir {
     fn drop(&mut self) {
         // The next process removes any leftovers.
-        let _ = fs::remove_dir_all(&self.path);
+        let _ = skiff_tree::remove_dir_all(&self.path);
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
         let parent = temp.path().join("parent");
         fs::create_dir_all(parent.join("abandoned/deep")).unwrap();
         fs::write(parent.join("file"), "of an older version").unwrap();
-        let clear = |path: &Path| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        let clear = |path: &Path| if path.is_dir() { skiff_tree::remove_dir_all(path) } else { fs::remove_file(path) };
         let names = || {
             let mut names: Vec<_> = fs::read_dir(&parent).unwrap().map(|entry| entry.unwrap().path()).collect();
             names.sort();

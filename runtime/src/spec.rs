@@ -57,7 +57,7 @@ pub struct PodSpec {
     pub labels: std::collections::BTreeMap<String, String>,
 }
 
-/// A tmpfs at `path` (a host directory, created if missing).
+/// A tmpfs at `path` (a host directory, created if missing). From Linux 6.4 on, it is never swapped out.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tmpfs {
     /// Mount point.

@@ -58,7 +58,7 @@ impl Trash {
     /// block.
     ///
     /// # Errors
-    /// As for [`fs::remove_dir_all`].
+    /// As for [`skiff_tree::remove_dir_all`].
     pub fn discard(&self, tree: &Path) -> io::Result<()> {
         if let Some(worker) = self.worker.get()
             && let Some(slot) = worker.reserve()
@@ -103,7 +103,7 @@ impl Worker {
 }
 
 fn remove(tree: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(tree) {
+    match skiff_tree::remove_dir_all(tree) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

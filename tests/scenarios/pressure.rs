@@ -62,7 +62,8 @@ pub fn nodes() -> anyhow::Result<()> {
     join(&local, "a3", &["--eviction-hard=memory.available<100Ti"])?;
     memory(&k)?;
     join(&local, "a4", &[THRESHOLDS, "--image-gc-high-threshold=60", "--image-gc-low-threshold=55"])?;
-    collected(&k)
+    collected(&k)?;
+    kept_files(&k)
 }
 
 /// A disk that fills up.
@@ -112,6 +113,22 @@ fn image_swap(k: &Kubectl<'_>) -> anyhow::Result<()> {
         k.until(&format!("get pod {name} {ENDED}"), |said| said.starts_with("Succeeded"))?;
     }
     k.expect_output("exec calm -- cat /data/mine", &["1"]).map(drop)
+}
+
+/// A deleted pod's files, which a Service keeps, hold most of the disk when a neighbour needs a little more.
+fn kept_files(k: &Kubectl<'_>) -> anyhow::Result<()> {
+    k.run("exec filler -- rm /data/some")?;
+    let key = "annotations: {skiff.dev/keep-files: aa}";
+    let service =
+        format!("apiVersion: v1\nkind: Service\nmetadata: {{name: keeper, {key}}}\nspec: {{clusterIP: None}}\n");
+    let writer = pod("writer", "a4", IMAGE, "dd if=/dev/zero of=/big bs=1M count=60", "");
+    k.pipe("apply -f -", &[service, writer.replace("name: writer", &format!("name: writer, {key}"))].join("---\n"))?;
+    k.until(&format!("get pod writer {ENDED}"), |said| said.starts_with("Succeeded"))?;
+    k.run("delete pod writer")?;
+
+    k.output("exec filler -- dd if=/dev/zero of=/data/some bs=1M count=25", "")?;
+    k.wait_for_output("get events", &["KeptFilesEvicted"])?;
+    k.expect_output("exec filler -- ls /data", &["some"]).map(drop)
 }
 
 /// Image garbage collection removes only the unused image, well before disk pressure.

@@ -130,6 +130,20 @@ fn every_named_field_is_in_the_published_schemas() {
 }
 
 #[test]
+fn nodes_delete_trees_without_recursion() {
+    let tree = Tree::read();
+    let tests = tree.test_files();
+    let is_on_node = |path: &str| path.starts_with("runtime/") || path.starts_with("agent/");
+    // That crate handles only Skiff's own files.
+    let is_checked =
+        |path: &String| path.contains("src/") && !tests.contains(path) && !path.starts_with("runtime/daemon/");
+
+    let files = tree.files.values().filter(|file| is_on_node(&file.path) && is_checked(&file.path));
+    let faults = files.filter(|file| source::without_tests(&file.code).contains("fs::remove_dir_all"));
+    assert_no_faults(faults.map(|file| format!("{}: use skiff_tree::remove_dir_all", file.path)).collect());
+}
+
+#[test]
 fn comments_fit_in_120_columns() {
     let is_too_wide = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;
     let mut faults = Vec::new();

@@ -97,7 +97,7 @@ pub fn write(path: &Path, text: &str) -> Result<()> {
 }
 
 pub fn remove_all(dir: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(dir) {
+    match skiff_runtime::remove_dir_all(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("removing {}", dir.display())),
     }

@@ -116,6 +116,8 @@ pub struct Context {
     pub events: Mutex<EventRecorder>,
     /// Recently logged failures.
     pub failures: Mutex<FailureLimiter>,
+    /// Wakes the task that protects the images of kept layers.
+    pub kept_layers_evicted: tokio::sync::Notify,
 }
 
 impl Context {

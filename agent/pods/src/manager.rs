@@ -73,6 +73,7 @@ impl PodManager {
             strain: watch::Sender::new(PressureState::default()),
             events: Mutex::default(),
             failures: Mutex::default(),
+            kept_layers_evicted: Default::default(),
         });
         let directory = PodDirectory::default();
         let mut manager = Manager {

@@ -47,8 +47,8 @@ fn holds_only_logs(pod: &Path) -> bool {
 pub fn remove(ctx: &Context, dirs: &[PathBuf]) {
     dirs.iter().for_each(|dir| exposed::remove(&ctx.deps.mounts.dir, dir));
     let remove = |dir: &Path| match dir.starts_with(&ctx.config.log_dir) {
-        true => ctx.config.var_log.remove(dir, |dir| fs::remove_dir_all(dir)),
-        false => fs::remove_dir_all(dir),
+        true => ctx.config.var_log.remove(dir, |dir| skiff_tree::remove_dir_all(dir)),
+        false => skiff_tree::remove_dir_all(dir),
     };
     let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return };
     let mounts = String::from_utf8_lossy(&mounts);

@@ -172,7 +172,7 @@ impl Folder {
         for node in self.nodes().iter().rev() {
             for dir in NODE_DIRS.map(|name| self.dir.join(node).join(name)) {
                 reject_mounts(&dir)?;
-                absent_is_ok(fs::remove_dir_all(&dir), &dir)?;
+                absent_is_ok(skiff_runtime::remove_dir_all(&dir), &dir)?;
             }
             remove_scheduled_backups(&self.dir.join(node).join("backups"), node)?;
             let _ = fs::remove_dir(self.dir.join(node));
@@ -180,7 +180,7 @@ impl Folder {
             absent_is_ok(fs::remove_file(&log), &log)?;
         }
         let cache = self.dir.join(BINARY_CACHE);
-        absent_is_ok(fs::remove_dir_all(&cache), &cache)?;
+        absent_is_ok(skiff_runtime::remove_dir_all(&cache), &cache)?;
         for file in FILES.map(|name| self.dir.join(name)) {
             absent_is_ok(fs::remove_file(&file), &file)?;
         }
@@ -208,7 +208,7 @@ fn remove_scheduled_backups(dir: &Path, server: &str) -> Result<()> {
     let repositories = dir.join("repositories");
     let are_own = entries(&repositories).iter().all(|owner| owner.starts_with(&format!("{server}-")));
     if entries(dir) == ["repositories"] && are_own {
-        absent_is_ok(fs::remove_dir_all(repositories), dir)?;
+        absent_is_ok(skiff_runtime::remove_dir_all(repositories), dir)?;
     }
 
     if entries(dir).is_empty() {

@@ -143,7 +143,7 @@ pub fn clean_up(folder: &Path, record: &Record) -> Result<()> {
             Some(cluster) => drop(cluster.remove()?),
             // Only tests run an instance that is not a cluster, and they use a scratch directory.
             None if !plan::is_cluster_name(&record.instance) => {
-                ignore_missing(fs::remove_dir_all(&record.dir))
+                ignore_missing(skiff_runtime::remove_dir_all(&record.dir))
                     .with_context(|| format!("remove {}", record.dir.display()))?;
             }
             None => {}

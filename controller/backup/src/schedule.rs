@@ -13,6 +13,8 @@ pub struct Schedule {
     pub interval: Option<SignedDuration>,
     /// How many backups to keep.
     pub retention: usize,
+    /// The time for the copy and the hooks of one volume. Zero means no limit.
+    pub volume_timeout: std::time::Duration,
     pub dir: PathBuf,
     /// What goes into the file itself.
     pub contents: Contents,

@@ -98,7 +98,7 @@ impl Builder {
             for cache in unused(&caches.path())? {
                 let lock = File::open(&cache).map_err(Error::io("open", &cache))?;
                 if lock.try_lock().is_ok() {
-                    fs::remove_dir_all(&cache).map_err(Error::io("remove", &cache))?;
+                    skiff_runtime::remove_dir_all(&cache).map_err(Error::io("remove", &cache))?;
                 }
             }
         }
@@ -120,6 +120,6 @@ impl Drop for Builder {
     fn drop(&mut self) {
         // Kill the containers of an interrupted build. The next build removes any leftovers.
         let _ = Runtime::sweep(self.own.path());
-        let _ = fs::remove_dir_all(self.own.path());
+        let _ = skiff_runtime::remove_dir_all(self.own.path());
     }
 }

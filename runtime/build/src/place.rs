@@ -137,24 +137,35 @@ impl Copier<'_> {
 /// Opens a directory, creating missing components.
 fn open_or_create_dir(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io::Result<OwnedFd> {
     let open = |path: &Path| open_in_root(root.as_raw_fd(), path, OFlag::O_PATH | OFlag::O_DIRECTORY);
-    match open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            return Err(io::Error::new(error.kind(), "a file is where a directory is needed"));
+    let mut missing = Vec::new();
+    let mut existing = path;
+    let mut dir = loop {
+        match (open(existing), existing.parent().zip(existing.file_name())) {
+            (Err(error), Some((above, name))) if error.kind() == io::ErrorKind::NotFound => {
+                missing.push((existing, name));
+                existing = above;
+            }
+            (Err(error), _) if error.kind() == io::ErrorKind::NotADirectory => {
+                return Err(io::Error::new(error.kind(), "a file is where a directory is needed"));
+            }
+            (opened, _) => break opened?,
         }
-        opened => return opened,
+    };
+
+    for (path, name) in missing.into_iter().rev() {
+        dir = match mkdirat(&dir, name, Bits::from_bits_truncate(0o755)) {
+            // A dangling symlink: create its target inside the image.
+            Err(nix::Error::EEXIST) => {
+                skiff_runtime::create_in_root(root.as_raw_fd(), path, skiff_runtime::EntryKind::Dir)?
+            }
+            made => {
+                made?;
+                fchownat(&dir, name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                open(path)?
+            }
+        };
     }
-    let (Some(above), Some(name)) = (path.parent(), path.file_name()) else { return open(path) };
-    let parent = open_or_create_dir(root, above, (uid, gid))?;
-    match mkdirat(&parent, name, Bits::from_bits_truncate(0o755)) {
-        // A dangling symlink: create its target inside the image.
-        Err(nix::Error::EEXIST) => {
-            return skiff_runtime::create_in_root(root.as_raw_fd(), path, skiff_runtime::EntryKind::Dir);
-        }
-        made => made?,
-    }
-    fchownat(&parent, name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::AT_SYMLINK_NOFOLLOW)?;
-    open(path)
+    Ok(dir)
 }
 
 /// Removes the file that a new one replaces.

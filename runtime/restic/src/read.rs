@@ -6,15 +6,14 @@ use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use rustic_core::repofile::{BlobType, Node, SnapshotFile, SnapshotId};
 use rustic_core::{DataId, RusticResult};
-use skiff_tree::{Entry, Packer};
+use skiff_tree::{DEPTH_MAX, Entry, Packer};
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::mpsc;
 
 /// The blobs of a large file that are fetched and decrypted at once.
 const PARALLEL_BLOBS: usize = 8;
-/// Above the depth that a backup accepts. It bounds the recursion.
-const DEPTH_MAX: usize = 300;
 
 impl Repository {
     /// Sends the tree of a snapshot.
@@ -24,7 +23,7 @@ impl Repository {
 
         let snapshot: SnapshotFile = self.backend.result(reader.index.get_file(&id))?;
         let root = reader.fetch(|index| index.node_from_path(snapshot.tree, Path::new(ROOT)))?;
-        reader.visit(&root, Path::new(""), packer)
+        reader.send_tree(&root, packer)
     }
 }
 
@@ -32,6 +31,9 @@ struct Reader<'a> {
     repository: &'a Repository,
     index: Indexed,
 }
+
+/// A file that is created, with the files below it that are still to be sent.
+type Unfinished = (Entry, std::vec::IntoIter<Node>);
 
 impl Reader<'_> {
     /// Tries again with a new index, because a prune may have moved the blobs to other packs.
@@ -42,33 +44,53 @@ impl Reader<'_> {
         })
     }
 
-    fn visit(&mut self, node: &Node, path: &Path, packer: &mut Packer) -> io::Result<()> {
-        let entry = to_entry(node, path);
+    fn send_tree(&mut self, root: &Node, packer: &mut Packer) -> io::Result<()> {
+        let mut levels = Vec::from_iter(self.create(root, Path::new(""), packer)?);
+
+        while let Some((entry, children)) = levels.last_mut() {
+            let Some(child) = children.next() else {
+                packer.set_attributes(entry)?;
+                levels.pop();
+                continue;
+            };
+
+            let path = entry.path.join(child.name());
+            if path.parent() != Some(&entry.path) || levels.len() > DEPTH_MAX {
+                return Err(io::Error::other(format!("the snapshot has the invalid path {path:?}")));
+            }
+            levels.extend(self.create(&child, &path, packer)?);
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for a further hard link, which is complete.
+    fn create(&mut self, node: &Node, path: &Path, packer: &mut Packer) -> io::Result<Option<Unfinished>> {
+        let entry = to_entry(node, path)?;
         if packer.link(&entry)? {
-            return Ok(());
+            return Ok(None);
         }
 
         packer.create(&entry)?;
         self.send_content(node.content.as_deref().unwrap_or_default(), &entry, packer)?;
 
-        if let Some(subtree) = node.subtree {
-            for child in self.fetch(|index| index.get_tree(&subtree))?.nodes {
-                let child_path = path.join(child.name());
-                if child_path.parent() != Some(path) || path.components().count() > DEPTH_MAX {
-                    return Err(io::Error::other(format!("the snapshot has the invalid path {child_path:?}")));
-                }
-                self.visit(&child, &child_path, packer)?;
-            }
-        }
-        packer.set_attributes(&entry)
+        let tree = node.subtree.map(|subtree| self.fetch(|index| index.get_tree(&subtree))).transpose()?;
+        Ok(Some((entry, tree.map(|tree| tree.nodes).unwrap_or_default().into_iter())))
     }
 
     fn send_content(&mut self, mut blobs: &[DataId], entry: &Entry, packer: &mut Packer) -> io::Result<()> {
-        let mut offset = 0;
-        let mut send = |bytes: Bytes| {
-            let written = packer.write(&entry.path, offset, &bytes);
-            offset += bytes.len() as u64;
-            written
+        let mut extents: VecDeque<_> = entry.extents().collect();
+        let mut send = |mut bytes: Bytes| {
+            while !bytes.is_empty() {
+                let too_long = || io::Error::other(format!("the snapshot has too much content for {:?}", entry.path));
+                let extent = extents.pop_front().ok_or_else(too_long)?;
+                let end = extent.end.min(extent.start + bytes.len() as u64);
+
+                packer.write(&entry.path, extent.start, &bytes.split_to((end - extent.start) as usize))?;
+                if end < extent.end {
+                    extents.push_front(end..extent.end);
+                }
+            }
+            io::Result::Ok(())
         };
 
         // A blob that could not be read ahead is read again on its own, which reports the error.
@@ -77,7 +99,7 @@ impl Reader<'_> {
             blobs = &rest[read_ahead(&self.index, rest, &mut send)?..];
         }
 
-        if offset != entry.stat.size {
+        if !extents.is_empty() {
             return Err(io::Error::other(format!("the snapshot lacks a part of {:?}", entry.path)));
         }
         Ok(())

@@ -39,13 +39,13 @@ pub struct Saved {
 
 struct Totals {
     usage: Usage,
-    /// The sum of the files' sizes.
+    /// The length of all files' content.
     content_bytes: u128,
 }
 
 impl Totals {
     fn of(pass: &Pass) -> Totals {
-        Totals { usage: pass.usage, content_bytes: pass.entries().map(|entry| u128::from(entry.stat.size)).sum() }
+        Totals { usage: pass.usage, content_bytes: pass.entries().map(|entry| u128::from(entry.content_bytes())).sum() }
     }
 }
 

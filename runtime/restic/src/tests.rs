@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-const FINGERPRINT: &str = "tar --create --sort=name --format=posix --numeric-owner --xattrs \
+const FINGERPRINT: &str = "tar --create --sparse --sparse-version=0.0 --sort=name --format=posix --numeric-owner --xattrs \
                            --pax-option=delete=atime,delete=ctime,exthdr.name=header,exthdr.mtime=0 . | cksum";
 const MIB: usize = 1 << 20;
 
@@ -92,7 +92,7 @@ impl Volume {
 
     fn save(&self) -> io::Result<Saved> {
         let options = SaveOptions { parent: self.parent.clone(), ..SaveOptions::default() };
-        self.repository().save(&|| Pass::list(&self.root, SystemTime::now()), Some(self), &options)
+        self.repository().save(&|| Pass::list(&self.root, SystemTime::now(), Arc::new(|| Ok(()))), Some(self), &options)
     }
 
     /// Returns the fingerprint of the restored tree.
@@ -133,6 +133,24 @@ fn a_snapshot_is_the_tree_at_the_pause_with_or_without_a_spool() {
         volume.around_pause = [""; 2];
         volume.round_trip();
         assert_eq!(volume.storage.list(SNAPSHOTS).unwrap().len(), 2);
+    }
+}
+
+#[test]
+fn holes_are_not_read_and_a_deep_tree_is_restored() {
+    for spare_bytes in [MIB, 0] {
+        // Whole blocks are written, so that the original and its copy have the same holes.
+        let mut volume = Volume::new(
+            "truncate -s 8T empty image; ln image linked; mkdir -p $(yes d/ | head -n 320 | tr -d '\\n')
+            for at in 0 1 9000000; do dd if=/dev/urandom of=image bs=256K count=1 seek=$at conv=notrunc; done",
+        );
+        volume.spare_bytes = spare_bytes;
+        volume.around_pause = ["dd if=/dev/urandom of=image bs=256K count=1 seek=77 conv=notrunc", "rm linked"];
+        volume.round_trip();
+
+        volume.around_pause = [""; 2];
+        volume.round_trip();
+        assert!(volume.stored_mib() < 3);
     }
 }
 

@@ -110,9 +110,12 @@ fn switch(dir: &Path, sign: char, controllers: &[String]) -> Result<()> {
     controllers.iter().try_for_each(|name| write(&dir.join(SUBTREE_CONTROL), &format!("{sign}{name}")))
 }
 
-fn read_tree(dir: &Path, tree: &mut Tree) {
-    tree.insert(dir.to_owned(), read_settings(dir));
-    subdirectories(dir).iter().for_each(|child| read_tree(child, tree));
+fn read_tree(top: &Path, tree: &mut Tree) {
+    let mut pending = vec![top.to_owned()];
+    while let Some(dir) = pending.pop() {
+        pending.extend(subdirectories(&dir));
+        tree.insert(dir.clone(), read_settings(&dir));
+    }
 }
 
 fn read_settings(dir: &Path) -> Settings {

@@ -529,7 +529,7 @@ mod tests {
             for (file, value) in expect {
                 assert_eq!(fs::read_to_string(dir.join(file)).unwrap(), *value, "{file}");
             }
-            fs::remove_dir_all(&dir).unwrap();
+            skiff_tree::remove_dir_all(&dir).unwrap();
         };
         check("", 20_000, 4096, &[("cpu.weight", "39"), ("cpu.max", "20000 100000"), ("memory.max", "4096")]);
         check("", 0, 0, &[("cpu.weight", "39"), ("cpu.max", "max 100000"), ("memory.max", "max")]);

@@ -155,7 +155,7 @@ impl Runtime {
         if created.is_err() {
             let _ = set_shares(&config.spec, 0);
             let _ = config.cgroup.destroy();
-            let _ = fs::remove_dir_all(&dir);
+            let _ = skiff_tree::remove_dir_all(&dir);
         }
         created.map(|child| (config, child))
     }
@@ -222,7 +222,7 @@ impl Runtime {
         for dir in directories(&self.inner.config.state_dir.join("pods"))? {
             let Some(config) = read_json::<HelperConfig>(&dir.join(CONFIG_FILE)) else {
                 // The directory was created, but nothing was started.
-                let _ = fs::remove_dir_all(&dir);
+                let _ = skiff_tree::remove_dir_all(&dir);
                 continue;
             };
             let containers = containers_in(&dir);
@@ -238,12 +238,12 @@ impl Runtime {
                 kill_pod(&dir, &config);
                 config.cgroup.destroy()?;
             }
-            fs::remove_dir_all(&dir).context(on("remove", &dir))?;
+            skiff_tree::remove_dir_all(&dir).context(on("remove", &dir))?;
         }
         for cgroup in read_json::<Vec<Cgroup>>(&state_dir.join(CGROUP_FILE)).unwrap_or_default() {
             cgroup.destroy()?;
         }
-        match fs::remove_dir_all(state_dir) {
+        match skiff_tree::remove_dir_all(state_dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(on("remove", state_dir)),
             _ => Ok(()),
         }

@@ -347,6 +347,10 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
         if direct { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
     let pointers = |all: &[CString]| all.iter().map(|one| one.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>();
     let (arguments, variables) = (pointers(&argv), pointers(&envp));
+    // The seccomp profile may deny this call.
+    let present = candidates.iter().find(|candidate| {
+        nix::sys::stat::stat(candidate.as_c_str()).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFREG)
+    });
     // Nothing is allocated from here on, except on failure.
     if let Some(profile) = profile {
         profile.install().map_err(|error| format!("install the seccomp profile: {error}"))?;
@@ -360,9 +364,13 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
             error => worst = error,
         }
     }
-    match worst {
-        nix::Error::ENOENT if !direct => Err(format!("exec: {program:?}: executable file not found in $PATH")),
-        error => Err(format!("exec: {program:?}: {}", describe_exec_error(error))),
+    match (worst, present) {
+        (nix::Error::ENOENT, Some(file)) => Err(format!(
+            "exec: {program:?}: no such file or directory: {file:?} exists, but its loader or interpreter is missing \
+             from the image"
+        )),
+        (nix::Error::ENOENT, None) if !direct => Err(format!("exec: {program:?}: executable file not found in $PATH")),
+        (error, _) => Err(format!("exec: {program:?}: {}", describe_exec_error(error))),
     }
 }
 
@@ -401,4 +409,30 @@ pub fn fail(channel: &OwnedFd, error: &str) -> ! {
     let _: io::Result<usize> = wire::send(channel.as_raw_fd(), &[b"E", text].concat(), &[]);
     // SAFETY: exits immediately; destructors and buffers belong to the parent.
     unsafe { libc::_exit(128) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn a_missing_loader_is_not_reported_as_a_missing_program() {
+        let dir = skiff_test_support::temp_dir("loader");
+        let tool = dir.path().join("tool");
+        // Another thread's child could inherit a descriptor of this process, and the file would then be busy.
+        let script = "echo '#!/no/such/loader' >\"$0\"";
+        assert!(std::process::Command::new("sh").args(["-c", script]).arg(&tool).status().unwrap().success());
+        fs::set_permissions(&tool, fs::Permissions::from_mode(0o755)).unwrap();
+        let env = [("PATH".to_owned(), format!("/no/such/dir:{}", dir.path().display()))];
+
+        for (program, cause) in [
+            ("tool", "its loader or interpreter is missing"),
+            (tool.to_str().unwrap(), "its loader or interpreter is missing"),
+            ("other", "not found in $PATH"),
+        ] {
+            let Err(message) = execute(&[program.into()], &env, None);
+            assert!(message.contains(cause), "{message}");
+        }
+    }
 }

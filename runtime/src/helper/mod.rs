@@ -125,11 +125,11 @@ fn prepare(Spawned { dir, is_in_cgroup, network }: Spawned) -> Result<server::Se
     if !spec.host_ipc {
         let bytes = if spec.shm_bytes == 0 { 64 << 20 } else { spec.shm_bytes };
         let shm = state_dir(&dir).join(SHM_DIR);
-        tmpfs(&shm, bytes, 0o1777, 0)?;
+        tmpfs(&shm, bytes, 0o1777, 0, "")?;
         users.iter().try_for_each(|users| users.chown_to_root(&shm)).context(on("change the owner of", &shm))?;
     }
     for volume in &spec.tmpfs {
-        tmpfs(&volume.path, volume.size_bytes, volume.mode, volume.page_bytes)?;
+        tmpfs(&volume.path, volume.size_bytes, volume.mode, volume.page_bytes, ",noswap")?;
     }
     spec.shared.iter().try_for_each(|dir| share(dir))?;
     let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
@@ -205,14 +205,22 @@ fn share(dir: &Path) -> Result<()> {
         .context(on("share the mounts below", dir))
 }
 
-fn tmpfs(dir: &Path, size_bytes: u64, mode: u32, page_bytes: u64) -> Result<()> {
+/// `optional` options are left out if the kernel rejects them, as it does `noswap` before Linux 6.4.
+fn tmpfs(dir: &Path, size_bytes: u64, mode: u32, page_bytes: u64, optional: &str) -> Result<()> {
     fs::create_dir_all(dir).context(on("make", dir))?;
     let size = if size_bytes == 0 { String::new() } else { format!(",size={size_bytes}") };
     let (kind, pages) =
         if page_bytes == 0 { ("tmpfs", String::new()) } else { ("hugetlbfs", format!(",pagesize={page_bytes}")) };
-    let options = format!("mode={mode:o}{size}{pages}");
-    mount(Some(kind), dir, Some(kind), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
-        .context(|| format!("mount tmpfs on {}", dir.display()))
+    let mount_with = |more: &str| {
+        let options = format!("mode={mode:o}{size}{pages}{more}");
+        mount(Some(kind), dir, Some(kind), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
+    };
+
+    let mounted = match mount_with(optional) {
+        Err(nix::Error::EINVAL) => mount_with(""),
+        mounted => mounted,
+    };
+    mounted.context(|| format!("mount tmpfs on {}", dir.display()))
 }
 
 fn loopback_up() -> io::Result<()> {

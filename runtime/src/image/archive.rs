@@ -57,7 +57,7 @@ impl ImageStore {
         let dir = self.temporary();
         fs::create_dir_all(&dir).context(on("make", &dir))?;
         let result = self.import_blobs_via(source, &dir);
-        let _ = fs::remove_dir_all(&dir);
+        let _ = skiff_tree::remove_dir_all(&dir);
         result.map_err(|error| explain_disk_full(error, self.dir()))
     }
 

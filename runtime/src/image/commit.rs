@@ -31,7 +31,7 @@ impl ScratchDir {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         // Leftovers are removed with the process's directory.
-        let _ = fs::remove_dir_all(&self.path);
+        let _ = skiff_tree::remove_dir_all(&self.path);
     }
 }
 

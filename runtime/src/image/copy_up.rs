@@ -47,7 +47,7 @@ impl ImageStore {
 
 fn fill(source: &File, target: &File) -> io::Result<()> {
     let path = inside(target).join(STAGING);
-    let _ = fs::remove_dir_all(&path);
+    let _ = skiff_tree::remove_dir_all(&path);
     fs::create_dir(&path)?;
     let staging = File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(&path)?;
     copy_tree::copy(&inside(source), &staging, SpecialFiles::Skip)?;

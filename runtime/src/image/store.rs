@@ -135,7 +135,7 @@ impl ImageStore {
             fs::create_dir_all(&dir).context(on("make", &dir))?;
         }
         let temporary = dir.join("tmp");
-        let clear = |path: &Path| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        let clear = |path: &Path| if path.is_dir() { skiff_tree::remove_dir_all(path) } else { fs::remove_file(path) };
         let own = ProcessDir::create_in(&temporary, clear).context(on("clean", &temporary))?;
         let mut state = State::default();
         state.file.refresh(dir)?;
@@ -595,7 +595,7 @@ impl ImageStore {
 fn delete(path: &Path, freed: &mut GcStats) -> Result<()> {
     let metadata = fs::symlink_metadata(path).context(on("read", path))?;
     if metadata.is_dir() {
-        fs::remove_dir_all(path).context(on("remove", path))?;
+        skiff_tree::remove_dir_all(path).context(on("remove", path))?;
     } else {
         freed.bytes += metadata.len();
         fs::remove_file(path).context(on("remove", path))?;

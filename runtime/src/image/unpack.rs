@@ -379,7 +379,7 @@ fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         Err(nix::Error::EISDIR | nix::Error::EPERM) => {
             let mut path = PathBuf::from(sys::fd_path(parent));
             path.push(name);
-            fs::remove_dir_all(path)
+            skiff_tree::remove_dir_all(path)
         }
         Err(error) => Err(error.into()),
     }
@@ -459,7 +459,7 @@ mod tests {
         let target = dir.join("layer");
         fs::create_dir_all(dir.join("beside")).unwrap();
         let check = |entries: &[(&str, EntryType, &str)], fits: bool| {
-            let _ = fs::remove_dir_all(&target);
+            let _ = skiff_tree::remove_dir_all(&target);
             fs::create_dir_all(&target).unwrap();
             assert_eq!(unpack(&tar_of(entries)[..], &target).is_ok(), fits, "{entries:?}");
             assert!(dir.join("beside").is_dir(), "{entries:?}");

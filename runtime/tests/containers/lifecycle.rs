@@ -128,6 +128,12 @@ fn volumes() -> Result<(), Failed> {
         ensure_that("a link stays inside the volume", data.join("etc").is_dir())?;
         ensure_that("memory is not on the host", !memory.join("m").exists())?;
         ensure_that("but reachable", pod.through_helper(&memory)?.join("m").exists())?;
+
+        let mut spec = fixture.container("options", "grep -c ' /memory .*noswap' /proc/mounts");
+        spec.mounts = vec![mount(&memory, "", "/memory", false)];
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
+        let has_noswap = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([6, 4]);
+        equal(fixture.run(&pod, spec).await?.1.as_str(), if has_noswap { "1\n" } else { "0\n" })?;
         Ok(pod.delete().await?)
     })
 }

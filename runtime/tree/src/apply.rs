@@ -1,6 +1,7 @@
 //! Applies the records of a stream to a tree. Nothing else may write to it.
 
 use crate::handle::{Handle, at};
+use crate::remove::remove_dir_all;
 use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType, invalid};
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
@@ -65,8 +66,11 @@ impl Resolver<'_> {
         let opened = match last {
             Some(last) if last.0 == parent => last,
             _ => {
-                let descend = |dir: Handle, name| Handle::open_dir(&dir.path().join(name));
-                (parent.to_owned(), parent.iter().try_fold(Handle::open_dir(self.root)?, descend)?)
+                let dir = Handle::open_dir(self.root)?.descendant(parent)?.ok_or(io::ErrorKind::NotFound)?;
+                if !dir.metadata()?.is_dir() {
+                    return Err(io::ErrorKind::NotADirectory.into());
+                }
+                (parent.to_owned(), dir)
             }
         };
         Ok(self.parent.insert(opened).1.path().join(name))
@@ -90,7 +94,7 @@ fn link(root: &Path, first: &Path, target: &Path) -> io::Result<()> {
 
 pub fn remove(path: &Path) -> io::Result<()> {
     match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
+        Ok(metadata) if metadata.is_dir() => remove_dir_all(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         _ => fs::remove_file(path),
     }

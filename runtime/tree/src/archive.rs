@@ -2,6 +2,8 @@
 //!
 //! It has the first pass under `data`, the entry `removed`, the changes of the second pass, and the entry `attributes`.
 //! Releases before 0.3 neither write nor use the last one.
+//!
+//! A [packed](crate::extents) file is not under `data`. Further entries named `attributes` create and write it.
 
 use crate::entry::{Entry, Extra, Stat, Time};
 use crate::packer::Packer;
@@ -67,6 +69,11 @@ fn header(stat: &Stat, entry_type: EntryType) -> Header {
 
 fn append_changed(tar: &mut Builder, pass: &Pass) -> io::Result<()> {
     for (index, entry) in pass.entries().enumerate().filter(|(index, _)| !pass.is_unchanged(*index)) {
+        if entry.packed().is_some() {
+            append_packed(tar, entry, &mut pass.reader(index))?;
+            continue;
+        }
+
         let Some(entry_type) = entry_type(&entry.stat) else { continue };
         let mut header = header(&entry.stat, entry_type);
         let path = Path::new(DATA).join(&entry.path);
@@ -77,6 +84,25 @@ fn append_changed(tar: &mut Builder, pass: &Pass) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The file gets its size with its attributes, at the end of the archive.
+fn append_packed(tar: &mut Builder, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+    let mut records = Vec::new();
+    let mut buffer = vec![0; BLOCK_BYTES];
+    Packer::new(&mut records).create(entry)?;
+
+    for range in entry.blocks() {
+        let block = &mut buffer[..(range.end - range.start) as usize];
+        content.read_exact(block)?;
+        Packer::new(&mut records).write(&entry.path, range.start, block)?;
+
+        if records.len() >= BLOCK_BYTES {
+            append_bytes(tar, ATTRIBUTES, &records)?;
+            records.clear();
+        }
+    }
+    append_bytes(tar, ATTRIBUTES, &records)
 }
 
 fn append_bytes(tar: &mut Builder, name: &str, bytes: &[u8]) -> io::Result<()> {

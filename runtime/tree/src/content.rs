@@ -16,8 +16,11 @@ use xxhash_rust::xxh3::xxh3_128;
 /// A smaller file is spooled whole.
 const HASHED_BYTES_MIN: u64 = 1 << 20;
 
-/// Fills a buffer from an offset of a file as the first pass has saved it.
+/// Fills a buffer from an offset of a file's content as the first pass has saved it.
 pub type ReadEarlier = Box<dyn Fn(&Path, u64, &mut [u8]) -> io::Result<()> + Send + Sync>;
+
+/// Runs for each file and block of a pass, which stops with its error.
+pub type Check = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
 pub enum Content {
@@ -40,6 +43,7 @@ pub struct KeptBlock {
 /// What the readers of one pass share.
 pub struct Sources {
     pub root: Arc<Handle>,
+    pub check: Check,
     spool: Option<File>,
     earlier: Option<ReadEarlier>,
     notes: Mutex<Notes>,
@@ -55,8 +59,8 @@ pub struct Notes {
 }
 
 impl Sources {
-    pub fn new(root: Arc<Handle>, spool: Option<File>, earlier: Option<ReadEarlier>) -> Sources {
-        Sources { root, spool, earlier, notes: Mutex::default() }
+    pub fn new(root: Arc<Handle>, check: Check, spool: Option<File>, earlier: Option<ReadEarlier>) -> Sources {
+        Sources { root, check, spool, earlier, notes: Mutex::default() }
     }
 
     pub fn notes(&self) -> MutexGuard<'_, Notes> {
@@ -77,17 +81,24 @@ impl Sources {
 }
 
 /// Keeps a file's present content: by reflink, as the blocks that differ from `hashes`, or as a copy.
-pub fn spool(spool: &mut Spool, file: &File, size: u64, hashes: Option<&[u128]>) -> io::Result<Content> {
-    if let Some(offset) = spool.reflink(file, size) {
+pub fn spool(
+    spool: &mut Spool,
+    file: &File,
+    entry: &Entry,
+    hashes: Option<&[u128]>,
+    check: &Check,
+) -> io::Result<Content> {
+    if let Some(offset) = spool.reflink(file, entry) {
         return Ok(Content::Spooled(offset));
     }
-    let Some(hashes) = hashes else { return spool.copy(file, size).map(Content::Spooled) };
+    let Some(hashes) = hashes else { return spool.copy(file, entry).map(Content::Spooled) };
 
     let mut buffer = vec![0; BLOCK_BYTES];
     let mut blocks = Vec::new();
-    for start in (0..size).step_by(BLOCK_BYTES) {
-        let block = &mut buffer[..block_length(size, start)];
-        read_padded(file, start, block)?;
+    for range in entry.blocks() {
+        check()?;
+        let block = &mut buffer[..(range.end - range.start) as usize];
+        read_padded(file, range.start, block)?;
 
         let hash = xxh3_128(block);
         let has_changed = hashes.get(blocks.len()) != Some(&hash);
@@ -97,27 +108,25 @@ pub fn spool(spool: &mut Spool, file: &File, size: u64, hashes: Option<&[u128]>)
     Ok(Content::Blocks(Arc::new(blocks)))
 }
 
-fn block_length(size: u64, offset: u64) -> usize {
-    (size - offset).min(BLOCK_BYTES as u64) as usize
-}
-
 pub struct FileReader {
     sources: Arc<Sources>,
     index: usize,
     entry: Arc<Entry>,
     content: Content,
     live: Option<File>,
-    /// Of the next block.
+    /// Of the next block, in the content and in the file. They differ if it is packed.
     offset: u64,
+    file_offset: u64,
     block: Cursor<Vec<u8>>,
 }
 
 impl FileReader {
     pub(crate) fn new(sources: Arc<Sources>, index: usize, entry: Arc<Entry>, content: Content) -> FileReader {
-        FileReader { sources, index, entry, content, live: None, offset: 0, block: Cursor::default() }
+        FileReader { sources, index, entry, content, live: None, offset: 0, file_offset: 0, block: Cursor::default() }
     }
 
     fn read_block(&mut self, block: &mut [u8]) -> io::Result<()> {
+        (self.sources.check)()?;
         if self.offset == 0 && matches!(self.content, Content::Live | Content::Blocks(_)) {
             self.live = self.sources.open(&self.entry)?;
         }
@@ -139,7 +148,7 @@ impl FileReader {
             return Ok(());
         };
 
-        read_padded(file, self.offset, block)?;
+        read_padded(file, self.file_offset, block)?;
         if self.entry.stat.size >= HASHED_BYTES_MIN {
             let hash = xxh3_128(block);
             self.sources.notes().hashes.entry(self.index).or_default().push(hash);
@@ -154,7 +163,7 @@ impl FileReader {
         }
 
         if let Some(file) = &self.live {
-            read_padded(file, self.offset, block)?;
+            read_padded(file, self.file_offset, block)?;
             if xxh3_128(block) == kept.hash {
                 return Ok(());
             }
@@ -170,11 +179,15 @@ impl FileReader {
 
 impl Read for FileReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let size = self.entry.stat.size;
-        if self.block.position() == self.block.get_ref().len() as u64 && self.offset < size {
-            let mut block = vec![0; block_length(size, self.offset)];
+        if self.block.position() == self.block.get_ref().len() as u64
+            && let Some(range) = self.entry.block_from(self.file_offset)
+        {
+            let mut block = vec![0; (range.end - range.start) as usize];
+            self.file_offset = range.start;
             self.read_block(&mut block).map_err(at(&self.entry.path))?;
+
             self.offset += block.len() as u64;
+            self.file_offset = range.end;
             self.block = Cursor::new(block);
         }
         self.block.read(buffer)

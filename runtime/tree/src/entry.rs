@@ -1,9 +1,10 @@
 //! The description of one file: all that a backup keeps, except its content.
 
 use crate::handle::Handle;
-use crate::stream::Xattr;
+use crate::stream::{BLOCK_BYTES, Xattr};
 use nix::sys::stat::FileStat;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -22,6 +23,8 @@ pub struct Extra {
     /// The number of the device that a special file stands for.
     pub device: u64,
     pub xattrs: Vec<Xattr>,
+    /// If the file is packed, its content is only these ranges, one after another. The rest is zeros.
+    pub extents: Option<Vec<Range<u64>>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -88,13 +91,57 @@ impl Entry {
         Entry { path: path.into(), stat, extra: (extra != Extra::default()).then(|| Box::new(extra)) }
     }
 
-    pub(crate) fn read(file: &Handle, path: &Path, stat: FileStat) -> io::Result<Entry> {
+    pub(crate) fn read(
+        file: &Handle,
+        path: &Path,
+        stat: FileStat,
+        extents: Option<Vec<Range<u64>>>,
+    ) -> io::Result<Entry> {
         let is_link = stat.st_mode & libc::S_IFMT == libc::S_IFLNK;
         let link_target = if is_link { file.link_target()?.into() } else { PathBuf::new() };
-        Ok(Entry::new(path, stat.into(), Extra { link_target, device: stat.st_rdev, xattrs: file.xattrs()? }))
+        Ok(Entry::new(path, stat.into(), Extra { link_target, device: stat.st_rdev, xattrs: file.xattrs()?, extents }))
     }
 
     pub fn extra(&self) -> Extra {
         self.extra.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// The ranges that have data, if the file is packed.
+    pub fn packed(&self) -> Option<&[Range<u64>]> {
+        self.extra.as_ref()?.extents.as_deref()
+    }
+
+    /// The ranges of the file that make up its content, packed or not.
+    pub fn extents(&self) -> impl Iterator<Item = Range<u64>> {
+        let whole = (self.packed().is_none() && self.stat.size > 0).then_some(0..self.stat.size);
+        self.packed().unwrap_or_default().iter().cloned().chain(whole)
+    }
+
+    /// The length of the content.
+    pub fn content_bytes(&self) -> u64 {
+        self.extents().map(|extent| extent.end - extent.start).sum()
+    }
+
+    /// The first block of the content from an offset of the file on.
+    pub(crate) fn block_from(&self, offset: u64) -> Option<Range<u64>> {
+        let start = match self.packed() {
+            Some(extents) => extents.get(extents.partition_point(|extent| extent.end <= offset))?.start.max(offset),
+            None => offset,
+        };
+        (start < self.stat.size).then(|| start..self.stat.size.min(start + BLOCK_BYTES as u64))
+    }
+
+    /// The range of the file for each block of the content.
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = Range<u64>> {
+        std::iter::successors(self.block_from(0), |block| self.block_from(block.end))
+    }
+
+    /// The size of the parts that a file's owner can enlarge without taking much space.
+    pub(crate) fn metadata_bytes(&self) -> usize {
+        let extra = self.extra.as_ref().map_or(0, |extra| {
+            let xattrs = extra.xattrs.iter().map(|xattr| size_of::<Xattr>() + xattr.name.len() + xattr.value.len());
+            extra.link_target.as_os_str().len() + xattrs.sum::<usize>()
+        });
+        self.path.as_os_str().len() + extra + size_of_val(self.packed().unwrap_or_default())
     }
 }

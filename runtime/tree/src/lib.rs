@@ -1,4 +1,6 @@
-//! Copies a directory tree that is in use to another machine, in passes.
+//! Walks, measures, deletes and copies directory trees that a pod or an image controls.
+//!
+//! [`Walk`], [`usage`] and [`remove_dir_all`] work at any depth. A copy goes to another machine, in passes.
 //!
 //! A [`Sender`] remembers a hash of every block that it has sent, so each later pass carries only the differences. A
 //! pass that runs while nothing writes to the tree makes the copy equal to it: content, owners, modes, modification
@@ -16,24 +18,34 @@ mod apply;
 pub mod archive;
 mod content;
 mod entry;
+mod extents;
 mod handle;
+mod limits;
 mod packer;
 mod pass;
 mod receiver;
+mod remove;
 mod scan;
 mod sender;
 mod spool;
 mod stream;
 mod usage;
+mod walk;
 
-pub use content::{FileReader, ReadEarlier};
+pub use content::{Check, FileReader, ReadEarlier};
 pub use entry::{Entry, Extra, Stat, Time};
+pub use handle::Handle;
+pub use limits::DEPTH_MAX;
 pub use packer::{Packer, pack, piped, unpack};
 pub use pass::{Pass, Pause};
 pub use receiver::Receiver;
+pub use remove::remove_dir_all;
 pub use sender::{Sender, WRITE_DURATION_MAX};
 pub use stream::Xattr;
 pub use usage::{Usage, usage};
+pub use walk::{Step, Walk};
 
+#[cfg(test)]
+mod shape_tests;
 #[cfg(test)]
 mod tests;

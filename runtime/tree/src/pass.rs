@@ -3,21 +3,24 @@
 //! The first pass lists the tree and reads its files while it changes. The second one is made while the writers are
 //! paused: it lists the tree again, and keeps the content of what has changed in a spool, to be read after the pause.
 
-use crate::content::{self, Content, FileReader, ReadEarlier, Sources};
+use crate::content::{self, Check, Content, FileReader, ReadEarlier, Sources};
 use crate::entry::{Entry, Stat, Time};
+use crate::extents::Planner;
 use crate::handle::{Handle, at};
-use crate::scan::FILES_MAX;
+use crate::limits::Tally;
 use crate::sender::{WRITE_DURATION_MAX, settle};
 use crate::spool::Spool;
 use crate::usage::Usage;
+use crate::walk::{Step, Walk};
 use nix::sys::stat::FileStat;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Holds a tree's writers still.
 pub trait Pause {
@@ -43,20 +46,20 @@ pub struct Pass {
 
 impl Pass {
     /// Starts a first pass.
-    pub fn first(root: &Path) -> io::Result<Pass> {
-        Pass::list(root, settle(root, WRITE_DURATION_MAX)?)
+    pub fn first(root: &Path, check: Check) -> io::Result<Pass> {
+        Pass::list(root, settle(root, WRITE_DURATION_MAX)?, check)
     }
 
     /// Starts a first pass over a tree in which no write from before `settled_before` is still in progress.
-    pub fn list(root: &Path, settled_before: SystemTime) -> io::Result<Pass> {
+    pub fn list(root: &Path, settled_before: SystemTime, check: Check) -> io::Result<Pass> {
         let first_started = SystemTime::now().into();
         let path = root.canonicalize()?;
         let root = Arc::new(Handle::open_dir(&path)?);
-        let mut walk = Walk::default();
-        walk.visit(&root, Path::new(""))?;
+        let mut listing = Listing::default();
+        listing.add_tree(&root, &check)?;
 
-        let sources = Arc::new(Sources::new(root, None, None));
-        let Walk { files, usage, .. } = walk;
+        let sources = Arc::new(Sources::new(root, check, None, None));
+        let Listing { files, usage, .. } = listing;
         Ok(Pass {
             path,
             sources,
@@ -100,15 +103,24 @@ impl Pass {
     fn list_again(&self, spool: Option<Spool>, earlier: Option<ReadEarlier>) -> io::Result<Pass> {
         let second_started = Some(SystemTime::now().into());
         let root = self.sources.root.clone();
-        let mut walk = Walk { first: Some(self), spool, compares_blocks: earlier.is_some(), ..Walk::default() };
-        walk.visit(&root, Path::new(""))?;
+        let check = self.sources.check.clone();
+        let mut listing =
+            Listing { first: Some(self), spool, compares_blocks: earlier.is_some(), ..Listing::default() };
+        listing.add_tree(&root, &check)?;
 
         if !self.path.metadata().is_ok_and(|found| found.ino() == self.entry(0).stat.inode) {
             return Err(io::Error::other("it was deleted, moved or replaced during the backup"));
         }
 
-        let sources = Arc::new(Sources::new(root, walk.spool.map(Spool::into_file), earlier));
-        Ok(Pass { path: self.path.clone(), sources, files: walk.files, second_started, usage: walk.usage, ..*self })
+        let sources = Arc::new(Sources::new(root, check, listing.spool.map(Spool::into_file), earlier));
+        Ok(Pass {
+            path: self.path.clone(),
+            sources,
+            files: listing.files,
+            second_started,
+            usage: listing.usage,
+            ..*self
+        })
     }
 
     pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
@@ -132,15 +144,22 @@ impl Pass {
     /// proves anything, and otherwise the start of the pass that read the file.
     pub fn version(&self, index: usize) -> Time {
         let stat = self.entry(index).stat;
-        match self.second_started {
+        let mut version = match self.second_started {
             _ if stat.size == 0 => stat.ctime,
             Some(started) if !self.is_unchanged(index) => started,
             _ if stat.ctime < self.settled_before => stat.ctime,
             _ => self.first_started,
+        };
+
+        // Extents can change on their own: a preallocated range counts as data while it is in the page cache.
+        if let Some(extents) = self.entry(index).packed() {
+            let hash = xxh3_64(format!("{} {} {extents:?}", version.nanoseconds, stat.size).as_bytes());
+            version.nanoseconds = (hash % 1_000_000_000) as i64;
         }
+        version
     }
 
-    /// Reads exactly as many bytes as the entry has. The file is opened at the first read.
+    /// Reads exactly [`Entry::content_bytes`]. The file is opened at the first read.
     pub fn reader(&self, index: usize) -> FileReader {
         let (entry, content) = self.files[index].clone();
         FileReader::new(self.sources.clone(), index, entry, content)
@@ -153,7 +172,7 @@ impl Pass {
 }
 
 #[derive(Default)]
-struct Walk<'a> {
+struct Listing<'a> {
     first: Option<&'a Pass>,
     /// The position in `first`, which has the same order.
     cursor: usize,
@@ -161,36 +180,57 @@ struct Walk<'a> {
     compares_blocks: bool,
     files: Vec<(Arc<Entry>, Content)>,
     usage: Usage,
+    planner: Planner,
+    tally: Tally,
 }
 
-impl<'a> Walk<'a> {
-    fn visit(&mut self, file: &Handle, path: &Path) -> io::Result<()> {
-        let stat = file.stat(OsStr::new("")).map_err(at(path))?;
-        let entry = Entry::read(file, path, stat).map_err(at(path))?;
-        let content = self.keep_content(file, &entry).map_err(at(path))?;
-
-        let is_dir = entry.stat.is_dir();
-        self.push(Arc::new(entry), content, &stat)?;
-        if !is_dir {
-            return Ok(());
+impl<'a> Listing<'a> {
+    fn add_tree(&mut self, root: &Handle, check: &Check) -> io::Result<()> {
+        let mut walk = Walk::default();
+        let mut dir = PathBuf::new();
+        let root = root.child(OsStr::new("."))?.ok_or(io::ErrorKind::NotFound)?;
+        if let Some(names) = self.add(&root, &dir, 0, check).map_err(at(&dir))? {
+            walk.enter_listed(OsString::new(), root, names)?;
         }
 
-        for name in file.names(path.components().count()).map_err(at(path))? {
-            let path = path.join(&name);
-            if let Some((entry, stat)) = self.unchanged(file, &name, &path) {
-                self.push(entry, Content::Unchanged, &stat)?;
-            } else if let Some(child) = file.child(&name).map_err(at(&path))? {
-                self.visit(&child, &path)?;
+        while let Some(step) = walk.step()? {
+            check()?;
+            let Step::Name(name) = step else {
+                dir.pop();
+                continue;
+            };
+
+            let path = dir.join(&name);
+            if let Some((entry, stat)) = self.unchanged(walk.dir()?, &name, &path) {
+                self.push(entry, Content::Unchanged, &stat, walk.depth())?;
+                continue;
+            }
+
+            let Some(file) = walk.dir()?.child(&name).map_err(at(&path))? else { continue };
+            if let Some(names) = self.add(&file, &path, walk.depth(), check).map_err(at(&path))? {
+                walk.enter_listed(name, file, names)?;
+                dir = path;
             }
         }
         Ok(())
     }
 
-    fn push(&mut self, entry: Arc<Entry>, content: Content, stat: &FileStat) -> io::Result<()> {
+    /// Returns the names in a directory.
+    fn add(&mut self, file: &Handle, path: &Path, depth: usize, check: &Check) -> io::Result<Option<Vec<OsString>>> {
+        let stat = file.stat(OsStr::new(""))?;
+        let extents = self.planner.plan(file, &stat.into(), stat.st_blocks as u64 * 512)?;
+        let entry = Entry::read(file, path, stat, extents)?;
+        let content = self.keep_content(file, &entry, check)?;
+
+        let is_dir = entry.stat.is_dir();
+        self.push(Arc::new(entry), content, &stat, depth)?;
+        is_dir.then(|| file.names()).transpose()
+    }
+
+    fn push(&mut self, entry: Arc<Entry>, content: Content, stat: &FileStat, depth: usize) -> io::Result<()> {
+        self.tally.add(depth, entry.metadata_bytes())?;
+        self.planner.note(&entry.stat);
         self.usage.files += 1;
-        if self.usage.files > FILES_MAX {
-            return Err(io::Error::other(format!("there are more than {FILES_MAX} files")));
-        }
 
         let shares = if entry.stat.has_hard_links() { entry.stat.links } else { 1 };
         self.usage.bytes += stat.st_blocks as u64 * 512 / u64::from(shares);
@@ -215,17 +255,19 @@ impl<'a> Walk<'a> {
         let stat = dir.stat(name).ok()?;
 
         let is_proven = !old.stat.is_dir() && old.stat.ctime < first.settled_before && old.stat == Stat::from(stat);
-        is_proven.then(|| (old.clone(), stat))
+        // A rename above a further hard link can make it the first, which needs the content.
+        let lacks_content = old.packed().is_some_and(<[_]>::is_empty) && !self.planner.is_further_link(&old.stat);
+        (is_proven && !lacks_content).then(|| (old.clone(), stat))
     }
 
-    fn keep_content(&mut self, file: &Handle, entry: &Entry) -> io::Result<Content> {
+    fn keep_content(&mut self, file: &Handle, entry: &Entry, check: &Check) -> io::Result<Content> {
         if self.first.is_none() {
             return Ok(Content::Live);
         }
 
         let first = self.seek(&entry.path);
         let is_same = first.is_some_and(|first| first.entry(self.cursor) == entry);
-        if entry.stat.size == 0 {
+        if entry.content_bytes() == 0 {
             return Ok(if is_same { Content::Unchanged } else { Content::Empty });
         }
 
@@ -233,7 +275,7 @@ impl<'a> Walk<'a> {
         let hashes = first.and_then(|first| first.sources.notes().hashes.remove(&self.cursor));
         let hashes = hashes.filter(|_| self.compares_blocks);
 
-        match content::spool(spool, &File::open(file.path())?, entry.stat.size, hashes.as_deref()) {
+        match content::spool(spool, &File::open(file.path())?, entry, hashes.as_deref(), check) {
             Ok(Content::Blocks(blocks)) if is_same && blocks.iter().all(|block| block.offset.is_none()) => {
                 Ok(Content::Unchanged)
             }

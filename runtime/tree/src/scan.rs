@@ -4,21 +4,22 @@
 //! is skipped only if its inode and change time are the same, and that time was already old when the file was read.
 
 use crate::handle::{Handle, at};
+use crate::limits::Tally;
 use crate::stream::{self, Attributes, BLOCK_BYTES, Block, Change, FileType};
+use crate::walk::{Step, Walk};
 use nix::unistd::{Whence, lseek};
 use prost::Message as _;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io::{self, Write};
+use std::mem::take;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
 
-/// Bounds the memory of an index, to which each file adds about 200 bytes.
-pub const FILES_MAX: u64 = 5_000_000;
 pub static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// The index of one file or directory.
@@ -35,6 +36,37 @@ pub struct Indexed {
     children: Box<[(OsString, Indexed)]>,
 }
 
+/// The default would recurse.
+impl Drop for Indexed {
+    fn drop(&mut self) {
+        let mut pending = take(&mut self.children).into_vec();
+        while let Some((_, mut child)) = pending.pop() {
+            pending.extend(take(&mut child.children));
+        }
+    }
+}
+
+/// A file whose attributes are still to be sent.
+struct Unfinished {
+    new: Indexed,
+    old_digest: u128,
+    attributes: Attributes,
+    records_before: u64,
+}
+
+/// A directory that the walk is in.
+struct Level {
+    own: Unfinished,
+    old_children: BTreeMap<OsString, Indexed>,
+    children: Vec<(OsString, Indexed)>,
+}
+
+enum Visited {
+    File(Indexed),
+    /// With the names in it.
+    Directory(Level, Vec<OsString>),
+}
+
 /// Runs one pass. Change times from `settled_before` on are too recent to prove anything.
 pub fn scan(
     root: &Path,
@@ -47,10 +79,10 @@ pub fn scan(
         settled_before: settled_before.duration_since(UNIX_EPOCH).unwrap_or_default(),
         first_links: HashMap::new(),
         buffer: vec![0; BLOCK_BYTES],
-        files: 0,
+        tally: Tally::default(),
         records: 0,
     };
-    scan.visit(&Handle::open_dir(root)?, Path::new(""), old)
+    scan.visit_tree(Handle::open_dir(root)?, old)
 }
 
 struct Scan<'a> {
@@ -59,7 +91,7 @@ struct Scan<'a> {
     /// For each device and inode with several links: its first path, and whether this pass has created that.
     first_links: HashMap<(u64, u64), (PathBuf, bool)>,
     buffer: Vec<u8>,
-    files: u64,
+    tally: Tally,
     records: u64,
 }
 
@@ -77,17 +109,49 @@ impl Scan<'_> {
         self.send(path, change)
     }
 
-    fn visit(&mut self, file: &Handle, path: &Path, mut old: Option<Indexed>) -> io::Result<Indexed> {
-        self.files += 1;
-        if self.files > FILES_MAX {
-            return Err(io::Error::other(format!("there are more than {FILES_MAX} files")));
+    fn visit_tree(&mut self, root: Handle, old: Option<Indexed>) -> io::Result<Indexed> {
+        let mut walk = Walk::default();
+        let mut dir = PathBuf::new();
+        let mut current = match self.visit(&root, &dir, 0, old)? {
+            Visited::Directory(level, names) => walk.enter_listed(OsString::new(), root, names).map(|()| level)?,
+            Visited::File(index) => return Ok(index),
+        };
+        let mut parents = Vec::new();
+
+        while let Some(step) = walk.step()? {
+            let name = match step {
+                Step::Name(name) => name,
+                Step::Left(name) => {
+                    let Some(parent) = parents.pop() else { break };
+                    let index = self.finish_directory(&dir, std::mem::replace(&mut current, parent))?;
+                    current.children.push((name, index));
+                    dir.pop();
+                    continue;
+                }
+            };
+
+            let path = dir.join(&name);
+            let Some(file) = walk.dir()?.child(&name).map_err(at(&path))? else { continue };
+            match self.visit(&file, &path, walk.depth(), current.old_children.remove(&name))? {
+                Visited::File(index) => current.children.push((name, index)),
+                Visited::Directory(level, names) => {
+                    walk.enter_listed(name, file, names)?;
+                    parents.push(std::mem::replace(&mut current, level));
+                    dir = path;
+                }
+            }
         }
+        self.finish_directory(&dir, current)
+    }
+
+    fn visit(&mut self, file: &Handle, path: &Path, depth: usize, mut old: Option<Indexed>) -> io::Result<Visited> {
+        self.tally.add(depth, path.as_os_str().len())?;
 
         let metadata = file.metadata().map_err(at(path))?;
         let inode = (metadata.dev(), metadata.ino());
         let has_links = metadata.nlink() > 1 && !metadata.is_dir();
         if has_links && let Some((first, is_created)) = self.first_links.get(&inode).cloned() {
-            return self.visit_link(path, old, &first, is_created);
+            return self.visit_link(path, old, &first, is_created).map(Visited::File);
         }
 
         let records_before = self.records;
@@ -101,28 +165,52 @@ impl Scan<'_> {
             self.first_links.insert(inode, (path.to_owned(), is_created));
         }
 
-        let old = old.unwrap_or_default();
+        let mut old = old.unwrap_or_default();
         let changed_at = Duration::new(metadata.ctime().max(0) as u64, metadata.ctime_nsec() as u32);
         let stamp = (metadata.ino(), changed_at);
         if old.stamp == Some(stamp) && !metadata.is_dir() {
-            return Ok(old);
+            return Ok(Visited::File(old));
         }
 
         let stamp = (changed_at < self.settled_before).then_some(stamp);
-        let mut new = Indexed { file_type: type_hash, stamp, ..Indexed::default() };
-        if metadata.is_dir() {
-            new.children = self.visit_children(file, path, old.children)?;
-        } else if metadata.is_file() {
+        let mut new =
+            Indexed { digest: 0, file_type: type_hash, stamp, blocks: Box::default(), children: Box::default() };
+        if metadata.is_file() {
             new.blocks = self.visit_blocks(file, path, metadata.len(), &old.blocks).map_err(at(path))?;
         }
 
-        // Writing to a file or a directory changes its times, so they are set again even if they are the same here.
         let attributes = attributes(file, &metadata).map_err(at(path))?;
-        new.digest = digest(&new, &attributes);
-        if new.digest != old.digest || self.records > records_before {
-            self.send(path, Change::SetAttributes(attributes))?;
+        let own = Unfinished { new, old_digest: old.digest, attributes, records_before };
+        if !metadata.is_dir() {
+            return self.finish(path, own).map(Visited::File);
         }
-        Ok(new)
+
+        // Removals come first, to make room.
+        let names = file.names().map_err(at(path))?;
+        let mut old_children = BTreeMap::from_iter(take(&mut old.children));
+        for (name, _) in old_children.extract_if(.., |name, _| names.binary_search(name).is_err()) {
+            self.send(&path.join(name), Change::Remove(()))?;
+        }
+        Ok(Visited::Directory(Level { own, old_children, children: Vec::with_capacity(names.len()) }, names))
+    }
+
+    fn finish_directory(&mut self, path: &Path, mut level: Level) -> io::Result<Indexed> {
+        // These have disappeared since the listing.
+        for name in level.old_children.into_keys() {
+            self.send(&path.join(name), Change::Remove(()))?;
+        }
+
+        level.own.new.children = level.children.into();
+        self.finish(path, level.own)
+    }
+
+    /// Writing to a file or a directory changes its times, so they are set again even if they are the same here.
+    fn finish(&mut self, path: &Path, mut file: Unfinished) -> io::Result<Indexed> {
+        file.new.digest = digest(&file.new, &file.attributes);
+        if file.new.digest != file.old_digest || self.records > file.records_before {
+            self.send(path, Change::SetAttributes(file.attributes))?;
+        }
+        Ok(file.new)
     }
 
     fn visit_link(&mut self, path: &Path, old: Option<Indexed>, first: &Path, is_created: bool) -> io::Result<Indexed> {
@@ -132,33 +220,7 @@ impl Scan<'_> {
         if is_created || old.as_ref().is_none_or(|old| old.digest != digest) {
             self.replace(path, old, Change::Link(first.to_vec()))?;
         }
-        Ok(Indexed { digest, ..Indexed::default() })
-    }
-
-    fn visit_children(
-        &mut self,
-        dir: &Handle,
-        path: &Path,
-        old: Box<[(OsString, Indexed)]>,
-    ) -> io::Result<Box<[(OsString, Indexed)]>> {
-        let names = dir.names(path.components().count()).map_err(at(path))?;
-        let mut old = BTreeMap::from_iter(old);
-
-        // Removals come first, to make room.
-        for (name, _) in old.extract_if(.., |name, _| names.binary_search(name).is_err()) {
-            self.send(&path.join(name), Change::Remove(()))?;
-        }
-
-        let mut children = Vec::with_capacity(names.len());
-        for name in names {
-            let path = path.join(&name);
-            match (dir.child(&name).map_err(at(&path))?, old.remove(&name)) {
-                (Some(child), old) => children.push((name, self.visit(&child, &path, old)?)),
-                (None, Some(_)) => self.send(&path, Change::Remove(()))?,
-                (None, None) => {}
-            }
-        }
-        Ok(children.into())
+        Ok(Indexed { digest, file_type: 0, stamp: None, blocks: Box::default(), children: Box::default() })
     }
 
     fn visit_blocks(

@@ -2,6 +2,7 @@
 //!
 //! On XFS and Btrfs a file is added by reflink, which takes no space. That needs aligned offsets.
 
+use crate::entry::Entry;
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::fd::AsRawFd as _;
@@ -22,25 +23,34 @@ impl Spool {
         Ok(Spool { block_bytes: file.metadata()?.blksize(), file, end: 0, spare_bytes })
     }
 
-    /// Adds a file of `length` bytes by reflink, and returns its offset if that is possible.
-    pub fn reflink(&mut self, source: &File, length: u64) -> Option<u64> {
+    /// Adds a file's content by reflink, and returns its offset if that is possible.
+    pub fn reflink(&mut self, source: &File, entry: &Entry) -> Option<u64> {
         let offset = self.end;
         let src_fd = source.as_raw_fd().into();
-        let range = libc::file_clone_range { src_fd, src_offset: 0, src_length: length, dest_offset: offset };
+        let mut dest_offset = offset;
 
-        // SAFETY: the argument's type matches the ioctl, and both descriptors are open.
-        if unsafe { libc::ioctl(self.file.as_raw_fd(), libc::FICLONERANGE, &range) } != 0 {
-            return None;
+        for extent in entry.extents() {
+            let src_length = extent.end - extent.start;
+            let range = libc::file_clone_range { src_fd, src_offset: extent.start, src_length, dest_offset };
+            // SAFETY: the argument's type matches the ioctl, and both descriptors are open.
+            if unsafe { libc::ioctl(self.file.as_raw_fd(), libc::FICLONERANGE, &range) } != 0 {
+                return None;
+            }
+            dest_offset += src_length;
+            self.end = dest_offset.next_multiple_of(self.block_bytes);
         }
-        self.end += length.next_multiple_of(self.block_bytes);
         Some(offset)
     }
 
-    /// Adds a copy of a file of `length` bytes, and returns its offset.
-    pub fn copy(&mut self, source: &File, length: u64) -> io::Result<u64> {
-        let offset = self.allocate(length)?;
+    /// Adds a copy of a file's content, and returns its offset.
+    pub fn copy(&mut self, mut source: &File, entry: &Entry) -> io::Result<u64> {
+        let offset = self.allocate(entry.content_bytes())?;
         self.file.seek(SeekFrom::Start(offset))?;
-        io::copy(&mut source.take(length), &mut self.file)?;
+
+        for extent in entry.extents() {
+            source.seek(SeekFrom::Start(extent.start))?;
+            io::copy(&mut source.take(extent.end - extent.start), &mut self.file)?;
+        }
         Ok(offset)
     }
 

@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -88,7 +89,7 @@ fn mutate(root: &Path, random: &mut Random) -> bool {
         }
         3 => open().and_then(|file| file.set_len(random.below(4 * BLOCK))),
         4 | 5 => fs::create_dir(path),
-        6 => fs::remove_file(&path).or_else(|_| fs::remove_dir_all(path)),
+        6 => fs::remove_file(&path).or_else(|_| crate::remove_dir_all(path)),
         7 => fs::rename(path, other),
         8 => fs::hard_link(path, other),
         9 => std::os::unix::fs::symlink(random.pick(&["a", "missing/x"]), path),
@@ -271,7 +272,7 @@ fn an_archive_has_the_tree_of_the_pause() {
         fs::write(copy.source.join("n".repeat(200)), "a long name").unwrap();
 
         wait_for_tick();
-        let first = Pass::list(&copy.source, SystemTime::now()).unwrap();
+        let first = Pass::list(&copy.source, SystemTime::now(), Arc::new(|| Ok(()))).unwrap();
         busy.change();
         let mut tar = Vec::new();
         assert!(crate::archive::write(&first, &busy, &mut tar).unwrap());
@@ -287,7 +288,7 @@ fn a_pass_does_not_follow_a_link_that_has_replaced_a_directory() {
     let copy = Copy::new();
     fs::create_dir(copy.source.join("dir")).unwrap();
     fs::write(copy.source.join("dir/key"), "secret").unwrap();
-    let pass = Pass::list(&copy.source, SystemTime::now()).unwrap();
+    let pass = Pass::list(&copy.source, SystemTime::now(), Arc::new(|| Ok(()))).unwrap();
 
     fs::rename(copy.source.join("dir"), &copy.target).unwrap();
     std::os::unix::fs::symlink(&copy.target, copy.source.join("dir")).unwrap();

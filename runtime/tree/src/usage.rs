@@ -1,7 +1,9 @@
 //! Measures the space that a tree takes.
 
 use crate::handle::Handle;
+use crate::walk::{Step, Walk};
 use std::collections::HashSet;
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -13,26 +15,34 @@ pub struct Usage {
     pub files: u64,
 }
 
-/// Counts a file with several hard links once.
+/// The usage of a directory with its content. The path may lead through links.
 pub fn usage(root: &Path) -> io::Result<Usage> {
-    let mut usage = Usage::default();
-    add(&Handle::open_dir(&root.canonicalize()?)?, 0, &mut HashSet::new(), &mut usage)?;
-    Ok(usage)
+    let root = root.canonicalize()?;
+    let mut usage = Usage { bytes: root.metadata()?.blocks() * 512, files: 1 };
+    usage.add_content(&root).map(|()| usage)
 }
 
-fn add(file: &Handle, depth: usize, linked: &mut HashSet<u64>, usage: &mut Usage) -> io::Result<()> {
-    let metadata = file.metadata()?;
-    if metadata.is_dir() || metadata.nlink() == 1 || linked.insert(metadata.ino()) {
-        usage.bytes += metadata.blocks() * 512;
-        usage.files += 1;
-    }
+impl Usage {
+    /// Adds the files below a directory, which may change meanwhile. It counts a file with several hard links once,
+    /// follows no link and enters no mount. After an error, the files so far are counted.
+    pub fn add_content(&mut self, root: &Path) -> io::Result<()> {
+        let mut linked = HashSet::new();
+        let mut walk = Walk::default();
+        walk.enter(OsString::new(), Handle::open_dir(root)?)?;
 
-    if metadata.is_dir() {
-        for name in file.names(depth)? {
-            if let Some(child) = file.child(&name)? {
-                add(&child, depth + 1, linked, usage)?;
+        while let Some(step) = walk.step()? {
+            let Step::Name(name) = step else { continue };
+            let Some(file) = walk.dir()?.child_in_mount(&name)? else { continue };
+
+            let metadata = file.metadata()?;
+            if metadata.is_dir() || metadata.nlink() == 1 || linked.insert((metadata.dev(), metadata.ino())) {
+                self.bytes += metadata.blocks() * 512;
+                self.files += 1;
+            }
+            if metadata.is_dir() {
+                walk.enter(name, file)?;
             }
         }
+        Ok(())
     }
-    Ok(())
 }

@@ -3,24 +3,50 @@
 use super::backup_hooks;
 use skiff_pods::{Key, PodDirectory, PodSnapshot};
 use skiff_runtime::cgroup::Cgroup;
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::collections::BTreeSet;
+use std::sync::{Condvar, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
 /// The pod annotation with the time after which the pod resumes, even if the copy is not done.
 const PAUSE_ANNOTATION: &str = "skiff.dev/backup-pause";
 /// Keeps pods within the default probe thresholds.
 const PAUSE_DEFAULT: Duration = Duration::from_secs(2);
 
-/// Held during a pause, so that one backup does not resume the pods of another.
-static PAUSE: Mutex<()> = Mutex::new(());
+/// The namespaces that have a [`Turn`].
+static TAKEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+static RELEASED: Condvar = Condvar::new();
+
+/// Held during a pause, so that one backup does not resume the pods of another. Each namespace has its own, because a
+/// post hook can outlast its backup.
+struct Turn(String);
+
+impl Turn {
+    fn take(namespace: &str) -> Turn {
+        let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(RELEASED.wait_while(taken, |taken| !taken.insert(namespace.into())));
+        Turn(namespace.into())
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        TAKEN.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        RELEASED.notify_all();
+    }
+}
 
 /// Begins the pause, and returns the function that ends it. That returns the reasons why the copy is not of one moment.
-/// Both block.
-pub fn begin<'a>(runtime: &'a Handle, pods: &'a PodDirectory, claim: &'a Key) -> impl FnOnce() -> Vec<String> + 'a {
-    let turn = PAUSE.lock().unwrap_or_else(PoisonError::into_inner);
-    let paused = writers(pods, claim);
-    let mut problems = run_hooks(runtime, pods, &paused, "pre");
+/// Both block. `abandoned` stops the pre hooks.
+pub fn begin<'a>(
+    runtime: &'a Handle,
+    pods: &'a PodDirectory,
+    claim: &'a Key,
+    abandoned: &CancellationToken,
+) -> impl FnOnce() -> Vec<String> + 'a {
+    let turn = Turn::take(&claim.0);
+    let (paused, mut problems) = run_pre_hooks(runtime, pods, claim, abandoned);
 
     let limits = paused.iter().map(|(key, pod)| {
         let limit = backup_hooks::duration(&pod.object, PAUSE_ANNOTATION);
@@ -43,7 +69,7 @@ pub fn begin<'a>(runtime: &'a Handle, pods: &'a PodDirectory, claim: &'a Key) ->
         }
 
         // A pre hook that failed may still have taken a lock.
-        problems.extend(run_hooks(runtime, pods, &paused, "post"));
+        problems.extend(runtime.block_on(run_hooks(pods, &paused, "post")));
         problems
     }
 }
@@ -53,14 +79,14 @@ pub fn between_hooks<T>(
     runtime: &Handle,
     pods: &PodDirectory,
     claim: &Key,
+    abandoned: &CancellationToken,
     snapshot: impl FnOnce() -> T,
 ) -> (T, Vec<String>) {
-    let _turn = PAUSE.lock().unwrap_or_else(PoisonError::into_inner);
-    let writers = writers(pods, claim);
+    let _turn = Turn::take(&claim.0);
+    let (writers, mut problems) = run_pre_hooks(runtime, pods, claim, abandoned);
 
-    let mut problems = run_hooks(runtime, pods, &writers, "pre");
     let taken = snapshot();
-    problems.extend(run_hooks(runtime, pods, &writers, "post"));
+    problems.extend(runtime.block_on(run_hooks(pods, &writers, "post")));
     (taken, problems)
 }
 
@@ -73,13 +99,25 @@ pub fn writers(pods: &PodDirectory, claim: &Key) -> Vec<(Key, PodSnapshot)> {
     pods.all().into_iter().filter(|(_, pod)| !pod.is_torn_down && pod.sandbox.is_some() && writes(pod)).collect()
 }
 
+/// Returns the pods whose hooks were started, and the failures.
+fn run_pre_hooks(
+    runtime: &Handle,
+    pods: &PodDirectory,
+    claim: &Key,
+    abandoned: &CancellationToken,
+) -> (Vec<(Key, PodSnapshot)>, Vec<String>) {
+    let writers = if abandoned.is_cancelled() { Vec::new() } else { writers(pods, claim) };
+    let problems = runtime.block_on(abandoned.run_until_cancelled(run_hooks(pods, &writers, "pre")));
+    (writers, problems.unwrap_or_else(|| vec!["the server has left".into()]))
+}
+
 /// Returns the failures.
-fn run_hooks(runtime: &Handle, pods: &PodDirectory, paused: &[(Key, PodSnapshot)], stage: &str) -> Vec<String> {
+async fn run_hooks(pods: &PodDirectory, paused: &[(Key, PodSnapshot)], stage: &str) -> Vec<String> {
     let hooks = paused.iter().map(async |((_, name), pod)| {
         let error = backup_hooks::run(pods, &pod.object, stage).await.err()?;
         Some(format!("the {stage} hook of the pod {name} failed: {error:#}"))
     });
-    runtime.block_on(futures_util::future::join_all(hooks)).into_iter().flatten().collect()
+    futures_util::future::join_all(hooks).await.into_iter().flatten().collect()
 }
 
 /// Freezes cgroups for at most `limit`. The returned function thaws them, and returns whether they stayed frozen until

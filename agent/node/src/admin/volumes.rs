@@ -9,17 +9,19 @@ use axum::body::Body;
 use axum::extract::{Path as UrlPath, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use futures_util::TryStreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use skiff_pods::{Key, LocalVolumes, PodDirectory, PodManager, VolumeMoves};
 use skiff_restic::remote::{Connection, Job};
 use skiff_restic::{INCONSISTENT, Password, Repository, Saved};
-use skiff_tree::{Pass, Pause};
+use skiff_tree::{Check, Pass, Pause};
 use skiff_types::local_volumes::is_directory_name;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
+use tokio_util::sync::CancellationToken;
 
 const PIPE_BYTES: usize = 256 << 10;
 
@@ -31,6 +33,8 @@ struct Volumes {
     replicated: Arc<ReplicatedVolumes>,
     link: Link,
     runtime: Handle,
+    /// Cancelled when the server stops reading the response. Each request gets its own.
+    abandoned: CancellationToken,
 }
 
 /// `GET /volumes/DIRECTORY/NAMESPACE/CLAIM` returns the volume's archive. Its last line is a JSON `Result`: whether the
@@ -43,6 +47,7 @@ pub fn routes(data_dir: &Path, pods: &PodManager, replicated: Arc<ReplicatedVolu
         replicated,
         link,
         runtime: Handle::current(),
+        abandoned: CancellationToken::new(),
     };
     Router::new()
         .route("/volumes/{directory}/{namespace}/{claim}", get(archive))
@@ -56,14 +61,16 @@ async fn archive(
     State(volumes): State<Volumes>,
     UrlPath((directory, namespace, claim)): UrlPath<(String, String, String)>,
 ) -> Body {
-    stream_archive(directory, move |directory, output| volumes.pack(directory, (namespace, claim), output))
+    stream_archive(volumes, directory, move |volumes, directory, output| {
+        volumes.pack(directory, (namespace, claim), output)
+    })
 }
 
 async fn archive_replicated(
     State(volumes): State<Volumes>,
     UrlPath((image, namespace, claim)): UrlPath<(String, String, String)>,
 ) -> Body {
-    stream_archive(image, move |image, output| {
+    stream_archive(volumes, image, move |volumes, image, output| {
         volumes.read_snapshot(image, &(namespace, claim), false, |list, is_consistent| {
             skiff_tree::archive::write_still(&list()?, output).map(|()| is_consistent)
         })
@@ -71,21 +78,23 @@ async fn archive_replicated(
 }
 
 fn stream_archive(
+    mut volumes: Volumes,
     directory: String,
-    pack: impl FnOnce(&str, &mut dyn Write) -> io::Result<bool> + Send + 'static,
+    pack: impl FnOnce(&Volumes, &str, &mut dyn Write) -> io::Result<bool> + Send + 'static,
 ) -> Body {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let mut output = BufWriter::new(SyncIoBridge::new(writer));
+    let response = volumes.respond(reader);
 
     // Not a task of the runtime, which would delay the agent's exit until the copy ends.
     std::thread::spawn(move || {
-        let result = pack(&directory, &mut output);
+        let result = pack(&volumes, &directory, &mut output);
         let result = result.map_err(|error| format!("{error:#}").chars().take(500).collect::<String>());
         if let Err(error) = write!(output, "\n{}", skiff_json::json!(result)).and_then(|()| output.flush()) {
             tracing::info!(volume = directory, "the server stopped reading the volume's backup: {error}");
         }
     });
-    Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES))
+    response
 }
 
 async fn password(State(volumes): State<Volumes>, Json(scope): Json<String>) -> Response<Json<Password>> {
@@ -93,10 +102,11 @@ async fn password(State(volumes): State<Volumes>, Json(scope): Json<String>) -> 
     on_thread(move || Password::derive(&secret, &scope).with_context(|| secret.display().to_string())).await.map(Json)
 }
 
-async fn job(State(volumes): State<Volumes>, body: Body) -> Body {
+async fn job(State(mut volumes): State<Volumes>, body: Body) -> Body {
     let (reader, writer) = tokio::io::duplex(2 * PIPE_BYTES);
     let input = Box::new(SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other))));
     let output = Box::new(BufWriter::with_capacity(PIPE_BYTES, SyncIoBridge::new(writer)));
+    let response = volumes.respond(reader);
 
     std::thread::spawn(move || {
         let connection = Connection { input, output };
@@ -104,10 +114,25 @@ async fn job(State(volumes): State<Volumes>, body: Body) -> Body {
             tracing::info!("the server stopped a backup: {error}");
         }
     });
-    Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES))
+    response
 }
 
 impl Volumes {
+    /// Returns the response of this request. The work stops once it is dropped, also while it writes nothing.
+    fn respond(&mut self, output: DuplexStream) -> Body {
+        self.abandoned = CancellationToken::new();
+        let guard = self.abandoned.clone().drop_guard();
+
+        Body::from_stream(ReaderStream::with_capacity(output, PIPE_BYTES).inspect(move |_| {
+            let _held = &guard;
+        }))
+    }
+
+    fn check(&self) -> Check {
+        let abandoned = self.abandoned.clone();
+        Arc::new(move || if abandoned.is_cancelled() { Err(io::Error::other("the server has left")) } else { Ok(()) })
+    }
+
     fn run(&self, repository: &Repository, job: Job) -> io::Result<Option<Saved>> {
         match job {
             Job::Prune { repack } => repository.prune(repack).map(|()| None),
@@ -115,7 +140,7 @@ impl Volumes {
                 let (namespace, name) = claim.split_once('/').unwrap_or_default();
                 let pause = ClaimPause { volumes: self, claim: (namespace.into(), name.into()) };
                 let volume = self.path(&directory)?;
-                repository.save(&|| Pass::first(&volume), Some(&pause), &options).map(Some)
+                repository.save(&|| Pass::first(&volume, self.check()), Some(&pause), &options).map(Some)
             }
             Job::SaveReplicated { image, claim, is_idle, mut options } => {
                 let (namespace, name) = claim.split_once('/').unwrap_or_default();
@@ -137,17 +162,18 @@ impl Volumes {
     ) -> io::Result<T> {
         let failed = |error: anyhow::Error| io::Error::other(format!("{error:#}; see `skiff storage status`"));
         let take = || self.replicated.snapshot(image, claim, is_idle);
-        let (moment, problems) = backup_pause::between_hooks(&self.runtime, &self.pods, claim, take);
+        let (moment, problems) = backup_pause::between_hooks(&self.runtime, &self.pods, claim, &self.abandoned, take);
+        self.check()()?;
         let is_consistent = self.report(claim, &problems);
 
         let moment = moment.map_err(failed)?;
         let root = self.replicated.open(&moment).map_err(failed)?;
-        read(&|| Pass::list(&root, moment.settled_before), is_consistent)
+        read(&|| Pass::list(&root, moment.settled_before, self.check()), is_consistent)
     }
 
     /// Reports the reasons why a copy is not consistent. Returns whether there are none.
     fn report(&self, claim: &Key, problems: &[String]) -> bool {
-        if !problems.is_empty() {
+        if !problems.is_empty() && !self.abandoned.is_cancelled() {
             let message = format!("The backup of {}/{} is not consistent: {}", claim.0, claim.1, problems.join("; "));
             tracing::warn!("{message}");
             self.link.warn("BackupInconsistent", message);
@@ -157,7 +183,7 @@ impl Volumes {
 
     /// Returns whether the copy is of one moment.
     fn pack(&self, directory: &str, claim: Key, output: &mut dyn Write) -> io::Result<bool> {
-        let first = Pass::first(&self.path(directory)?)?;
+        let first = Pass::first(&self.path(directory)?, self.check())?;
         skiff_tree::archive::write(&first, &ClaimPause { volumes: self, claim }, output)
     }
 
@@ -187,7 +213,7 @@ impl Pause for ClaimPause<'_> {
 
     fn begin(&self) -> Box<dyn FnOnce() -> bool + '_> {
         let ClaimPause { volumes, claim } = self;
-        let resume = backup_pause::begin(&volumes.runtime, &volumes.pods, claim);
+        let resume = backup_pause::begin(&volumes.runtime, &volumes.pods, claim, &volumes.abandoned);
 
         Box::new(move || volumes.report(claim, &resume()))
     }

@@ -1,8 +1,9 @@
 //! Garbage collection of unused images and of the logs of terminated pods.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_runtime::image::Digest;
@@ -12,6 +13,7 @@ use crate::context::PodsConfig;
 use crate::desired::DesiredState;
 use crate::logging;
 use crate::spec::translate::{PodPaths, identity};
+use crate::storage::local_storage::ETC_FILES;
 use crate::streams::directory::PodDirectory;
 
 /// The result of image garbage collection.
@@ -66,9 +68,14 @@ fn unneeded(images: &ImageStore, desired: &DesiredState) -> Vec<ImageRecord> {
     if !desired.synced {
         return Vec::new();
     }
-    let named: BTreeSet<String> = desired.pods.values().flat_map(|pod| named_images(pod)).collect();
-    let needed: BTreeSet<Digest> = named.iter().filter_map(|name| Some(images.resolve(name)?.id)).collect();
+    let needed = needed(images, desired);
     images.unused().into_iter().filter(|image| !needed.contains(&image.id)).collect()
+}
+
+/// The IDs of the images that the node's pods name.
+pub fn needed(images: &ImageStore, desired: &DesiredState) -> BTreeSet<Digest> {
+    let named: BTreeSet<String> = desired.pods.values().flat_map(|pod| named_images(pod)).collect();
+    named.iter().filter_map(|name| Some(images.resolve(name)?.id)).collect()
 }
 
 /// The images that a pod may still run or mount.
@@ -83,20 +90,46 @@ fn named_images(pod: &Pod) -> Vec<String> {
     lasting.chain(debugging).chain(mounted).flatten().collect()
 }
 
-/// Removes the logs of terminated pods, which otherwise remain until the pod object is deleted.
+/// Removes the logs of terminated pods and the files that they could write, which otherwise remain until the pod
+/// object is deleted.
 pub fn remove_logs(config: &PodsConfig, directory: &PodDirectory) {
     for (_, pod) in directory.all().into_iter().filter(|(_, pod)| pod.is_terminating && pod.is_torn_down) {
-        let logs = PodPaths::new(&config.root_dir, &config.log_dir, &identity(&pod.object)).logs;
-        if fs::exists(&logs).unwrap_or(false) && config.var_log.remove(&logs, |dir| fs::remove_dir_all(dir)).is_ok() {
+        let PodPaths { dir, logs } = PodPaths::new(&config.root_dir, &config.log_dir, &identity(&pod.object));
+        if let Err(error) = remove_writable_files(&dir) {
+            tracing::warn!(pod = %logging::name(&pod.object), "low disk space: cannot remove its files: {error}");
+        }
+        if fs::exists(&logs).unwrap_or(false)
+            && config.var_log.remove(&logs, |dir| skiff_tree::remove_dir_all(dir)).is_ok()
+        {
             tracing::info!(pod = %logging::name(&pod.object), "low disk space: removed the logs of a terminated pod");
         }
     }
+}
+
+/// The pod's status has its termination messages already.
+fn remove_writable_files(dir: &Path) -> io::Result<()> {
+    let files = ETC_FILES.map(|name| fs::remove_file(dir.join(name)));
+    let results = files.into_iter().chain([skiff_tree::remove_dir_all(dir.join("messages"))]);
+    results.filter_map(Result::err).find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use skiff_json::{Value, json};
+
+    #[test]
+    fn a_terminated_pod_keeps_only_its_record() {
+        let dir = skiff_test_support::temp_dir("gc");
+        fs::create_dir(dir.path().join("messages")).unwrap();
+        ["messages/c-0", "hosts", "resolv.conf", "record"]
+            .iter()
+            .for_each(|name| fs::write(dir.path().join(name), "x").unwrap());
+
+        remove_writable_files(dir.path()).unwrap();
+        let left: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(left, ["record"]);
+    }
 
     #[test]
     fn lists_images_that_a_pod_needs() {

@@ -8,6 +8,7 @@
 //!   gc            unused images and logs
 //!   usage         resource usage per pod
 //!   ranking       usage ─► eviction order and message
+//!   unowned       kept layers without a pod, as candidates for eviction
 //!   monitor       the eviction loop
 //!   limit_events  events for containers that hit their own limits
 //!   shutdown      graceful node shutdown
@@ -26,4 +27,5 @@ pub mod shutdown;
 pub mod signals;
 pub mod soft;
 pub mod thresholds;
+pub mod unowned;
 pub mod usage;

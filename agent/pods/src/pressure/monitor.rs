@@ -1,10 +1,12 @@
 //! The eviction loop: polls signals, reports pressure conditions and reclaims resources one step at a time.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skiff_daemon::tasks::{self, TaskResult};
+use skiff_types::compose::KEEP_FILES;
 
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, now_ms};
@@ -17,8 +19,8 @@ use crate::pressure::gc::{self, GcOutcome};
 use crate::pressure::signals::{Signal, SignalReadings};
 use crate::pressure::soft::ShortageTimers;
 use crate::pressure::thresholds::{Shortage, Thresholds};
-use crate::pressure::{ranking, usage};
-use crate::storage::trash;
+use crate::pressure::{ranking, unowned, usage};
+use crate::storage::{kept_layers, trash};
 use crate::streams::directory::PodDirectory;
 
 /// Polling interval. Each poll reads a few small files.
@@ -43,6 +45,8 @@ struct PressureMonitor {
     grace_seconds: u64,
     /// The pod being evicted, and the deadline for waiting on it.
     evicting: Option<(Key, String, u64)>,
+    /// The UIDs of the evicted pods that still have a sandbox. Evicting one again would free nothing.
+    evicted: BTreeSet<String>,
     /// Since when a pull has blocked image GC.
     busy_since_ms: Option<u64>,
     retry_at_ms: u64,
@@ -59,6 +63,7 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
         in_force: Thresholds::none(),
         grace_seconds: EVICTED_GRACE_SECONDS,
         evicting: None,
+        evicted: BTreeSet::new(),
         busy_since_ms: None,
         retry_at_ms: 0,
         collect_from_ms: 0,
@@ -222,8 +227,19 @@ impl PressureMonitor {
         let resource = shortage.signal.resource();
         let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
         let measure = move || usage::candidates(&ctx.config, &directory, resource);
-        let candidates = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
+        let mut candidates = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
+        if resource.is_disk() {
+            self.evicted.retain(|uid| candidates.iter().any(|pod| pod.uid == *uid));
+            candidates.retain(|pod| !self.evicted.contains(&pod.uid));
+            candidates.extend(self.measure_kept_layers(*shortage).await);
+        }
+
         let Some(pod) = ranking::select_victim(candidates, shortage) else { return false };
+        if !pod.kept_layers.is_empty() {
+            return self.evict_kept_layers(pod).await;
+        }
+
+        self.evicted.extend(resource.is_disk().then(|| pod.uid.clone()));
         let message = ranking::message(&pod, shortage);
         tracing::debug!(pod = %format_args!("{}/{}", pod.key.0, pod.key.1), "selected for eviction: {message}");
         self.ctx.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name())).await;
@@ -231,6 +247,40 @@ impl PressureMonitor {
         self.evicting = Some((pod.key, pod.uid.clone(), now + EVICTION_WAIT_MS));
         let eviction = Eviction { uid: pod.uid, message, grace_seconds: self.grace_seconds };
         self.ctx.strain.send_modify(|strain| strain.evicted = Some(eviction));
+        true
+    }
+
+    async fn measure_kept_layers(&self, shortage: Shortage) -> Vec<ranking::Candidate> {
+        let ctx = self.ctx.clone();
+        let measure = move || {
+            let needed = gc::needed(ctx.deps.runtime.images(), &ctx.now()).iter().map(ToString::to_string).collect();
+            unowned::candidates(&ctx, &shortage, &needed)
+        };
+
+        let measured = tokio::task::spawn_blocking(measure).await.map_err(std::io::Error::other).flatten();
+        measured
+            .inspect_err(|error| tracing::warn!("cannot measure stopped containers' files: {error}"))
+            .unwrap_or_default()
+    }
+
+    /// Returns false if that fails.
+    async fn evict_kept_layers(&self, victim: ranking::Candidate) -> bool {
+        let ctx = self.ctx.clone();
+        let message = format!(
+            "Low disk space: deleted the files that {KEEP_FILES} kept for {} of the stopped pods of the namespace {}. \
+             Put data that must last into a volume",
+            victim.kept_layers.len(),
+            victim.key.0
+        );
+
+        let evict = move || victim.kept_layers.iter().try_for_each(|dir| kept_layers::evict(&ctx, dir));
+        if let Err(error) = tokio::task::spawn_blocking(evict).await.map_err(std::io::Error::other).flatten() {
+            tracing::warn!("low disk space: cannot delete stopped containers' files: {error}");
+            return false;
+        }
+
+        tracing::warn!("{message}");
+        self.ctx.node_event(true, "KeptFilesEvicted", message).await;
         true
     }
 }

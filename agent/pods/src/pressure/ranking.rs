@@ -1,6 +1,7 @@
 //! Ranks pods for eviction and builds the eviction message.
 
 use std::cmp::Reverse;
+use std::path::PathBuf;
 
 use skiff_types::quantity::{Format, Quantity};
 
@@ -18,6 +19,8 @@ pub struct Candidate {
     /// The pod's request.
     pub requested: u64,
     pub containers: Vec<ContainerUsage>,
+    /// If this stands for a namespace's layers without a pod, the directories to delete.
+    pub kept_layers: Vec<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -16,13 +16,15 @@ use crate::pressure::signals::Resource;
 use crate::spec::critical::is_critical;
 use crate::spec::resources::overhead;
 use crate::spec::translate::{PodPaths, identity};
-use crate::storage::disk_usage::DiskUsage;
+use crate::storage::disk_usage::{DiskUsage, deleted_but_open};
 use crate::storage::local_storage::StorageUsage;
 use crate::streams::directory::{PodDirectory, PodSnapshot};
 
-/// All evictable pods: running, not critical and not terminating.
+/// All evictable pods: running and not critical. A terminating pod counts only for a disk, because its files
+/// stay for a grace period of any length.
 pub fn candidates(config: &PodsConfig, directory: &PodDirectory, resource: Resource) -> Vec<Candidate> {
-    let pods = directory.all().into_iter().filter(|(_, pod)| !pod.is_terminating && !is_critical(&pod.object));
+    let is_evictable = |pod: &PodSnapshot| (resource.is_disk() || !pod.is_terminating) && !is_critical(&pod.object);
+    let pods = directory.all().into_iter().filter(|(_, pod)| is_evictable(pod));
     pods.filter_map(|(key, pod)| {
         let sandbox = pod.sandbox.as_ref()?;
         let paths = PodPaths::new(&config.root_dir, &config.log_dir, &identity(&pod.object));
@@ -47,6 +49,7 @@ fn candidate(key: Key, pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths
         used,
         requested: u64::try_from(requested).unwrap_or(0),
         containers: containers.collect(),
+        kept_layers: Vec::new(),
     }
 }
 
@@ -57,7 +60,11 @@ fn used(pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths, resource: Res
         let volumes =
             spec.into_iter().flat_map(|spec| spec.volumes.iter().flatten()).map(|volume| volume.name.as_str());
         let usage = StorageUsage::measure(volumes, sandbox, paths);
-        (part(usage.total()), usage.containers.into_iter().map(|(name, usage)| (name, part(usage))).collect())
+        let deleted = deleted_but_open(&sandbox.cgroup().pids(), &paths.dir);
+        (
+            part(usage.total()) + part(deleted),
+            usage.containers.into_iter().map(|(name, usage)| (name, part(usage))).collect(),
+        )
     };
     match resource {
         Resource::Memory => {

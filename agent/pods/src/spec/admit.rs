@@ -4,7 +4,7 @@
 //! the container ([`unsupported_container`]). Fields that have no effect produce an event ([`ignored`]), so nothing is
 //! dropped silently.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SELinuxOptions, WindowsSecurityContextOptions};
 
 use crate::life::observed::PodOutcome;
 use crate::spec::apparmor::{self, ProfileRequest};
@@ -98,9 +98,7 @@ pub fn ignored(pod: &Pod, host: HostSecurity) -> Vec<&'static str> {
     if !host.selinux && has_selinux(spec) {
         ignored.push("seLinuxOptions have no effect: SELinux is not enabled on this node");
     }
-    let windows = spec.security_context.as_ref().is_some_and(|context| context.windows_options.is_some())
-        || contexts(spec).any(|context| context.windows_options.is_some());
-    if windows {
+    if has_windows_options(spec) {
         ignored.push("windowsOptions have no effect: this node runs Linux");
     }
     ignored
@@ -114,9 +112,28 @@ fn contexts(spec: &PodSpec) -> impl Iterator<Item = &k8s_openapi::api::core::v1:
     containers(spec).filter_map(|container| container.security_context.as_ref())
 }
 
+/// Charts often write an empty object or string, which requests nothing.
+fn is_any_set(fields: &[&Option<String>]) -> bool {
+    fields.iter().any(|field| field.as_ref().is_some_and(|text| !text.is_empty()))
+}
+
 fn has_selinux(spec: &PodSpec) -> bool {
-    spec.security_context.as_ref().is_some_and(|context| context.se_linux_options.is_some())
-        || contexts(spec).any(|context| context.se_linux_options.is_some())
+    let is_set = |options: &SELinuxOptions| is_any_set(&[&options.user, &options.role, &options.type_, &options.level]);
+    let own = spec.security_context.iter().map(|context| &context.se_linux_options);
+    own.chain(contexts(spec).map(|context| &context.se_linux_options)).flatten().any(is_set)
+}
+
+fn has_windows_options(spec: &PodSpec) -> bool {
+    let is_set = |options: &WindowsSecurityContextOptions| {
+        options.host_process == Some(true)
+            || is_any_set(&[
+                &options.gmsa_credential_spec,
+                &options.gmsa_credential_spec_name,
+                &options.run_as_user_name,
+            ])
+    };
+    let own = spec.security_context.iter().map(|context| &context.windows_options);
+    own.chain(contexts(spec).map(|context| &context.windows_options)).flatten().any(is_set)
 }
 
 fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
@@ -221,10 +238,28 @@ mod tests {
         annotated.metadata.annotations = Some([(key, "runtime/default".to_owned())].into());
         assert_eq!(rejection(&annotated, &[], PLAIN).map(|end| end.reason), Some("AppArmor".to_owned()));
         assert_eq!(
-            ignored(&pod(own(json!({"seLinuxOptions": {"level": "s0"}, "windowsOptions": {}}))), PLAIN).len(),
+            ignored(
+                &pod(own(json!({"seLinuxOptions": {"level": "s0"}, "windowsOptions": {"runAsUserName": "a"}}))),
+                PLAIN
+            )
+            .len(),
             2
         );
         assert!(ignored(&pod(json!({})), PLAIN).is_empty());
+    }
+
+    #[test]
+    fn empty_options_neither_warn_nor_reject() {
+        for context in [
+            json!({"seLinuxOptions": {}, "windowsOptions": {}}),
+            json!({"seLinuxOptions": {"level": "", "type": ""}}),
+            json!({"windowsOptions": {"hostProcess": false, "runAsUserName": ""}}),
+        ] {
+            let pod =
+                pod(json!({"securityContext": context, "containers": [{"name": "c", "securityContext": context}]}));
+            assert_eq!(ignored(&pod, PLAIN), [""; 0], "{context}");
+            assert_eq!(rejection(&pod, &[], HostSecurity { selinux: true, ..PLAIN }), None, "{context}");
+        }
     }
 
     #[test]

@@ -74,19 +74,17 @@ pub fn add_devices(pod: &Pod, container: &Container, spec: &mut ContainerSpec) -
 
 /// Adds the device at `source`, or all devices below it. Links are not followed.
 fn collect_devices(source: &Path, target: &str, permissions: &str, devices: &mut Vec<Device>) -> io::Result<()> {
-    let kind = fs::symlink_metadata(source)?.file_type();
-    if kind.is_dir() {
-        for entry in fs::read_dir(source)? {
-            let entry = entry?;
-            collect_devices(&entry.path(), &format!("{target}/{}", entry.file_name().display()), permissions, devices)?;
+    let mut pending = vec![(source.to_owned(), target.to_owned())];
+    while let Some((source, target)) = pending.pop() {
+        let kind = fs::symlink_metadata(&source)?.file_type();
+        if kind.is_dir() {
+            for entry in fs::read_dir(source)? {
+                let entry = entry?;
+                pending.push((entry.path(), format!("{target}/{}", entry.file_name().display())));
+            }
+        } else if kind.is_char_device() || kind.is_block_device() {
+            devices.push(Device { source, target, read: permissions.contains('r'), write: permissions.contains('w') });
         }
-    } else if kind.is_char_device() || kind.is_block_device() {
-        devices.push(Device {
-            source: source.to_owned(),
-            target: target.to_owned(),
-            read: permissions.contains('r'),
-            write: permissions.contains('w'),
-        });
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ pub async fn attach(sandbox: &RuntimePod, container: &Container, attempt: u32, i
     if image_of(&dir).is_some_and(|(id, _)| id != image) {
         tracing::info!(container = name, "deleting the container's files: it runs another image now");
         let dir = dir.clone();
-        tokio::task::spawn_blocking(move || fs::remove_dir_all(dir)).await??;
+        tokio::task::spawn_blocking(move || skiff_tree::remove_dir_all(dir)).await??;
     }
     fs::create_dir_all(dir.join("upper"))?;
     if image_id(sandbox, container).is_none() {

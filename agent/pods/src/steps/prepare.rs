@@ -207,6 +207,11 @@ pub async fn files(
         let at = ctx.places(&own, &desired);
         volume_files::write(&sources, &runtime_pod, at, first)?;
         let places = volumes::resolve_all(&pod, at).unwrap_or_default();
+        if ctx.config.exposes_volumes
+            && let Err(error) = exposed::add_pod(at.kubelet, &identity(&pod).uid, &paths.dir)
+        {
+            tracing::warn!("backup tools will not find this pod in the kubelet directory: {error}");
+        }
         for place in places.iter().filter(|_| ctx.config.exposes_volumes) {
             if let Err(error) = exposed::add(&pod, &paths.dir, place, at) {
                 tracing::warn!(volume = %place.path.display(), "backup tools will not find this volume: {error}");

@@ -43,7 +43,7 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
     own_dir(dir, group)?;
     if let Err(error) = fill(&dir.join(&name), files, group) {
         // Each retry would leave another copy.
-        let _ = fs::remove_dir_all(dir.join(&name));
+        let _ = skiff_tree::remove_dir_all(dir.join(&name));
         return Err(error);
     }
     let link = dir.join("..data_tmp");
@@ -52,7 +52,7 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
     fs::rename(&link, dir.join(DATA))?;
     update_links(dir, files)?;
     if let Some(old) = old {
-        let _ = fs::remove_dir_all(dir.join(old));
+        let _ = skiff_tree::remove_dir_all(dir.join(old));
     }
     Ok(true)
 }

@@ -1,16 +1,11 @@
 //! Measures a directory's disk usage, tolerating concurrent and hostile changes.
 
 use std::collections::HashSet;
-use std::fs::{self, File, OpenOptions};
+use std::fs;
+use std::io::ErrorKind;
 use std::ops::AddAssign;
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
-
-/// Paths are limited to 4096 bytes, so deeper trees are walked relative to a new base directory.
-const PATH_BYTES_MAX: usize = 2048;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 /// Bytes and inodes used on a file system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,44 +21,64 @@ impl AddAssign for DiskUsage {
     }
 }
 
-/// The usage below a directory. Holes are not counted, hard links count once and unreadable entries are skipped.
+/// The usage below a directory, which may be missing or a link. Holes are not counted, and hard links count once.
 pub fn disk_usage(dir: &Path) -> DiskUsage {
-    let Some(root) = open(dir) else { return DiskUsage::default() };
-    let device = root.metadata().map_or(0, |metadata| metadata.dev());
-    let (mut usage, mut linked) = (DiskUsage::default(), HashSet::new());
-    let mut left = vec![(Rc::new(root), PathBuf::new())];
-    while let Some((mut base, mut path)) = left.pop() {
-        if path.as_os_str().as_bytes().len() > PATH_BYTES_MAX {
-            let Some(within) = open(&reach(&base, &path)) else { continue };
-            (base, path) = (Rc::new(within), PathBuf::new());
-        }
-        for entry in fs::read_dir(reach(&base, &path)).into_iter().flatten().flatten() {
-            let Ok(metadata) = entry.metadata() else { continue };
-            let again = !metadata.is_dir() && metadata.nlink() > 1 && !linked.insert(metadata.ino());
-            if again || metadata.dev() != device {
-                continue;
-            }
-            usage += DiskUsage { bytes: metadata.blocks() * 512, inodes: 1 };
-            if metadata.is_dir() {
-                left.push((base.clone(), path.join(entry.file_name())));
-            }
+    let mut usage = skiff_tree::Usage::default();
+    if let Err(error) = usage.add_content(dir)
+        && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+    {
+        tracing::debug!(dir = %dir.display(), "counted only a part of the disk usage: {error}");
+    }
+    DiskUsage { bytes: usage.bytes, inodes: usage.files }
+}
+
+/// The usage of the files on the disk of `dir` that processes hold open after their deletion, and that no walk finds.
+pub fn deleted_but_open(pids: &[i32], dir: &Path) -> DiskUsage {
+    // A file in an overlay has another device number than its disk, but reports that disk's capacity.
+    let capacity = |path: &Path| nix::sys::statvfs::statvfs(path).ok().map(|disk| disk.blocks());
+    let own_capacity = capacity(dir);
+    let mut seen = HashSet::new();
+    let mut usage = DiskUsage::default();
+
+    // Processes exit and close files meanwhile.
+    let descriptors = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd"))).flatten().flatten();
+    for path in descriptors.map(|entry| entry.path()) {
+        // Reading the link does not wait for a hung network file system.
+        if path.read_link().is_ok_and(|name| name.as_os_str().as_encoded_bytes().ends_with(b" (deleted)"))
+            && let Ok(file) = path.metadata()
+            && file.nlink() == 0
+            && capacity(&path) == own_capacity
+            && seen.insert((file.dev(), file.ino()))
+        {
+            usage += DiskUsage { bytes: file.blocks() * 512, inodes: 1 };
         }
     }
     usage
 }
 
-fn open(dir: &Path) -> Option<File> {
-    let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
-    OpenOptions::new().read(true).custom_flags(flags).open(dir).ok()
-}
-
-fn reach(base: &File, path: &Path) -> PathBuf {
-    Path::new("/proc/self/fd").join(base.as_raw_fd().to_string()).join(path)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs::File;
+
+    #[test]
+    fn counts_a_deleted_file_that_a_process_holds() {
+        let dir = skiff_test_support::temp_dir("usage");
+        let path = dir.path().join("file");
+        fs::write(&path, vec![1; 1 << 20]).unwrap();
+        let open = || File::open(&path).unwrap();
+        let mut holder =
+            std::process::Command::new("sleep").arg("600").stdin(open()).stdout(open()).stderr(open()).spawn().unwrap();
+        let pids = [holder.id() as i32];
+
+        let before = deleted_but_open(&pids, dir.path());
+        fs::remove_file(&path).unwrap();
+        let after = [dir.path(), Path::new("/proc")].map(|disk| deleted_but_open(&pids, disk));
+        holder.kill().and_then(|()| holder.wait()).unwrap();
+
+        assert_eq!([before.inodes, after[0].inodes, after[1].inodes], [0, 1, 0]);
+        assert!(after[0].bytes >= 1 << 20);
+    }
 
     #[test]
     fn counts_allocated_data_once() {
@@ -82,13 +97,5 @@ mod tests {
         std::os::unix::fs::symlink("/", dir.join("elsewhere")).unwrap();
         File::create(dir.join("hole")).unwrap().set_len(1 << 30).unwrap();
         check("a file with two names, a link, a hole", 1 << 20, 3);
-        let mut deep = open(&dir).unwrap();
-        for _ in 0..30 {
-            let next = reach(&deep, Path::new(&"d".repeat(200)));
-            fs::create_dir(&next).unwrap();
-            deep = open(&next).unwrap();
-        }
-        fs::write(reach(&deep, Path::new("file")), vec![1; 1 << 20]).unwrap();
-        check("a file nested deeper than the path length limit", 2 << 20, 34);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
@@ -14,6 +14,21 @@ use crate::storage::volumes::{ResolvedVolume, VolumeContent, VolumeRoots, claim}
 
 /// A directory in the pod's own with a link to each mount point, which outlives the agent and the volume objects.
 const RECORDS: &str = "exposed";
+/// The record of `pods/UID` itself. No volume has this name.
+const POD_RECORD: &str = ".pod";
+
+/// Creates `pods/UID`. Velero's node-agent exits unless every running pod has one. `dir` is the pod's directory.
+pub fn add_pod(kubelet: &KubeletDir, uid: &str, dir: &Path) -> io::Result<()> {
+    let target = kubelet.0.join("pods").join(uid);
+    record(dir, POD_RECORD, &target)?;
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(target)
+}
+
+fn record(dir: &Path, name: &str, target: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir.join(RECORDS))?;
+    let record = dir.join(RECORDS).join(name);
+    if record.is_symlink() { Ok(()) } else { symlink(target, record) }
+}
 
 /// The kubelet's path for a volume, below `pods/UID/volumes`.
 fn path(pod: &Pod, place: &ResolvedVolume, at: VolumeRoots<'_>) -> Option<String> {
@@ -40,11 +55,7 @@ pub fn add(pod: &Pod, dir: &Path, place: &ResolvedVolume, at: VolumeRoots<'_>) -
     }
     // Sharing the directory later would cover this mount with a copy.
     at.kubelet.share().map_err(io::Error::other)?;
-    fs::create_dir_all(dir.join(RECORDS))?;
-    let record = dir.join(RECORDS).join(&place.name);
-    if !record.is_symlink() {
-        symlink(&target, record)?;
-    }
+    record(dir, &place.name, &target)?;
     fs::create_dir_all(&target)?;
     let none = None::<&str>;
     mount(Some(&place.path), &target, none, MsFlags::MS_BIND, none)?;
@@ -68,4 +79,23 @@ pub fn remove(kubelet: &KubeletDir, dir: &Path) {
 /// The mount point of a pod's volume, if it has one.
 pub fn find(dir: &Path, volume: &str) -> Option<PathBuf> {
     dir.join(RECORDS).join(volume).read_link().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_without_volumes_has_a_directory_until_it_is_removed() {
+        let temp = skiff_test_support::temp_dir("exposed");
+        let kubelet = KubeletDir(temp.path().join("kubelet"));
+        let own = temp.path().join("pod");
+
+        for _ in 0..2 {
+            add_pod(&kubelet, "uid", &own).unwrap();
+            assert!(kubelet.0.join("pods/uid").is_dir());
+        }
+        remove(&kubelet, &own);
+        assert_eq!(fs::read_dir(kubelet.0.join("pods")).unwrap().count(), 0);
+    }
 }

@@ -3,16 +3,13 @@
 //! Another pod may be using the volume, so each name is resolved once, without following links or crossing mounts. The
 //! root is changed last, because `OnRootMismatch` treats it as the sign of completion.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use skiff_runtime::fd_path;
-
-/// Each level holds two file descriptors, a resource that all pods on the node share.
-const DEPTH_MAX: usize = 200;
+use skiff_tree::{Handle, Step, Walk};
 
 /// Recursively changes a directory's group. `policy` is the pod's `fsGroupChangePolicy`.
 pub fn apply_fs_group_to_dir(dir: &Path, group: u32, policy: Option<&str>) -> io::Result<()> {
@@ -21,7 +18,11 @@ pub fn apply_fs_group_to_dir(dir: &Path, group: u32, policy: Option<&str>) -> io
     if policy == Some("OnRootMismatch") && change(found.gid(), found.mode(), group).is_none() {
         return Ok(());
     }
-    walk(&root, group, 0)
+
+    if found.is_dir() {
+        apply_below(root.try_clone()?.into(), group)?;
+    }
+    apply(&root.into(), group)
 }
 
 /// The new mode for a file, or `None` if it needs no change. Devices are skipped so that the group gains no access, and
@@ -35,24 +36,25 @@ fn change(gid: u32, mode: u32, group: u32) -> Option<u32> {
     (gid != group || mode & more != more).then_some(mode & 0o7777 | more)
 }
 
-fn walk(file: &File, group: u32, depth: usize) -> io::Result<()> {
-    if depth > DEPTH_MAX {
-        // Not an error, or a deeply nested archive could block every later pod from starting.
-        tracing::warn!("fsGroup is not applied to files more than {DEPTH_MAX} directories deep in a volume");
-        return Ok(());
-    }
-    let (found, path) = (file.metadata()?, fd_path(file));
-    if found.is_dir() {
-        let how = OpenHow::new()
-            .flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
-            .resolve(ResolveFlag::RESOLVE_NO_XDEV);
-        for entry in fs::read_dir(&path)? {
-            match openat2(file, entry?.file_name().as_os_str(), how) {
-                Err(nix::Error::ENOENT | nix::Error::EXDEV) => {}
-                below => walk(&below?.into(), group, depth + 1)?,
-            }
+fn apply_below(root: Handle, group: u32) -> io::Result<()> {
+    let mut walk = Walk::default();
+    walk.enter(OsString::new(), root)?;
+
+    while let Some(step) = walk.step()? {
+        let Step::Name(name) = step else { continue };
+        let Some(file) = walk.dir()?.child_in_mount(&name)? else { continue };
+
+        apply(&file, group)?;
+        if file.metadata()?.is_dir() {
+            walk.enter(name, file)?;
         }
     }
+    Ok(())
+}
+
+fn apply(file: &Handle, group: u32) -> io::Result<()> {
+    let found = file.metadata()?;
+    let path = file.path();
     let Some(mode) = change(found.gid(), found.mode(), group) else { return Ok(()) };
     chown(&path, None, Some(group))?;
     fs::set_permissions(&path, PermissionsExt::from_mode(mode))
@@ -61,6 +63,18 @@ fn walk(file: &File, group: u32, depth: usize) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reaches_a_deeply_nested_file() {
+        let dir = skiff_test_support::temp_dir("fs-group");
+        let file = dir.path().join("d/".repeat(300)).join("file");
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(&file, "").unwrap();
+        fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
+
+        apply_fs_group_to_dir(dir.path(), file.metadata().unwrap().gid(), None).unwrap();
+        assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o660);
+    }
 
     #[test]
     fn grants_group_read_and_write() {

@@ -2,7 +2,8 @@
 //!
 //! A pod names a key in [`KEEP_FILES`], and its layers are in `NAMESPACE_KEY/POD-UID`. The next pod with that key on
 //! this node takes the directory over by renaming it, so no two pods ever share one. It is deleted once its pod is gone
-//! and no Service of the namespace has the key.
+//! and no Service of the namespace has the key. Without a sandbox, it is also [evicted](crate::pressure::unowned) like
+//! a pod's files.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -119,6 +120,35 @@ pub fn release(ctx: &Context, pod: &Pod, is_evicted_for_storage: bool) {
     }
 }
 
+/// The layers of all pods.
+fn all(ctx: &Context) -> io::Result<Vec<PathBuf>> {
+    let groups = children(&ctx.deps.runtime.kept_layers_dir())?;
+    Ok(groups.iter().map(|group| children(group)).collect::<io::Result<Vec<_>>>()?.concat())
+}
+
+/// The layers that no sandbox uses, each with its namespace.
+pub fn without_sandbox(ctx: &Context) -> io::Result<Vec<(String, PathBuf)>> {
+    let namespace = |dir: &Path| Some(name(dir.parent()?).split_once('_')?.0.to_owned());
+    let dirs = all(ctx)?.into_iter().filter(|dir| !has_sandbox(ctx, dir));
+    Ok(dirs.filter_map(|dir| Some((namespace(&dir)?, dir))).collect())
+}
+
+/// The IDs of the images that a pod's layers protect from garbage collection.
+pub fn images(dir: &Path) -> io::Result<Vec<String>> {
+    Ok(children(dir)?.iter().filter_map(|container| Some(kept_files::image_of(container)?.0)).collect())
+}
+
+/// Deletes the layers in a directory, unless a sandbox has taken them. It stays, because a pod may have claimed it.
+pub fn evict(ctx: &Context, dir: &Path) -> io::Result<()> {
+    if has_sandbox(ctx, dir) {
+        return Ok(());
+    }
+
+    children(dir)?.iter().try_for_each(|container| ctx.deps.runtime.trash().discard(container))?;
+    ctx.kept_layers_evicted.notify_one();
+    Ok(())
+}
+
 /// The directories among `dirs` that neither a pod nor a Service needs.
 fn unused(dirs: &[PathBuf], state: &DesiredState) -> BTreeSet<PathBuf> {
     let groups: BTreeSet<_> = state.services.values().filter_map(|service| group_name(&service.metadata)).collect();
@@ -137,8 +167,7 @@ struct Sweep {
 
 fn sweep(ctx: &Context, previous: Sweep) -> io::Result<Sweep> {
     let runtime = &ctx.deps.runtime;
-    let groups = children(&runtime.kept_layers_dir())?;
-    let dirs = groups.iter().map(|group| children(group)).collect::<io::Result<Vec<_>>>()?.concat();
+    let dirs = all(ctx)?;
     let mut next = Sweep { unused: unused(&dirs, &ctx.now()), ..Sweep::default() };
 
     for dir in next.unused.intersection(&previous.unused).filter(|dir| !has_sandbox(ctx, dir)) {
@@ -151,8 +180,7 @@ fn sweep(ctx: &Context, previous: Sweep) -> io::Result<Sweep> {
     }
 
     for dir in &dirs {
-        let images = children(dir)?.into_iter().filter_map(|container| kept_files::image_of(&container));
-        next.pins.extend(images.filter_map(|(id, _)| runtime.images().pin(&id).ok()));
+        next.pins.extend(images(dir)?.iter().filter_map(|id| runtime.images().pin(id).ok()));
     }
     Ok(next)
 }
@@ -161,10 +189,14 @@ fn sweep(ctx: &Context, previous: Sweep) -> io::Result<Sweep> {
 pub async fn run(ctx: Arc<Context>) -> TaskResult {
     let mut last = Sweep::default();
     loop {
-        let ctx = ctx.clone();
-        let swept = tokio::task::spawn_blocking(move || sweep(&ctx, last)).await?;
+        let own = ctx.clone();
+        let swept = tokio::task::spawn_blocking(move || sweep(&own, last)).await?;
         last = swept.context("deleting the files of removed containers")?;
-        tokio::time::sleep(SWEEP_INTERVAL).await;
+
+        // An eviction needs the images released at once. That sweep is too early to confirm that a layer is unused.
+        if tokio::time::timeout(SWEEP_INTERVAL, ctx.kept_layers_evicted.notified()).await.is_ok() {
+            last.unused.clear();
+        }
     }
 }
 

@@ -23,6 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a walk is at least this multiple of its duration.
 const PAUSE_FACTOR: u32 = 50;
 
+/// The files in a pod's directory that its containers can write to.
+pub const ETC_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
+
 /// A pod's ephemeral storage limits.
 #[derive(Debug, Clone, Default)]
 pub struct StorageLimits {
@@ -70,7 +73,7 @@ impl StorageUsage {
             let name = id.rsplit_once('-').map_or("", |(name, _)| name);
             *usage.containers.entry(name.to_owned()).or_default() += size(message.path());
         }
-        for name in ["hosts", "hostname", "resolv.conf"] {
+        for name in ETC_FILES {
             usage.etc_files += size(paths.dir.join(name));
         }
         usage

@@ -15,7 +15,8 @@ pub fn apply<'a>(options: &'a [String], mount: &mut Mount) -> Vec<&'a str> {
             "nodiratime" => mount.no_dir_atime = true,
             "slave" | "rslave" => mount.host_to_container = true,
             // These are the defaults.
-            "defaults" | "rw" | "exec" | "suid" | "bind" | "rbind" | "private" | "rprivate" => {}
+            "" | "defaults" | "rw" | "exec" | "suid" | "async" | "auto" | "nouser" | "bind" | "rbind" | "private"
+            | "rprivate" => {}
             other => others.push(other),
         }
     }

@@ -51,7 +51,7 @@ enum Role {
 impl Drop for Session {
     fn drop(&mut self) {
         if let Role::Target { staging, .. } = &self.role
-            && let Err(error) = fs::remove_dir_all(staging)
+            && let Err(error) = skiff_tree::remove_dir_all(staging)
         {
             tracing::warn!("cannot remove {} before the agent's next start: {error}", staging.display());
         }
@@ -78,7 +78,7 @@ impl VolumeMoves {
         let sessions = lock(&self.sessions);
         let incoming = self.dir().join(INCOMING);
         if sessions.is_empty() && incoming.try_exists()? {
-            fs::remove_dir_all(incoming)?;
+            skiff_tree::remove_dir_all(incoming)?;
         }
         Ok(())
     }

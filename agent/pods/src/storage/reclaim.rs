@@ -101,7 +101,7 @@ fn discard(config: &PodsConfig, volume: &MovedVolume) -> io::Result<()> {
     }
 
     if path.try_exists()? {
-        std::fs::remove_dir_all(path)?;
+        skiff_tree::remove_dir_all(path)?;
         tracing::info!(claim = %volume, volume = volume.name, "deleted the volume's data, and kept no copy: {reason}");
     }
     Ok(())

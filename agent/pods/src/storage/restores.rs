@@ -215,7 +215,7 @@ fn remove_if_present(path: &Path) -> io::Result<()> {
     let renamed = path.with_file_name(format!(".{:08x}", rand::random::<u32>()));
     match fs::rename(path, &renamed) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result.and_then(|()| fs::remove_dir_all(renamed)),
+        result => result.and_then(|()| skiff_tree::remove_dir_all(renamed)),
     }
 }
 

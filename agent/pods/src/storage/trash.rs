@@ -96,7 +96,7 @@ impl VolumeTrash {
     /// Deletes entries, oldest first, for as long as `reason` gives a reason to.
     fn sweep(&self, reason: impl Fn(&TrashEntry) -> io::Result<Option<&'static str>>) -> io::Result<()> {
         let _turn = SWEEPING.lock().unwrap_or_else(PoisonError::into_inner);
-        self.incomplete()?.into_iter().try_for_each(fs::remove_dir_all)?;
+        self.incomplete()?.into_iter().try_for_each(skiff_tree::remove_dir_all)?;
 
         for entry in self.list()? {
             let Some(reason) = reason(&entry)? else { break };
@@ -107,7 +107,7 @@ impl VolumeTrash {
             }
 
             tracing::info!(claim = %entry.volume, id = entry.id, "deleting the volume's data from the trash: {reason}");
-            fs::remove_dir_all(dir)?;
+            skiff_tree::remove_dir_all(dir)?;
         }
         Ok(())
     }

@@ -123,7 +123,7 @@ impl VarLog {
         }
     }
 
-    /// Removes a pod's logs with their links. `remove_all` acts like [`fs::remove_dir_all`].
+    /// Removes a pod's logs with their links. `remove_all` acts like [`skiff_tree::remove_dir_all`].
     pub fn remove(&self, own: &Path, remove_all: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
         let remove = |path: &Path| match remove_all(path) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
@@ -167,7 +167,7 @@ mod tests {
         }
         assert!(own.is_symlink() && !dir.join("log/pods/shop_web_uid").is_symlink());
         assert_eq!(fs::read_to_string(dir.join("log/containers/web_shop_main-abc.log")).unwrap(), "old");
-        var_log.remove(&own, |dir| fs::remove_dir_all(dir)).unwrap();
+        var_log.remove(&own, |dir| skiff_tree::remove_dir_all(dir)).unwrap();
         let count = |name: &str| fs::read_dir(dir.join(name)).unwrap().count();
         assert_eq!((count("logs"), count("log/pods"), count("log/containers"), foreign.is_symlink()), (0, 0, 1, true));
     }

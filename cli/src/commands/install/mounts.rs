@@ -71,7 +71,7 @@ impl Remover {
             remove_if_empty(path);
             Ok(())
         } else {
-            fs::remove_dir_all(path)
+            skiff_runtime::remove_dir_all(path)
         };
         removed.with_context(|| format!("removing {}", path.display()))
     }

@@ -16,6 +16,9 @@ pub struct ScheduleArgs {
     /// Number of this server's scheduled backups to keep
     #[arg(long, default_value_t = 28, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1000))]
     backup_retention: u16,
+    /// Longest time for one volume of a backup, with its hooks; 0 means no limit
+    #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = interval)]
+    backup_volume_timeout: SignedDuration,
     /// Folder for backups [default: backups in the data directory]
     #[arg(long, value_name = "DIR")]
     backup_dir: Option<PathBuf>,
@@ -71,6 +74,7 @@ impl ScheduleArgs {
         Ok(Schedule {
             interval: Some(self.backup_interval).filter(|interval| !interval.is_zero()),
             retention: self.backup_retention.into(),
+            volume_timeout: self.backup_volume_timeout.unsigned_abs(),
             dir: std::path::absolute(self.backup_dir.clone().unwrap_or_else(|| data_dir.join("backups")))?,
             contents,
             incremental: Contents {

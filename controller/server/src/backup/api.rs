@@ -6,6 +6,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::Query;
 use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
 use http::{Method, Request};
 use skiff_api::status::Status;
 use skiff_backup::{Contents, VolumeCopy};
@@ -13,6 +14,7 @@ use skiff_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::io::{ReaderStream, SyncIoBridge};
+use tokio_util::sync::CancellationToken;
 
 /// `GET` streams a new backup. The query may have `images=true` and `volumes=true`.
 pub const ARCHIVE: &str = "/skiff/admin/backup/archive";
@@ -77,8 +79,13 @@ pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> 
 fn stream(shared: Arc<ServerState>, contents: Contents) -> Response {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let output = SyncIoBridge::new(writer);
+    let abandoned = CancellationToken::new();
+    let guard = abandoned.clone().drop_guard();
+    let body = ReaderStream::with_capacity(reader, PIPE_BYTES).inspect(move |_| {
+        let _held = &guard;
+    });
+
     // The archive itself reports a failure to the client.
-    drop(worker::in_background(move || create::write(&shared, contents, None, output)));
-    ([("content-type", "application/gzip")], Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES)))
-        .into_response()
+    drop(worker::in_background(move || create::write(&shared, contents, None, &abandoned, output)));
+    ([("content-type", "application/gzip")], Body::from_stream(body)).into_response()
 }

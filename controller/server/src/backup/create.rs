@@ -1,5 +1,6 @@
 //! Writes a backup of the running cluster: its keys, a snapshot of the store, and on request images and volumes.
 
+use super::budget::{Budget, Stopped};
 use super::incremental::Run;
 use super::reader;
 use super::worker::{STALL_MAX, wait};
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio_stream::StreamExt as _;
 use tokio_util::io::{StreamReader, SyncIoBridge};
+use tokio_util::sync::CancellationToken;
 
 /// Files of `server/` that belong to this machine and not to the cluster.
 const MACHINE_FILES: [&str; 9] = [
@@ -50,15 +52,18 @@ fn paced<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
 }
 
 /// Writes the archive, from the worker's thread. `run` adds what goes into repositories.
+///
+/// It fails once `abandoned` is cancelled.
 pub(super) fn write(
     shared: &Arc<ServerState>,
     contents: Contents,
     run: Option<Run>,
+    abandoned: &CancellationToken,
     output: impl Write,
 ) -> anyhow::Result<Summary> {
     let is_incremental = run.is_some() && shared.options.backup.incremental.volumes;
     let mut archive = Writer::new(output, &manifest(shared, contents, is_incremental))?;
-    let result = write_entries(shared, contents, run, &mut archive);
+    let result = write_entries(shared, contents, run, abandoned, &mut archive);
     let finished = archive.finish(&result);
     result.and_then(|summary| Ok(finished.map(|()| summary)?))
 }
@@ -91,6 +96,7 @@ fn write_entries(
     shared: &Arc<ServerState>,
     contents: Contents,
     run: Option<Run>,
+    abandoned: &CancellationToken,
     archive: &mut Writer<impl Write>,
 ) -> anyhow::Result<Summary> {
     let (dir, store) = (shared.options.data_dir.join("server"), shared.store.clone());
@@ -116,7 +122,9 @@ fn write_entries(
         archive.add_stream(&format!("{BLOBS}/{}", blob.name()), file)?.with_context(reading)?;
     }
     for volume in summary.volumes.iter_mut().filter(|_| contents.volumes) {
-        volume.copy = copy_volume(shared, volume, archive)?;
+        ensure!(!abandoned.is_cancelled(), Stopped::Abandoned);
+        let budget = Budget::start(shared.options.backup.volume_timeout, abandoned);
+        volume.copy = copy_volume(shared, volume, &budget, archive)?;
     }
 
     if let Some(run) = run {
@@ -124,6 +132,9 @@ fn write_entries(
             archive.add(&format!("{PASSWORDS}/{repository}"), password.0.as_bytes())?;
         }
     }
+
+    // The file would lack volumes, and yet displace an older backup.
+    ensure!(!abandoned.is_cancelled(), Stopped::Abandoned);
     Ok(summary)
 }
 
@@ -188,6 +199,7 @@ pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>>
 fn copy_volume(
     shared: &Arc<ServerState>,
     volume: &Volume,
+    budget: &Budget,
     archive: &mut Writer<impl Write>,
 ) -> anyhow::Result<VolumeCopy> {
     let node = match reader::choose(shared, volume) {
@@ -211,7 +223,12 @@ fn copy_volume(
         Some(chunk.unwrap_or_else(|late| Err(late.into())))
     }));
 
+    let body = futures_util::StreamExt::take_until(body, Box::pin(budget.clone().exhausted()));
     let tail = archive.add_stream(&volume.entry(), SyncIoBridge::new(StreamReader::new(body)))?.unwrap_or_default();
+    if let Err(stopped) = budget.check() {
+        return Ok(VolumeCopy::Failed(stopped.to_string()));
+    }
+
     // The agent ends the stream with its result.
     Ok(match skiff_json::from_slice(tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default()) {
         Ok(Ok(true)) => VolumeCopy::Consistent,

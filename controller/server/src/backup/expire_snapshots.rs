@@ -1,5 +1,6 @@
 //! Deletes the snapshots of expired backups, and the data that no other snapshot needs.
 
+use super::budget::Budget;
 use super::incremental::{self, has_kind};
 use super::index::{Index, RepositoryRecord};
 use super::node_job;
@@ -108,7 +109,9 @@ fn prune(
     }
 
     let prune = |repack| match &record.node {
-        Some(node) => node_job::run(server, node, &*storage, &password, &Job::Prune { repack }).map(drop),
+        Some(node) => {
+            node_job::run(server, node, &*storage, &password, &Job::Prune { repack }, &Budget::unlimited()).map(drop)
+        }
         None => Ok(Repository::new(storage.clone(), password.clone()).prune(repack)?),
     };
     match prune(true) {

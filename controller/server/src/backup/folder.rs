@@ -9,17 +9,21 @@ use skiff_backup::{NewFile, Schedule, Series, SparingFile, Summary, encrypt, lis
 use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 pub(super) fn series(shared: &ServerState, reason: &str) -> Series {
     Series::new(reason, &shared.options.name, shared.store.cluster_id())
 }
 
-/// `reason` starts the file's name. Each reason has its own retention count.
+/// `reason` starts the file's name. Each reason has its own retention count. Dropping the future stops the backup.
 pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
     let turn = TURN.lock().await;
+    let abandoned = CancellationToken::new();
+    let _guard = abandoned.clone().drop_guard();
+
     worker::in_background(move || {
         let _turn = turn;
-        let saved = write(&shared, &series(&shared, reason));
+        let saved = write(&shared, &series(&shared, reason), &abandoned);
 
         // Also after a failure, whose cause may be a full disk.
         if let Err(error) = expire_snapshots::run(&shared) {
@@ -30,7 +34,11 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
     .await
 }
 
-fn write(shared: &Arc<ServerState>, series: &Series) -> anyhow::Result<(PathBuf, Summary)> {
+fn write(
+    shared: &Arc<ServerState>,
+    series: &Series,
+    abandoned: &CancellationToken,
+) -> anyhow::Result<(PathBuf, Summary)> {
     let schedule = &shared.options.backup;
     if !schedule.dir.is_dir() {
         let creating = || format!("creating the backup folder {}", schedule.dir.display());
@@ -44,9 +52,10 @@ fn write(shared: &Arc<ServerState>, series: &Series) -> anyhow::Result<(PathBuf,
     let threshold =
         schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&shared.options.data_dir));
     let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold });
-    let run = Some(Run::new(shared, &name));
-    let summary =
-        encrypt(&mut output, &schedule.recipients, |output| create::write(shared, schedule.contents, run, output));
+    let run = Some(Run::new(shared, &name, abandoned));
+    let summary = encrypt(&mut output, &schedule.recipients, |output| {
+        create::write(shared, schedule.contents, run, abandoned, output)
+    });
     let summary = summary.and_then(|summary| Ok(output.flush().map(|()| summary)?))?;
     drop(output);
     new.finish(&path)?;

@@ -3,6 +3,7 @@
 //! Each volume has a repository for each node that has read it. The node encrypts the data, and this server stores it.
 //! The passwords go into the backup file and nowhere else. See docs/decisions/0046.
 
+use super::budget::Budget;
 use super::index::{Index, RepositoryRecord};
 use super::reader::{self, Reader};
 use super::{node_job, status};
@@ -18,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
 /// No node has this name.
 const IMAGES: &str = "_images";
@@ -62,13 +64,14 @@ pub(super) struct Run<'a> {
     server: &'a Arc<ServerState>,
     /// The name of the backup file.
     backup: &'a str,
+    abandoned: &'a CancellationToken,
     place: Place,
     passwords: BTreeMap<String, Password>,
 }
 
 impl<'a> Run<'a> {
-    pub fn new(server: &'a Arc<ServerState>, backup: &'a str) -> Run<'a> {
-        Run { server, backup, place: place(server), passwords: BTreeMap::new() }
+    pub fn new(server: &'a Arc<ServerState>, backup: &'a str, abandoned: &'a CancellationToken) -> Run<'a> {
+        Run { server, backup, abandoned, place: place(server), passwords: BTreeMap::new() }
     }
 
     /// Notes each snapshot or failure in the summary. Returns the passwords, by repository.
@@ -83,7 +86,7 @@ impl<'a> Run<'a> {
             };
         }
 
-        if contents.images && !summary.images.is_empty() {
+        if contents.images && !summary.images.is_empty() && !self.abandoned.is_cancelled() {
             summary.are_images_optional = !contents.volumes;
             match self.save_images() {
                 Ok(snapshot) => summary.image_snapshot = Some(snapshot),
@@ -102,7 +105,7 @@ impl<'a> Run<'a> {
     fn save_images(&mut self) -> anyhow::Result<Snapshot> {
         let blobs = self.server.options.data_dir.join("server").join(BLOBS);
         let saved = self.save(None, IMAGES, |storage, password, options| {
-            let list = || Pass::list(&blobs, SystemTime::now());
+            let list = || Pass::list(&blobs, SystemTime::now(), Arc::new(|| Ok(())));
             Ok(Repository::new(storage, password.clone()).save(&list, None, &options)?)
         });
         Ok(saved?.0)
@@ -110,6 +113,9 @@ impl<'a> Run<'a> {
 
     fn save_volume(&mut self, volume: &Volume) -> anyhow::Result<(Snapshot, bool)> {
         let server = self.server;
+        let budget = Budget::start(server.options.backup.volume_timeout, self.abandoned);
+        budget.check()?;
+
         let Reader { node, is_idle } = reader::choose(server, volume)?;
         let name = format!("{node}/{:.200}", volume.name);
 
@@ -121,14 +127,14 @@ impl<'a> Run<'a> {
                 false => Job::Save { directory: volume.directory.clone(), claim, options },
             };
 
-            let mut result = node_job::run(server, &node, &*storage, password, &job);
+            let mut result = node_job::run(server, &node, &*storage, password, &job, &budget);
             for _ in 0..RESUMES_MAX {
                 let is_cut = result.as_ref().is_err_and(|error| has_kind(error, ErrorKind::ConnectionAborted));
                 if !is_cut || !wait_for_node(server, &node) {
                     break;
                 }
                 tracing::info!(volume = volume.name, node, "resuming the volume's backup");
-                result = node_job::run(server, &node, &*storage, password, &job);
+                result = node_job::run(server, &node, &*storage, password, &job, &budget);
             }
             result?.ok_or_else(|| anyhow::anyhow!("the node reported no snapshot"))
         })

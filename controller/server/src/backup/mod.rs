@@ -1,6 +1,7 @@
 //! Backups of a running cluster, and the server's part in restoring one and in recovering from lost quorum.
 
 mod api;
+mod budget;
 mod create;
 mod expire_snapshots;
 mod folder;

@@ -1,5 +1,6 @@
 //! Runs a job on a node against a repository of this server. The two bodies of one request are the connection.
 
+use super::budget::{Budget, Stopped};
 use super::worker::{STALL_MAX, wait};
 use crate::ServerState;
 use crate::volumes::node;
@@ -30,9 +31,10 @@ pub(super) fn run(
     storage: &dyn Storage,
     password: &Password,
     job: &Job,
+    budget: &Budget,
 ) -> anyhow::Result<Option<Saved>> {
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-    let relay = AbortOnDropHandle::new(tokio::spawn(relay(server.clone(), node.to_owned(), theirs)));
+    let relay = AbortOnDropHandle::new(tokio::spawn(relay(server.clone(), node.to_owned(), theirs, budget.clone())));
 
     let (input, output) = tokio::io::split(ours);
     let input = Box::new(SyncIoBridge::new(input));
@@ -42,15 +44,15 @@ pub(super) fn run(
         // The relay has ended, and knows why.
         Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => match wait(relay)?? {
             Ok(()) => Err(error.into()),
-            Err(cause) if cause.is::<tokio::time::error::Elapsed>() => Err(cause),
+            Err(cause) if cause.is::<tokio::time::error::Elapsed>() || cause.is::<Stopped>() => Err(cause),
             Err(cause) => Err(io::Error::new(error.kind(), format!("{error}: {cause:#}")).into()),
         },
         served => Ok(served?),
     }
 }
 
-/// Copies in both directions until the node closes, stalls or is lost. Either way, `pipe` is then closed.
-async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream) -> anyhow::Result<()> {
+/// Copies in both directions until the node closes, stalls or is lost, or the budget ends. `pipe` is then closed.
+async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream, budget: Budget) -> anyhow::Result<()> {
     let (mut from_server, mut to_server) = tokio::io::split(pipe);
     // The request's body outlives this task if the node is lost, so it must not own `pipe`.
     let (body, mut to_node) = tokio::io::duplex(PIPE_BYTES);
@@ -68,5 +70,6 @@ async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream) -> an
     tokio::select! {
         received = node::while_alive(&server, &node, receive) => received,
         sent = tokio::io::copy(&mut from_server, &mut to_node) => Ok(sent.map(drop)?),
+        stopped = budget.exhausted() => Err(stopped.into()),
     }
 }
