@@ -148,6 +148,8 @@ impl Ca {
         let mut params = CertificateParams::default();
         (params.not_before, params.not_after) = validity(Timestamp::now(), self.leaf_life)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // RFC 5280, 4.2.1.1 requires it, and Python rejects a certificate without it since 3.13.
+        params.use_authority_key_identifier_extension = true;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let mut name = |common: &str, group: Option<&str>| {
             params.distinguished_name.push(DnType::CommonName, common);

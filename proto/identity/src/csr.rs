@@ -107,6 +107,7 @@ impl Ca {
     pub fn sign_csr(&self, request: &str, usages: &[String], life: SignedDuration) -> Result<String, Error> {
         let csr = Request::parse(request)?;
         let mut params = CertificateParams::default();
+        params.use_authority_key_identifier_extension = true;
         params.subject_alt_names.clone_from(&csr.names);
         for name in &params.subject_alt_names {
             if let SanType::DnsName(name) = name

@@ -32,16 +32,20 @@ async fn client_certificates_from_openssl_authenticate() -> anyhow::Result<()> {
     }
     let request = "openssl req -new -nodes -keyout user.key -out user.csr -subj /CN=ann";
     let as_ca = "basicConstraints=critical,CA:TRUE";
+    let sign_by =
+        |ca| format!("openssl x509 -req -in user.csr -CA {ca}.crt -CAkey {ca}.key -set_serial 1 -out user.crt");
+    // OpenSSL 3.4 rejects the first form, and introduced the second.
+    let expired = format!("-days -1 || {} -not_before 20200101000000Z -not_after 20200102000000Z", sign_by("cluster"));
     for (key, ca, options, extensions, is_accepted) in [
         ("rsa:2048", "cluster", "", "", true),
         ("ec -pkeyopt ec_paramgen_curve:P-256", "cluster", "", "", true),
         ("ed25519", "cluster", "-extfile ext", as_ca, true),
         ("ed25519", "cluster", "-extfile ext", &format!("{as_ca}\nextendedKeyUsage=serverAuth"), false),
-        ("ed25519", "cluster", "-days -1", "", false),
+        ("ed25519", "cluster", &expired, "", false),
         ("ed25519", "other", "", "", false),
     ] {
         std::fs::write(cluster.folder.join("ext"), extensions)?;
-        let sign = format!("openssl x509 -req -in user.csr -CA {ca}.crt -CAkey {ca}.key -set_serial 1 -out user.crt");
+        let sign = sign_by(ca);
         sh(&cluster, &format!("{request} -newkey {key}; {sign} {options}")).await?;
         let text = responses(&cluster).await?;
         assert_eq!(
