@@ -35,7 +35,9 @@ def public_definitions(folder: Path) -> Iterator[Any]:
 
         for document in yaml.load_all(text, Loader):
             for item in document.get("items") or [document] if isinstance(document, dict) else []:
-                if item.get("kind") == "CustomResourceDefinition" and item["apiVersion"].endswith("/v1"):
+                is_definition = item.get("kind") == "CustomResourceDefinition" and item["apiVersion"].endswith("/v1")
+                # The others are patches.
+                if is_definition and {"group", "names", "versions"} <= item.get("spec", {}).keys():
                     yield item
 
 
@@ -59,7 +61,7 @@ def generated_definitions() -> Iterator[Any]:
         {"type": "array", "items": text, "x-kubernetes-list-type": "set", "uniqueItems": False},
         {"type": "object", "required": ["a"], "additionalProperties": maybe},
         {"type": "object", "additionalProperties": True},
-        {"type": "object", "properties": {}, "required": []},
+        {"type": "object", "properties": {}, "required": [], "description": "", "nullable": False, EMBEDDED: False},
         record | {"oneOf": [{"required": ["a"]}], "x-kubernetes-validations": [{"rule": "true"}]},
         record | {EMBEDDED: True},
         {"type": "object", EMBEDDED: True, OPEN: True, "required": ["apiVersion", "kind"]},
@@ -104,6 +106,8 @@ def distinct(definitions: Iterator[Any]) -> Iterator[Any]:
 
     for definition in definitions:
         spec = {key: value for key, value in definition["spec"].items() if key != "conversion"}
+        # Some files have only one version of a CRD, which need not be served or stored.
+        spec["versions"] = [one | {"served": True, "storage": n == 0} for n, one in enumerate(spec["versions"])]
         if (text := json.dumps(spec, sort_keys=True)) in seen:
             continue
         seen.add(text)
@@ -127,7 +131,7 @@ def schema_names(definition: Any) -> Iterator[tuple[str, str]]:
     kind = spec["names"]["kind"]
     prefix = ".".join(reversed(spec["group"].split(".")))
 
-    for version in (version["name"] for version in spec["versions"] if version["served"]):
+    for version in (version["name"] for version in spec["versions"]):
         for name in (kind, spec["names"].get("listKind") or f"{kind}List"):
             yield f"/openapi/v3/apis/{spec['group']}/{version}", f"{prefix}.{version}.{name}"
 
@@ -184,18 +188,18 @@ def main() -> int:
     generated = list(distinct(generated_definitions()))
     documents: dict[str, list[str]] = {"/openapi/v2": []}
     found = []
+    rejected = []
 
     with ExitStack() as stack:
         servers = [Skiff(int(sys.argv[1]), sys.argv[2]), KubeApiserver(Path(os.environ["SKIFF_KUBERNETES"]), stack)]
 
-        rejected = 0
         for definition in public + generated:
             ours, theirs = (server.exchange("POST", DEFINITIONS, json.dumps(definition)) for server in servers)
             if ours.code != theirs.code:
                 message = (ours if theirs.code == 201 else theirs).json().get("message", "")[:300]
                 found.append(f"{definition['metadata']['name']}: Skiff {ours.code}, peer {theirs.code}: {message}")
             elif ours.code != 201:
-                rejected += 1
+                rejected.append(f"both reject {theirs.json().get('message', '')[:200]}")
             else:
                 for path, name in schema_names(definition):
                     documents.setdefault(path, []).append(name)
@@ -207,8 +211,8 @@ def main() -> int:
                 is_list = "items" in schemas[1][name].get("required", [])
                 found += differences(*(comparable(one[name], is_list) for one in schemas), f"{path} {name}")
 
-    print(*found[:SHOWN], sep="\n")
-    print(f"{len(public)} public and {len(generated)} generated CRDs, of which both servers rejected {rejected}")
+    print(*rejected, *found[:SHOWN], sep="\n")
+    print(f"{len(public)} public and {len(generated)} generated CRDs, of which both servers rejected {len(rejected)}")
     print(f"{len(documents['/openapi/v2'])} schemas in v2 and in {len(documents) - 1} v3 documents")
     print(f"{len(found)} differences")
     return 0 if public and not found else 1

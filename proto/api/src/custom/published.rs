@@ -59,11 +59,15 @@ fn convert(schema: &mut Value, metadata: &Value, dialect: Dialect) {
     }
 }
 
+/// Most empty keywords mean the same as absent ones, but kubectl rejects every field if `properties` is empty.
 fn is_published(keyword: &str, value: &Value) -> bool {
     match keyword {
         "example" | "externalDocs" => false,
-        OPEN | EMBEDDED | INT_OR_STRING => *value == true,
-        _ => true,
+        "default" | "items" | "additionalProperties" | "not" => !value.is_null(),
+        _ => {
+            let is_empty = value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
+            !(is_empty || value.is_null() || *value == false || *value == "")
+        }
     }
 }
 
@@ -147,6 +151,7 @@ mod tests {
             (json!({"type": "array", OPEN: true, "items": text}), json!({OPEN: true})),
             (json!({"type": "object", OPEN: true, "properties": {"a": text}}), json!({OPEN: true})),
             (json!({"type": "object", OPEN: true, EMBEDDED: true}), json!({OPEN: true, EMBEDDED: true})),
+            (json!({"type": "object", OPEN: false, "properties": {}}), json!({"type": "object"})),
             (json!({"type": "string", OPEN: true}), json!({"type": "string", OPEN: true})),
             (json!({"type": "array", "nullable": true, "items": text}), json!({})),
             (
