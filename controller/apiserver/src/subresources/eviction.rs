@@ -53,7 +53,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     if !delete_options.dry_run {
         mark_disrupted(state, call, &name).await?;
     }
-    // Webhooks already reviewed this request as an Eviction.
+    // Policies and webhooks already reviewed this request as an Eviction.
     delete_one(state, call, &name, &delete_options, DeleteAdmission::RulesOnly).await?;
     Ok(Reply::success(Status::success(201)))
 }

@@ -100,9 +100,9 @@ fn plan_emptied(kind: &Kind, object: &Value, mut new: Value, now: Timestamp) -> 
 /// The admission checks that a deletion still needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeleteAdmission {
-    /// Built-in rules and webhooks.
+    /// Built-in rules, policies and webhooks.
     Full,
-    /// Built-in rules only; webhooks already reviewed the request.
+    /// Built-in rules only; policies and webhooks already reviewed the request.
     RulesOnly,
     /// No admission.
     Skip,
@@ -209,7 +209,7 @@ async fn commit_step(state: &State, write: Write, bytes: Bytes, dry_run: bool) -
 async fn admit(state: &State, call: &mut Call, object: &Value, checks: DeleteAdmission) -> Result<(), Status> {
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Delete, old: Some(object) };
     if checks != DeleteAdmission::Skip {
-        admission.validate(&Value::Null).await?;
+        admission.check_builtin_rules(&Value::Null).await?;
     }
     if checks == DeleteAdmission::Full { admission.review(&mut Value::Null).await } else { Ok(()) }
 }

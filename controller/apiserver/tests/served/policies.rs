@@ -322,3 +322,74 @@ async fn policies_are_reinvoked_after_a_change() -> anyhow::Result<()> {
     assert_eq!(made["metadata"]["annotations"], json!({"a-again": "2", "a-once": "1"}), "{made}");
     Ok(())
 }
+
+/// The policy's message is what it saw: the operation, the kinds of the request and object, and whether it is a dry run.
+#[tokio::test]
+async fn policies_see_subresources_as_webhooks_do() -> anyhow::Result<()> {
+    let server = AdminSession::start().await?;
+    server.make(PODS, pod("a")).await?;
+    server.make(DEPLOYMENTS, deployment("d", 1)).await?;
+    let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]});
+    let seen = "'saw ' + request.operation + ' ' + request.kind.kind + ' ' + \
+        string((object == null ? oldObject : object).kind) + ' ' + (request.dryRun ? 'dry' : 'real')";
+    let validation = json!({"expression": "false", "messageExpression": seen});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    server.policy("Validating", "all", spec, json!({})).await?;
+
+    let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "a"}, "target": {"name": "n"}});
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "a"}});
+    let token = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+    for (method, path, body, expected) in [
+        ("POST", "pods/a/binding", binding.clone(), "CREATE Binding Binding real"),
+        ("POST", "bindings", binding, "CREATE Binding Binding real"),
+        ("POST", "pods/a/eviction", eviction, "CREATE Eviction Eviction real"),
+        ("POST", "serviceaccounts/default/token", token, "CREATE TokenRequest TokenRequest real"),
+        ("POST", "pods/a/exec?command=sh&stdout=true", Value::Null, "CONNECT PodExecOptions PodExecOptions real"),
+        ("GET", "pods/a/proxy/", Value::Null, "CONNECT PodProxyOptions PodProxyOptions real"),
+        ("PATCH", "pods/a/status", json!({"status": {"message": "m"}}), "UPDATE Pod Pod real"),
+        ("PATCH", "deployments/d/scale", json!({"spec": {"replicas": 2}}), "UPDATE Scale Scale real"),
+        ("DELETE", "pods/a", json!({"dryRun": ["All"]}), "DELETE Pod Pod dry"),
+        ("DELETE", "pods", Value::Null, "DELETE Pod Pod real"),
+    ] {
+        let api = if path.starts_with("deployments") { "/apis/apps/v1" } else { "/api/v1" };
+        let reply = server.send_request(method, &format!("{api}/namespaces/default/{path}"), body).await?;
+        assert!(reply.message().ends_with(&format!("saw {expected}")), "{method} {path}: {}", reply.text);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_eviction_is_not_also_a_deletion() -> anyhow::Result<()> {
+    let server = AdminSession::start().await?;
+    server.make(PODS, pod("a")).await?;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["pods/*"]});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]});
+    server.policy("Validating", "deletions", spec, json!({})).await?;
+
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "a"}});
+    server.make(&format!("{PODS}/a/eviction"), eviction).await.map(drop)
+}
+
+#[tokio::test]
+async fn mutating_policies_change_the_objects_of_subresources() -> anyhow::Result<()> {
+    let server = AdminSession::start().await?;
+    server.make(DEPLOYMENTS, deployment("d", 1)).await?;
+    for (name, group, resource, expression) in [
+        ("scale", "apps", "deployments/scale", "Object{spec: Object.spec{replicas: object.kind == 'Scale' ? 3 : 0}}"),
+        ("token", "", "serviceaccounts/token", "Object{spec: Object.spec{expirationSeconds: 600}}"),
+    ] {
+        let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
+        let spec =
+            json!({"matchConstraints": rules(group, resource), "reinvocationPolicy": "Never", "mutations": [mutation]});
+        server.policy("Mutating", name, spec, json!({})).await?;
+    }
+
+    let scaled =
+        server.send_request("PATCH", &format!("{DEPLOYMENTS}/d/scale"), json!({"spec": {"replicas": 9}})).await?;
+    assert_eq!(scaled.json()["spec"]["replicas"], 3, "{}", scaled.text);
+
+    let token = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+    let issued = server.make("/api/v1/namespaces/default/serviceaccounts/default/token", token).await?;
+    assert_eq!(issued.json()["spec"]["expirationSeconds"], 600, "{}", issued.text);
+    Ok(())
+}

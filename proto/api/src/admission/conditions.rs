@@ -21,7 +21,7 @@ pub struct AdmissionInput<'a> {
     pub object: &'a Value,
     /// Null for creations.
     pub old: &'a Value,
-    /// Built by [`super::request::request`].
+    /// Built by [`super::review::ReviewRequest::variable`].
     pub request: &'a Value,
     pub authorizer: &'a Arc<dyn Authorizer>,
 }

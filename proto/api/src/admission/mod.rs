@@ -9,7 +9,6 @@ pub mod mutating;
 pub mod pod_security;
 pub mod policies;
 pub mod quota;
-pub mod request;
 pub mod review;
 pub mod typing;
 pub mod validating;

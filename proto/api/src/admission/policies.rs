@@ -29,7 +29,7 @@ impl MatchResources {
             return None;
         }
         let selector = &resources["objectSelector"];
-        let is_selected = |object: &Value| !object.is_null() && selects(selector, object);
+        let is_selected = |object: &Value| object.get("metadata").is_some() && selects(selector, object);
         if !is_everything(selector) && !is_selected(input.object) && !is_selected(input.old) {
             return None;
         }

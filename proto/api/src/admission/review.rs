@@ -68,6 +68,15 @@ impl ReviewRequest<'_> {
         }
         request
     }
+
+    /// The `request` variable of policies, which get the objects as variables of their own.
+    pub fn variable(&self) -> Value {
+        let mut request = ReviewRequest { object: &Value::Null, old_object: &Value::Null, ..*self }.request();
+        if let Some(request) = request.as_object_mut() {
+            request.retain(|_, value| !value.is_null());
+        }
+        request
+    }
 }
 
 /// The kind of a request path: the subresource's kind, if it has one.

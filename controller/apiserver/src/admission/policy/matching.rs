@@ -1,131 +1,54 @@
 //! Matches a write request against CEL admission policies and their bindings, and resolves the API version and
 //! parameters for each.
 
-use super::authorizer::RbacAuthorizer;
 use super::cache::BoundPolicy;
 use super::params;
 use super::params::ParamError;
 use super::versioned::VersionedObject;
-use crate::admission::AdmissionChain;
-use crate::admission::{Admission, Operation};
-use crate::storage::keys;
-use crate::storage::read::Consistency;
-use skiff_api::admission::conditions::{AdmissionInput, Authorizer};
-use skiff_api::admission::matching::AdmissionAttributes;
+use crate::admission::Admission;
+use crate::admission::subject::Subject;
+use skiff_api::Kind;
+use skiff_api::admission::conditions::AdmissionInput;
 use skiff_api::admission::policies::{Binding, PolicyCommon, namespace_object};
-use skiff_api::admission::request::{AdmissionRequest, request};
-use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
-use skiff_api::{Kind, meta};
-use skiff_json::{Value, json};
+use skiff_json::Value;
 use std::sync::Arc;
 
-/// The name of the written object. It may be empty for a new one.
-pub(super) fn name_of(admission: &Admission<'_>, object: &Value) -> String {
-    match admission.call.name() {
-        "" => meta::name(object).to_string(),
-        name => name.to_string(),
-    }
-}
-
-/// The attributes of a write that policies can inspect, other than the object.
-pub struct PolicyRequest {
-    pub kind: Arc<Kind>,
-    pub name: String,
+/// What policies can inspect of a request, other than the object.
+pub struct PolicyRequest<'a> {
+    pub subject: Subject<'a>,
     /// The object's namespace; null for a cluster-scoped object, including a Namespace.
     pub namespace: Value,
-    is_namespace: bool,
-    operation: &'static str,
-    subresource: String,
-    in_namespace: String,
-    old: Value,
-    user: Value,
-    is_dry_run: bool,
-    options: Value,
-    kinds: Arc<Registry>,
-    authorizer: Arc<dyn Authorizer>,
 }
 
-impl PolicyRequest {
+impl<'a> PolicyRequest<'a> {
     /// Returns `None` for requests that are exempt from all policies.
-    pub async fn of(admission: &Admission<'_>, object: &Value) -> Result<Option<PolicyRequest>, Status> {
-        let Admission { chain, call, operation, old } = admission;
-        let (operation, options) = match operation {
-            Operation::Create => ("CREATE", "CreateOptions"),
-            Operation::Update => ("UPDATE", "UpdateOptions"),
-            Operation::Delete => ("DELETE", "DeleteOptions"),
-            // For a stream, the options are the object.
-            Operation::Connect => ("CONNECT", ""),
-        };
-        let name = super::name_of(admission, object);
-        let is_namespace = call.kind.is("", "Namespace");
-        let in_namespace = if is_namespace { name.clone() } else { call.key_namespace().to_string() };
-        let namespace = match in_namespace.as_str() {
-            "" => Value::Null,
-            _ if is_namespace => Value::Null,
-            name => {
-                let key = keys::object_of("", "namespaces", "", name);
-                let found = chain.context.read_key(&key, Consistency::Local).await?;
-                found.map_or(Value::Null, |found| namespace_object(&found.decode()))
-            }
-        };
-        let roles = RbacAuthorizer { roles: chain.authorizer.policy.clone(), user: call.user.clone() };
-        let write = PolicyRequest {
-            kind: call.kind.clone(),
-            name,
-            namespace,
-            is_namespace,
-            operation,
-            subresource: call.info.subresource.clone(),
-            in_namespace,
-            old: old.cloned().unwrap_or(Value::Null),
-            user: call.user.to_value(),
-            is_dry_run: call.dry_run(),
-            options: match options {
-                "" => Value::Null,
-                kind => json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"}),
-            },
-            kinds: call.kinds.clone(),
-            authorizer: Arc::new(roles),
-        };
-        Ok(Some(write).filter(|write| !write.attributes().is_exempt()))
-    }
+    pub async fn of(admission: &Admission<'a>, object: &Value) -> Result<Option<PolicyRequest<'a>>, Status> {
+        let Some(subject) = Subject::of(admission, object)? else { return Ok(None) };
 
-    fn attributes(&self) -> AdmissionAttributes<'_> {
-        AdmissionAttributes {
-            operation: self.operation,
-            kind: &self.kind,
-            subresource: &self.subresource,
-            namespace: &self.in_namespace,
-            name: &self.name,
-        }
+        let namespace = match subject.namespace.is_empty() || subject.kind.is("", "Namespace") {
+            true => Value::Null,
+            false => subject.namespace_object(object).await?.map_or(Value::Null, namespace_object),
+        };
+        Ok(Some(PolicyRequest { subject, namespace }))
     }
 
     /// The CEL `request` variable, for a policy that matched this kind.
     pub fn request(&self, converted: &Kind) -> Value {
-        let attributes = self.attributes();
-        let (user, options) = (self.user.clone(), self.options.clone());
-        request(&AdmissionRequest {
-            attributes: &attributes,
-            matched_kind: converted,
-            subresource_kind: None,
-            user,
-            is_dry_run: self.is_dry_run,
-            options,
-        })
+        self.subject.admission_request("", converted, &Value::Null, &Value::Null).variable()
     }
 
     /// The namespace against which `namespaceSelector` is matched.
-    fn selected_by<'a>(&'a self, object: &'a Value) -> &'a Value {
-        match self.is_namespace {
+    fn selected_by<'s>(&'s self, object: &'s Value) -> &'s Value {
+        match self.subject.kind.is("", "Namespace") {
             false => &self.namespace,
-            true if object.is_null() => &self.old,
+            true if object.is_null() => &self.subject.old,
             true => object,
         }
     }
 
-    pub fn inputs<'a>(&'a self, object: &'a Value, old: &'a Value, request: &'a Value) -> AdmissionInput<'a> {
-        AdmissionInput { object, old, request, authorizer: &self.authorizer }
+    pub fn inputs<'s>(&'s self, object: &'s Value, old: &'s Value, request: &'s Value) -> AdmissionInput<'s> {
+        AdmissionInput { object, old, request, authorizer: &self.subject.authorizer }
     }
 }
 
@@ -170,17 +93,18 @@ pub struct PolicyMatches<'p, P> {
 
 /// Finds the policies that match a write, and their parameters.
 pub async fn find<'p, P>(
-    chain: &AdmissionChain,
-    write: &PolicyRequest,
+    write: &PolicyRequest<'_>,
     object: &Value,
     policies: &'p [BoundPolicy<P>],
     head: impl Fn(&P) -> &PolicyCommon,
 ) -> Result<PolicyMatches<'p, P>, Status> {
     let mut cases = PolicyMatches { all: Vec::new(), denials: Vec::new() };
-    let (attributes, kinds) = (write.attributes(), &write.kinds);
-    let inputs = write.inputs(object, &write.old, &Value::Null);
+    let subject = &write.subject;
+    let attributes = subject.attributes();
+    let kinds = &subject.kinds;
+    let inputs = write.inputs(object, &subject.old, &Value::Null);
     let namespace = write.selected_by(object);
-    let mut old_forms = VersionedObject::new(chain, &write.old, &write.kind);
+    let mut old_forms = VersionedObject::new(subject, &subject.old);
     for (policy, bindings) in policies {
         let head = head(policy);
         let Some(converted) = head.matches.find(&attributes, kinds, &inputs, namespace) else { continue };
@@ -188,7 +112,7 @@ pub async fn find<'p, P>(
             if binding.matches.find(&attributes, kinds, &inputs, namespace).is_none() {
                 continue;
             }
-            let params = params::collect(chain, kinds, head.params.as_ref(), binding, &write.in_namespace).await;
+            let params = params::collect(subject.chain, kinds, head.params.as_ref(), binding, &subject.namespace).await;
             let old = old_forms.in_version(&converted).await;
             let case = PolicyMatch {
                 policy: &**policy,

@@ -10,28 +10,25 @@
 //!
 //! Expressions are evaluated in [`skiff_api::admission`].
 
-mod authorizer;
 mod cache;
 mod matching;
 mod params;
 mod type_checking;
 mod versioned;
 
-pub use authorizer::RbacAuthorizer;
 pub use cache::Policies;
 pub use type_checking::reconcile_status;
 
 use super::Admission;
-use crate::admission::AdmissionChain;
 use cache::BoundPolicy;
-use matching::name_of;
 use matching::{PolicyMatch, PolicyMatches, PolicyRequest};
 use skiff_api::admission::conditions::AdmissionScope;
 use skiff_api::admission::mutating::MutatingPolicy;
 use skiff_api::admission::validating::ValidatingPolicy;
-use skiff_api::defaults;
 use skiff_api::status::Status;
+use skiff_api::{Kind, defaults, meta};
 use skiff_json::{Value, json};
+use std::sync::Arc;
 use versioned::VersionedObject;
 
 /// The audit annotation key for validation failures under a binding with the `Audit` action.
@@ -39,25 +36,27 @@ const VALIDATION_FAILURE: &str = "validation.policy.admission.k8s.io/validation_
 
 /// Applies mutating policies and returns whether the object changed. With `is_reinvocation`, only those with
 /// `reinvocationPolicy: IfNeeded` run.
-pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_reinvocation: bool) -> Result<bool, Status> {
+pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, is_reinvocation: bool) -> Result<bool, Status> {
     let policies = admission.chain.policies.active(&admission.chain.context.store).await?;
     let is_due = |(policy, _): &BoundPolicy<MutatingPolicy>| !is_reinvocation || policy.is_reinvoked;
     if object.is_null() || !policies.mutating.iter().any(is_due) {
         return Ok(false);
     }
     let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(false) };
+    let before = write.subject.endpoint_form(object).into_owned();
     let PolicyMatches { all, denials: refusals } =
-        matching::find(admission.chain, &write, object, &policies.mutating, |p| &p.head).await?;
-    let before = object.clone();
+        matching::find(&write, &before, &policies.mutating, |p| &p.head).await?;
+
+    let mut current = before.clone();
     let mut failures: Vec<String> = refusals.iter().map(|refusal| refusal.message("policy")).collect();
     // Reinvoke the policies that request it if the first round changed anything.
     let rounds = if is_reinvocation { [true].as_slice() } else { &[false, true] };
     for (round, is_reinvocation) in rounds.iter().enumerate() {
-        if round > 0 && *object == before {
+        if round > 0 && current == before {
             break;
         }
         for case in all.iter().filter(|case| !is_reinvocation || case.policy.is_reinvoked) {
-            if let Err(reason) = apply_policy(admission.chain, &write, case, object).await
+            if let Err(reason) = apply_policy(&write, case, &mut current).await
                 && case.policy.head.fails_closed
             {
                 failures.push(case.denial(reason).message("policy"));
@@ -65,43 +64,54 @@ pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_reinvocati
         }
     }
     if let Some(first) = failures.first() {
-        let mut status = admission.forbidden(&write.name, first);
+        let mut status = admission.forbidden(&write.subject.name, first);
         status.message = first.clone();
         status.reason = "Invalid".into();
         let causes = failures.iter().map(|failure| json!({"message": failure}));
         status.details.get_or_insert_default().causes.extend(causes);
         return Err(status);
     }
-    Ok(*object != before)
+
+    let is_changed = current != before;
+    if is_changed {
+        write.subject.put_back(admission, object, current);
+    }
+    Ok(is_changed)
 }
 
 /// Applies one policy with each of its parameters, to the object in the version that the policy matches.
 async fn apply_policy(
-    chain: &AdmissionChain,
-    write: &PolicyRequest,
+    write: &PolicyRequest<'_>,
     case: &PolicyMatch<'_, MutatingPolicy>,
     object: &mut Value,
 ) -> Result<(), String> {
-    let mut converted = versioned::convert_version(chain, object, &write.kind, &case.converted).await?;
+    let subject = &write.subject;
+    let mut converted = versioned::convert_version(subject, object, &subject.kind, &case.converted).await?;
     let before = converted.clone();
+
+    // The options of a stream have no schema, so only a JSON patch can change them.
+    let typed = subject.schema_kind(&case.converted);
+    let kind = typed.clone().unwrap_or_else(|| Arc::new(Kind::new("", "v1", meta::kind(object))));
     let complete = |changed: &mut Value| {
         skiff_api::size::check(changed, Some(&before)).map_err(|limit| limit.to_string())?;
+        let Some(kind) = &typed else { return Ok(()) };
+
         let mut problems = Vec::new();
-        crate::decode::clean(changed, &case.converted, &Value::Null, &mut problems)?;
+        crate::decode::clean(changed, kind, &Value::Null, &mut problems)?;
         if let Some(first) = problems.first() {
             return Err(first.clone());
         }
-        defaults::apply_defaults(&case.converted, changed);
+        defaults::apply_defaults(kind, changed);
         Ok(())
     };
     for param in &case.params {
         let request = write.request(&case.converted);
         let mut sight = AdmissionScope::of(&write.inputs(&converted, &case.old, &request));
-        case.policy.mutate(&mut sight, (param, &write.namespace), &case.converted, &mut converted, &complete)?;
+        case.policy.mutate(&mut sight, (param, &write.namespace), &kind, &mut converted, &complete)?;
     }
     // Skip the round trip if nothing changed, because conversion may be lossy.
     if converted != before {
-        *object = versioned::convert_version(chain, &converted, &case.converted, &write.kind).await?;
+        *object = versioned::convert_version(subject, &converted, &case.converted, &subject.kind).await?;
     }
     Ok(())
 }
@@ -113,12 +123,13 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
         return Ok(());
     }
     let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(()) };
+    let object = write.subject.endpoint_form(object);
     let PolicyMatches { all, denials: refusals } =
-        matching::find(admission.chain, &write, object, &policies.validating, |p| &p.head).await?;
+        matching::find(&write, &object, &policies.validating, |p| &p.head).await?;
     let policy_kind = "ValidatingAdmissionPolicy";
     let mut denied: Vec<(String, String)> =
         refusals.iter().map(|refusal| (refusal.message(policy_kind), "Invalid".into())).collect();
-    let mut forms = VersionedObject::new(admission.chain, object, &write.kind);
+    let mut forms = VersionedObject::new(&write.subject, &object);
     for case in &all {
         match forms.in_version(&case.converted).await {
             Ok(object) => evaluate(admission, &write, case, &object, &mut denied),
@@ -129,7 +140,7 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
         }
     }
     let Some((message, reason)) = denied.into_iter().next() else { return Ok(()) };
-    let mut status = admission.forbidden(&write.name, &message);
+    let mut status = admission.forbidden(&write.subject.name, &message);
     status.code = match reason.as_str() {
         "Forbidden" => 403,
         "Unauthorized" => 401,
@@ -144,7 +155,7 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
 /// Evaluates one policy with each of its parameters, and applies its binding's actions.
 fn evaluate(
     admission: &mut Admission<'_>,
-    write: &PolicyRequest,
+    write: &PolicyRequest<'_>,
     case: &PolicyMatch<'_, ValidatingPolicy>,
     object: &Value,
     denied: &mut Vec<(String, String)>,
@@ -169,7 +180,7 @@ fn evaluate(
                     _ => {
                         tracing::info!(
                             target: "skiff_audit", policy, binding, validation = failure.index, user = %admission.call.user.name,
-                            resource = %admission.call.kind.qualified_resource(), namespace = %admission.call.namespace(), name = %write.name,
+                            resource = %admission.call.kind.qualified_resource(), namespace = %admission.call.namespace(), name = %write.subject.name,
                             message = %failure.message, "admission policy validation failed"
                         );
                         let details = json!([{
@@ -186,7 +197,7 @@ fn evaluate(
         }
         for (key, value) in result.annotations {
             tracing::info!(
-                target: "skiff_audit", policy, binding, user = %admission.call.user.name, name = %write.name,
+                target: "skiff_audit", policy, binding, user = %admission.call.user.name, name = %write.subject.name,
                 resource = %admission.call.kind.qualified_resource(), annotation = %format!("{policy}/{key}"), value, "admission policy audit annotation"
             );
             admission.call.annotations.push((format!("{policy}/{key}"), value));

@@ -1,22 +1,21 @@
 //! Converts an object to the API versions that CEL admission policies match. Each conversion is cached, so a conversion
 //! webhook is called once per version.
 
-use crate::admission::AdmissionChain;
-use crate::custom::convert;
+use crate::admission::subject::Subject;
 use skiff_api::Kind;
 use skiff_json::Value;
 use std::sync::Arc;
 
 pub struct VersionedObject<'w> {
-    chain: &'w AdmissionChain,
-    /// The object and the kind through which it is written.
-    written: (&'w Value, &'w Kind),
+    subject: &'w Subject<'w>,
+    /// The object in the request's version.
+    object: &'w Value,
     others: Vec<(Arc<Kind>, Value)>,
 }
 
 impl<'w> VersionedObject<'w> {
-    pub fn new(chain: &'w AdmissionChain, object: &'w Value, kind: &'w Kind) -> VersionedObject<'w> {
-        VersionedObject { chain, written: (object, kind), others: Vec::new() }
+    pub fn new(subject: &'w Subject<'w>, object: &'w Value) -> VersionedObject<'w> {
+        VersionedObject { subject, object, others: Vec::new() }
     }
 
     /// The object converted to another version of its resource.
@@ -27,9 +26,8 @@ impl<'w> VersionedObject<'w> {
         if let Some((_, known)) = self.others.iter().find(|(other, _)| other == kind) {
             return Ok(known.clone());
         }
-        let (object, own) = self.written;
-        let result = convert_version(self.chain, object, own, kind).await?;
-        if own != &**kind {
+        let result = convert_version(self.subject, self.object, &self.subject.kind, kind).await?;
+        if self.subject.kind != *kind {
             self.others.push((kind.clone(), result.clone()));
         }
         Ok(result)
@@ -37,10 +35,10 @@ impl<'w> VersionedObject<'w> {
 }
 
 /// Converts an object between two versions of the same resource.
-pub async fn convert_version(chain: &AdmissionChain, object: &Value, from: &Kind, to: &Kind) -> Result<Value, String> {
+pub async fn convert_version(subject: &Subject<'_>, object: &Value, from: &Kind, to: &Kind) -> Result<Value, String> {
     if from == to {
         return Ok(object.clone());
     }
-    let converted = convert::value(&chain.converter, to, object).await;
+    let converted = subject.convert_to(to, object).await;
     converted.map_err(|status| format!("failed to convert object version: {}", status.message))
 }

@@ -1,7 +1,7 @@
 //! Calls one admission webhook and applies its failure policy.
 
 use super::super::Admission;
-use super::subject::WebhookSubject;
+use super::super::subject::Subject;
 use crate::dialer::WebhookRequest;
 use crate::metadata::new_uid;
 use crate::metrics;
@@ -62,20 +62,14 @@ pub struct WebhookCall {
 }
 
 /// Calls the webhook with the object in the version of `kind`.
-pub async fn invoke(
-    subject: &WebhookSubject<'_>,
-    webhook: &Webhook,
-    kind: &Kind,
-    object: &Value,
-    step: Phase,
-) -> WebhookCall {
+pub async fn invoke(subject: &Subject<'_>, webhook: &Webhook, kind: &Kind, object: &Value, step: Phase) -> WebhookCall {
     let started = Instant::now();
     let outcome = outcome(subject, webhook, kind, object, step).await;
     WebhookCall { step, operation: subject.operation, took: started.elapsed(), outcome }
 }
 
 async fn outcome(
-    subject: &WebhookSubject<'_>,
+    subject: &Subject<'_>,
     webhook: &Webhook,
     kind: &Kind,
     object: &Value,

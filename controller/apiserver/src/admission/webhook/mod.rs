@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   configurations   in-memory cache of webhook configurations
-//!   subject          the request attributes used for matching and reviews
+//!   matching         rules, selectors and match conditions
 //!   invoke           one webhook call and its failure policy
 //!   mutate, validate the two phases
 //!   streams          exec, attach and port-forward options as an object
@@ -13,9 +13,9 @@
 
 mod configurations;
 mod invoke;
+mod matching;
 mod mutate;
 mod streams;
-mod subject;
 mod validate;
 
 pub use configurations::Webhooks;

@@ -1,9 +1,10 @@
 //! Mutating admission webhooks, called in sequence, each on the previous one's result.
 
-use super::super::{Admission, Operation};
+use super::super::Admission;
+use super::super::subject::Subject;
 use super::invoke::{Phase, invoke};
-use super::subject::WebhookSubject;
-use crate::{decode, metadata};
+use super::matching::matching_kind;
+use crate::decode;
 use skiff_api::admission::review;
 use skiff_api::admission::webhook::{Reinvocation, Webhook};
 use skiff_api::status::Status;
@@ -22,14 +23,14 @@ pub async fn mutate(
     if webhooks.is_empty() {
         return Ok(());
     }
-    let Some(subject) = WebhookSubject::of(admission, object)? else { return Ok(()) };
+    let Some(subject) = Subject::of(admission, object)? else { return Ok(()) };
     let mut current = subject.endpoint_form(object);
     let mut is_changed = false;
     for (index, webhook) in webhooks.iter().enumerate() {
         if !rounds.is_due(webhook) {
             continue;
         }
-        let Some(kind) = subject.matching_kind(webhook, &current).await? else { continue };
+        let Some(kind) = matching_kind(&subject, webhook, &current).await? else { continue };
         let place = format!("round_{}_index_{index}", rounds.number());
         let versioned = subject.convert_to(&kind, &current).await?;
         let called = invoke(&subject, webhook, &kind, &versioned, Phase::Admit).await;
@@ -53,11 +54,7 @@ pub async fn mutate(
     }
     if is_changed {
         let changed = current.into_owned();
-        subject.put_back(object, changed);
-        if let (Some(old), Operation::Update) = (admission.old, admission.operation) {
-            metadata::preserve_system_fields(object, old);
-        }
-        metadata::dedupe_owners(admission.call, object);
+        subject.put_back(admission, object, changed);
     }
     Ok(())
 }
@@ -78,7 +75,7 @@ fn audit_annotations(webhook: &Webhook, place: &str, is_mutated: bool, patch: Op
 
 /// Applies a patch, then prunes and defaults the result like a request body. Returns `None` if nothing changed.
 fn patched(
-    subject: &WebhookSubject<'_>,
+    subject: &Subject<'_>,
     webhook: &Webhook,
     kind: &Arc<Kind>,
     versioned: &Value,

@@ -2,8 +2,9 @@
 //! configuration order is reported.
 
 use super::super::Admission;
+use super::super::subject::Subject;
 use super::invoke::{Phase, invoke};
-use super::subject::WebhookSubject;
+use super::matching::matching_kind;
 use futures_util::future::join_all;
 use skiff_api::status::Status;
 use skiff_json::Value;
@@ -14,11 +15,11 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
     if webhooks.is_empty() {
         return Ok(());
     }
-    let Some(subject) = WebhookSubject::of(admission, object)? else { return Ok(()) };
+    let Some(subject) = Subject::of(admission, object)? else { return Ok(()) };
     let object = subject.endpoint_form(object);
     let mut matching = Vec::new();
     for webhook in webhooks.iter() {
-        if let Some(kind) = subject.matching_kind(webhook, &object).await? {
+        if let Some(kind) = matching_kind(&subject, webhook, &object).await? {
             matching.push((webhook, kind));
         }
     }

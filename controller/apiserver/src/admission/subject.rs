@@ -1,17 +1,18 @@
-//! The attributes of a write, for matching webhook rules and selectors and for building AdmissionReviews.
+//! A request as webhooks and admission policies see it. Both use this one description, so they cannot disagree.
 
-use super::super::policy::RbacAuthorizer;
-use super::super::{Admission, Operation};
-use crate::admission::AdmissionChain;
+use super::authorizer::RbacAuthorizer;
+use super::chain::AdmissionChain;
+use super::operation::Operation;
+use super::request::Admission;
 use crate::custom::convert;
+use crate::metadata;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::subresources::scale_form::{ScalePaths, scale_of, set};
 use crate::verbs::delete_options::{DeleteOptions, options_body};
-use skiff_api::admission::conditions::{AdmissionInput, AdmissionScope, Authorizer, MatchOutcome};
-use skiff_api::admission::matching::{AdmissionAttributes, is_everything, selects};
+use skiff_api::admission::conditions::Authorizer;
+use skiff_api::admission::matching::AdmissionAttributes;
 use skiff_api::admission::review::ReviewRequest;
-use skiff_api::admission::webhook::Webhook;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta};
@@ -20,12 +21,12 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
-/// A write that webhooks may match.
-pub struct WebhookSubject<'a> {
+/// A request that webhooks and policies may match.
+pub struct Subject<'a> {
     pub chain: &'a AdmissionChain,
     /// The kind in the request.
     pub kind: Arc<Kind>,
-    kinds: Arc<Registry>,
+    pub kinds: Arc<Registry>,
     pub subresource: String,
     pub operation: &'static str,
     pub name: String,
@@ -35,15 +36,15 @@ pub struct WebhookSubject<'a> {
     pub is_dry_run: bool,
     /// The old object, or null.
     pub old: Cow<'a, Value>,
-    /// The `authorizer` variable of match conditions.
-    authorizer: Arc<dyn Authorizer>,
+    /// The `authorizer` variable of expressions.
+    pub authorizer: Arc<dyn Authorizer>,
     /// The object's Namespace, read on demand for namespace selectors.
-    namespace_object: OnceCell<Value>,
+    namespace_object: OnceCell<Option<Value>>,
 }
 
-impl<'a> WebhookSubject<'a> {
-    /// Returns `None` for requests that are exempt from all webhooks.
-    pub fn of(admission: &Admission<'a>, object: &Value) -> Result<Option<WebhookSubject<'a>>, Status> {
+impl<'a> Subject<'a> {
+    /// Returns `None` for requests that are exempt from all webhooks and policies.
+    pub fn of(admission: &Admission<'a>, object: &Value) -> Result<Option<Subject<'a>>, Status> {
         let call = &*admission.call;
         let name = match call.info.path_name() {
             "" => meta::name(object),
@@ -59,7 +60,7 @@ impl<'a> WebhookSubject<'a> {
             Operation::Update => (write_options("UpdateOptions", &call.query), call.dry_run()),
             Operation::Connect => (Value::Null, false),
         };
-        let subject = WebhookSubject {
+        let subject = Subject {
             chain: admission.chain,
             kind: call.kind.clone(),
             kinds: call.kinds.clone(),
@@ -78,10 +79,10 @@ impl<'a> WebhookSubject<'a> {
             namespace_object: OnceCell::new(),
         };
         let old = admission.old.map_or(Cow::Owned(Value::Null), |old| subject.endpoint_form(old));
-        Ok(Some(WebhookSubject { old, ..subject }).filter(|subject| !subject.attributes().is_exempt()))
+        Ok(Some(Subject { old, ..subject }).filter(|subject| !subject.attributes().is_exempt()))
     }
 
-    fn attributes(&self) -> AdmissionAttributes<'_> {
+    pub fn attributes(&self) -> AdmissionAttributes<'_> {
         AdmissionAttributes {
             operation: self.operation,
             kind: &self.kind,
@@ -99,8 +100,8 @@ impl<'a> WebhookSubject<'a> {
         }
     }
 
-    /// Writes the endpoint's representation back into the object.
-    pub fn put_back(&self, object: &mut Value, mutated: Value) {
+    /// Writes the endpoint's mutated representation back into the object.
+    pub fn put_back(&self, admission: &mut Admission<'_>, object: &mut Value, mutated: Value) {
         match self.subresource.as_str() {
             "scale" => {
                 let replicas = meta::i64_at(&mutated, &["spec", "replicas"]).unwrap_or(0);
@@ -108,40 +109,11 @@ impl<'a> WebhookSubject<'a> {
             }
             _ => *object = mutated,
         }
-    }
 
-    /// The kind and version to send to the webhook, or `None` if it does not match. `object` is in the endpoint's
-    /// representation.
-    pub async fn matching_kind(&self, webhook: &Webhook, object: &Value) -> Result<Option<Arc<Kind>>, Status> {
-        let Some(kind) = webhook.covers(&self.attributes(), &self.kinds) else { return Ok(None) };
-        let selector = &webhook.object_selector;
-        let has_labels = |object: &Value| object.get("metadata").is_some() && selects(selector, object);
-        if !is_everything(selector) && !has_labels(object) && !has_labels(&self.old) {
-            return Ok(None);
+        if let (Some(old), Operation::Update) = (admission.old, admission.operation) {
+            metadata::preserve_system_fields(object, old);
         }
-        if !is_everything(&webhook.namespace_selector) && !self.namespace.is_empty() {
-            let namespace_object = self.namespace_object(object).await?;
-            if !selects(&webhook.namespace_selector, namespace_object) {
-                return Ok(None);
-            }
-        }
-        Ok(self.conditions_hold(webhook, &kind, object).await?.then_some(kind))
-    }
-
-    /// Whether the webhook's `matchConditions` hold. `failurePolicy` applies to evaluation errors.
-    async fn conditions_hold(&self, webhook: &Webhook, kind: &Kind, object: &Value) -> Result<bool, Status> {
-        if webhook.conditions.is_empty() {
-            return Ok(true);
-        }
-        let (object, old) = (self.convert_to(kind, object).await?, self.convert_to(kind, &self.old).await?);
-        let request = self.admission_request("", kind, &object, &old).request();
-        let seen = AdmissionInput { object: &object, old: &old, request: &request, authorizer: &self.authorizer };
-        match webhook.conditions.evaluate(&mut AdmissionScope::of(&seen)) {
-            MatchOutcome::Matches => Ok(true),
-            MatchOutcome::NoMatch(_) => Ok(false),
-            MatchOutcome::Error(_) if webhook.fails_open => Ok(false),
-            MatchOutcome::Error(why) => Err(Status::forbidden(&self.kind.group, &self.kind.plural, &self.name, &why)),
-        }
+        metadata::dedupe_owners(admission.call, object);
     }
 
     /// Builds the admission request, with the objects in the version of `kind`.
@@ -168,23 +140,23 @@ impl<'a> WebhookSubject<'a> {
         }
     }
 
-    /// The Namespace whose labels are matched. For a write to a Namespace, that is the new object.
-    async fn namespace_object(&self, object: &Value) -> Result<&Value, Status> {
+    /// The Namespace whose labels are matched, if it exists. For a write to a Namespace, that is the new object.
+    pub async fn namespace_object(&self, object: &Value) -> Result<Option<&Value>, Status> {
         let read = async {
             if self.kind.is("", "Namespace") && object.is_object() {
-                return Ok(object.clone());
+                return Ok(Some(object.clone()));
             }
             let key = keys::object_of("", "namespaces", "", &self.namespace);
             let mut found = self.chain.context.read_key(&key, Consistency::Local).await?;
             if found.is_none() {
                 found = self.chain.context.read_key(&key, Consistency::Linearizable).await?;
             }
-            found.map(|found| found.decode()).ok_or_else(|| Status::not_found("", "namespaces", &self.namespace))
+            Ok::<_, Status>(found.map(|found| found.decode()))
         };
-        self.namespace_object.get_or_try_init(|| read).await
+        Ok(self.namespace_object.get_or_try_init(|| read).await?.as_ref())
     }
 
-    /// Converts an object to the version that a webhook matched.
+    /// Converts an object to the version that a webhook or policy matched.
     pub async fn convert_to(&self, kind: &Kind, object: &Value) -> Result<Value, Status> {
         match self.has_own_kind() {
             true => Ok(object.clone()),
