@@ -8,6 +8,7 @@ use crate::parameters::{Parameters, secret_annotations, secret_from_annotations}
 use crate::provision::{SNAPSHOTS, is_source};
 use crate::world::{CsiState, Near, Volume};
 use skiff_api::meta;
+use skiff_api::state_annotations::SNAPSHOT_DRIVER;
 use skiff_csi::convert::{StringMap, string_map};
 use skiff_csi::csi::{CreateSnapshotRequest, DeleteSnapshotRequest, Snapshot};
 use skiff_json::{Value, json};
@@ -17,8 +18,6 @@ const SNAPSHOT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-
 const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 const SECRET: &str = "snapshot.storage.kubernetes.io/deletion-secret";
 const DEFAULT_MARK: &str = "snapshot.storage.kubernetes.io/is-default-class";
-/// Marks a snapshot whose finalizer belongs to this controller rather than to a driver's own.
-const OURS: &str = "skiff.dev/snapshot-of-driver";
 /// For a node-local volume, the node where the snapshot is created and later deleted.
 const NODE: &str = "skiff.dev/snapshot-node";
 
@@ -38,7 +37,7 @@ fn snapshot(world: &CsiState<'_>, Document { identity: about, json }: &Document)
         is_open && named["namespace"] == about.key.namespace && named["name"] == about.key.name
     });
     if about.deleting {
-        let is_ours = has_finalizer(about, SNAPSHOT_FINALIZER) && meta::annotation(json, OURS).is_some();
+        let is_ours = has_finalizer(about, SNAPSHOT_FINALIZER) && SNAPSHOT_DRIVER.get(json).is_some();
         return match content.filter(|content| content.json["spec"]["deletionPolicy"] == "Delete") {
             _ if !is_ours || is_source(world, "VolumeSnapshot", &about.key) => None,
             Some(content) if content.identity.deleting => None,
@@ -55,7 +54,7 @@ fn snapshot(world: &CsiState<'_>, Document { identity: about, json }: &Document)
     Some(Work::Write(match content {
         _ if !world.serves(driver) => return None,
         _ if !has_finalizer(about, SNAPSHOT_FINALIZER) => {
-            add_finalizer(about, SNAPSHOT_FINALIZER, json!({OURS: driver}))
+            add_finalizer(about, SNAPSHOT_FINALIZER, json!({(SNAPSHOT_DRIVER.key): driver}))
         }
         Some(content) if content.json["spec"]["volumeSnapshotRef"]["uid"] != about.uid => {
             Write::Change(content.identity.clone(), json!({"spec": {"volumeSnapshotRef": {"uid": about.uid}}}))

@@ -40,7 +40,7 @@ impl<'v> Rollout<'v> {
 
     /// Why Skiff changed the template, if it did after the generation `known`.
     pub fn cause_since(&self, known: i64) -> Option<String> {
-        let annotation = self.metadata.annotations.as_ref()?.get(cause::ANNOTATION)?;
+        let annotation = cause::ANNOTATION.in_metadata(self.metadata)?;
         cause::between(annotation, known, self.metadata.generation?).map(String::from)
     }
 

@@ -83,5 +83,7 @@ pub mod webhook;
 pub mod yaml;
 
 pub use kinds::Kind;
-pub use skiff_types::{base64, expand, fencing, local_volumes, meta, quantity, read, replicated, suspicion, taints};
+pub use skiff_types::{
+    base64, expand, fencing, local_volumes, meta, quantity, read, replicated, state_annotations, suspicion, taints,
+};
 pub use status::Status;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-/// Written by the API server: `NAME=UNIX_SECONDS,...` for each claim that is younger than its object.
+/// `NAME=UNIX_SECONDS,...` for each claim that is younger than its object. Only the stored object has it.
 pub const CLAIMED_AT: &str = "ingress.skiff.dev/claimed-at";
 /// On an Ingress: the namespaces, separated by commas, whose Ingresses may use its hosts. `*` means all.
 pub const SHARE_WITH: &str = "ingress.skiff.dev/share-hosts-with";

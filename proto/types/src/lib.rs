@@ -19,6 +19,7 @@ pub mod node_labels;
 pub mod quantity;
 pub mod read;
 pub mod replicated;
+pub mod state_annotations;
 pub mod suspicion;
 pub mod taints;
 pub mod volume_classes;

@@ -140,6 +140,19 @@ pub fn set_annotation(obj: &mut Value, key: &str, value: &str) {
     set_in(obj, "annotations", key, value);
 }
 
+/// Removes an annotation, and the map if that leaves it empty.
+pub fn remove_annotation(obj: &mut Value, key: &str) {
+    if annotation(obj, key).is_none() {
+        return;
+    }
+
+    let Some(all) = obj.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
+    all.shift_remove(key);
+    if all.is_empty() {
+        unset(obj, "annotations");
+    }
+}
+
 fn set_in(obj: &mut Value, field: &str, key: &str, value: &str) {
     let Some(meta) = metadata_mut(obj) else { return };
     let map = meta.entry(field).or_insert_with(|| Value::Object(Map::new()));

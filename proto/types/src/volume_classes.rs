@@ -3,12 +3,13 @@
 //! One write gives the PersistentVolume its new source and class. The volume controller then changes the class of the
 //! PVC, which is otherwise immutable.
 
+use crate::state_annotations::FORMER_CLAIM_CLASS;
 use crate::{local_volumes, meta, replicated};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 use skiff_json::{Value, json};
 
-/// The annotation with the class that a PersistentVolume or a PVC had before. Manifests may still name it.
+/// The annotation with the class that a PersistentVolume had before.
 pub const FORMER_CLASS: &str = "skiff.dev/former-class";
 /// The PVC condition whose reason is the class that the PVC may change to. Tenants cannot write a status.
 pub const CHANGING: &str = "ClassChanging";
@@ -80,7 +81,7 @@ pub fn is_permitted(new: &Value, old: &Value) -> bool {
 
 /// Keeps the class of a PVC when a manifest from before its move is applied again.
 pub fn ignore_former_class(new: &mut Value, old: &Value) {
-    let is_former = meta::annotation(old, FORMER_CLASS).is_some_and(|former| new["spec"]["storageClassName"] == former);
+    let is_former = FORMER_CLAIM_CLASS.get(old).is_some_and(|former| new["spec"]["storageClassName"] == former);
     if is_former && !is_permitted(new, old) {
         new["spec"]["storageClassName"] = old["spec"]["storageClassName"].clone();
     }
@@ -100,7 +101,7 @@ mod tests {
         ] {
             let conditions = Vec::from_iter(condition.map(|class| json!({"type": CHANGING, "reason": class})));
             let old = json!({
-                "metadata": {"annotations": {FORMER_CLASS: "local-path"}},
+                "metadata": {"annotations": {(FORMER_CLAIM_CLASS.legacy_key): "local-path"}},
                 "spec": {"storageClassName": "replicated"},
                 "status": {"conditions": conditions},
             });

@@ -153,7 +153,7 @@ def test_ctrl_c_rolls_back_and_keeps_claims(cluster):
 def test_an_annotated_rollout_that_fails_is_rolled_back(cluster, kind):
     name = kind.lower()
     skiff(cluster, "apply --wait", app(name, kind, [ROLLBACK], workingDir="/tmp"))
-    wait_for_annotation(cluster, f"{name}/{name}", "skiff.dev/accepted-revision")
+    wait_for_annotation(cluster, f"{name}/{name}", "skiff.kubernetes.io/accepted-revision")
 
     def container():
         return live(cluster, name, name)["spec"]["template"]["spec"]["containers"][0]
@@ -179,7 +179,7 @@ def test_a_changed_secret_rolls_annotated_pods(cluster):
     command = ["sh", "-c", "$PROGRAM -f -p 8080"]
     item = app("reload", opt_in=[RELOAD], command=command, envFrom=[{"secretRef": {"name": "reload"}}])
     skiff(cluster, "apply --wait", secret(PROGRAM="httpd"), item)
-    wait_for_annotation(cluster, "deployment/reload", "skiff.dev/config-hashes")
+    wait_for_annotation(cluster, "deployment/reload", "skiff.kubernetes.io/config-hashes")
     first = pod_names(cluster, "reload")
 
     assert "typo" in skiff(cluster, "apply --atomic", secret(PROGRAM="typo"), code=1)

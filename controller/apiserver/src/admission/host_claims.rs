@@ -1,12 +1,13 @@
-//! Admission step that timestamps each hostname claim of an Ingress, Gateway, ListenerSet or route, which decides the
-//! namespace that owns the hostname ([`skiff_routing::ownership`]).
+//! Timestamps each hostname claim of an Ingress, Gateway, ListenerSet or route, which decides the namespace that owns
+//! the hostname ([`skiff_routing::ownership`]).
 //!
-//! The annotation is recomputed from the stored object on every write, so clients cannot change it. Most objects never
-//! get it: their claims are as old as they are.
+//! The times are recomputed from the stored object as the last step of every write, so clients cannot change them. Most
+//! objects have none: their claims are as old as they are. The API never serves them ([`claim_times`]).
 
-use super::Admission;
+use crate::call::Call;
 use crate::context::Context;
-use crate::storage::keys;
+use crate::storage::encode::Stored;
+use crate::storage::{claim_times, keys};
 use skiff_api::ingress::{CLASS, CONTROLLER, DEFAULT};
 use skiff_api::meta::{self, list_at, str_at};
 use skiff_api::status::Status;
@@ -15,45 +16,44 @@ use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, listener_claim, wildcards
 use std::collections::{BTreeMap, BTreeSet};
 
 const NETWORKING: &str = "networking.k8s.io";
-const GATEWAY_API: &str = "gateway.networking.k8s.io";
 /// How far ahead of the clock a claim time may be pushed to keep claims to one host in order.
 const AHEAD_SECONDS_MAX: i64 = 5;
 
-pub async fn stamp(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
-    let (context, kind) = (&admission.chain.context, &admission.call.kind);
-    let is_ingress = kind.is(NETWORKING, "Ingress");
-    if !(is_ingress || kind.group == GATEWAY_API) || !admission.call.info.subresource.is_empty() {
+/// Sets the times on an object that is about to replace `stored`.
+pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: Option<&Stored>) -> Result<(), Status> {
+    let kind = &call.kind;
+    if !claim_times::are_kept_for(kind) {
         return Ok(());
     }
-    let is_served = if is_ingress { is_own_ingress(context, object).await? } else { serves_gateways(context).await? };
-    if !is_served {
-        return Ok(());
-    }
-    let now = context.now().as_second();
-    let mut had = admission.old.map(|old| names(&kind.kind, old)).unwrap_or_default();
-    if let Some(old) = admission.old
-        && is_ingress
+
+    let old = stored.map(Stored::decode);
+    let wanted = names(&kind.kind, object);
+    let mut had = old.as_ref().map(|old| names(&kind.kind, old)).unwrap_or_default();
+
+    let is_own =
+        kind.is(NETWORKING, "Ingress") && call.info.subresource.is_empty() && is_own_ingress(context, object).await?;
+    if let Some(old) = &old
+        && is_own
         && !is_own_ingress(context, old).await?
     {
         had.clear();
     }
-    let times = admission.old.map_or_else(|| ClaimTimes::new(now, None), times);
-    let wanted = names(&kind.kind, object);
-    let recent = match is_ingress && !wanted.is_subset(&had) {
-        true => recent_claims(context, admission.call.key_namespace(), now).await?,
+
+    let now = context.now().as_second();
+    let recent = match is_own && !wanted.is_subset(&had) {
+        true => recent_claims(context, call.key_namespace(), now).await?,
         false => BTreeMap::new(),
     };
+
+    claim_times::remove(object, kind);
+    let times = times(old.as_ref().unwrap_or(&*object));
     // Times have one-second resolution. A later claim in the same second must still get a later time.
     let since = |name: &String| {
         let rivals = wildcards_over(name).chain([name.clone()]).filter_map(|host| recent.get(&host));
         if had.contains(name) { times.since(name) } else { rivals.max().map_or(now, |at| at + 1) }
     };
-    match times.annotation(wanted.iter().map(|name| (name.as_str(), since(name)))) {
-        Some(value) => meta::set_annotation(object, CLAIMED_AT, &value),
-        None => {
-            let annotations = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
-            annotations.and_then(|all| all.shift_remove(CLAIMED_AT));
-        }
+    if let Some(value) = times.annotation(wanted.iter().map(|name| (name.as_str(), since(name)))) {
+        meta::set_annotation(object, CLAIMED_AT, &value);
     }
     Ok(())
 }
@@ -73,12 +73,6 @@ pub async fn is_own_ingress(context: &Context, ingress: &Value) -> Result<bool, 
     let classes = context.scan(&keys::prefix_of(NETWORKING, "ingressclasses")).await?;
     let mut classes = classes.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok());
     Ok(classes.any(|class| is_meant(&class) && class["spec"]["controller"] == CONTROLLER))
-}
-
-async fn serves_gateways(context: &Context) -> Result<bool, Status> {
-    let classes = context.scan(&keys::prefix_of(GATEWAY_API, "gatewayclasses")).await?;
-    let mut classes = classes.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok());
-    Ok(classes.any(|class| class["spec"]["controllerName"] == skiff_routing::GATEWAY_CONTROLLER))
 }
 
 fn times(object: &Value) -> ClaimTimes<'_> {
@@ -111,7 +105,7 @@ async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<B
         let times = times(&other);
         let claims = names("Ingress", &other).into_iter().map(|host| (times.since(&host), host));
         let claims: Vec<_> = claims.filter(|(since, _)| (now..=now + AHEAD_SECONDS_MAX).contains(since)).collect();
-        // Ignore other classes' Ingresses: their annotation is client-controlled and could be used to delay a claim.
+        // Other classes' Ingresses are no rivals, and must not delay a claim.
         if !claims.is_empty() && meta::namespace(&other) != namespace && is_own_ingress(context, &other).await? {
             for (since, host) in claims {
                 recent.entry(host).and_modify(|at: &mut i64| *at = since.max(*at)).or_insert(since);

@@ -3,11 +3,12 @@
 //! There are two phases, as upstream: [`Admission::mutate`] may change the object, and [`Admission::validate`] may only
 //! reject it. Each rule has its own file. Validating webhooks run last, in [`Admission::call_validating_webhooks`].
 
+mod authorizer;
 mod certificates;
 mod chain;
 mod classes;
 mod escalation;
-mod host_claims;
+pub mod host_claims;
 mod limits;
 mod namespace;
 mod networking;
@@ -22,6 +23,8 @@ pub mod policy;
 pub mod quota;
 mod request;
 mod resize;
+mod state_annotations;
+mod subject;
 mod webhook;
 
 use crate::call::Call;
@@ -36,16 +39,12 @@ pub use operation::Operation;
 pub use optional::AdmissionOptions;
 pub use request::Admission;
 
-/// Runs admission for a stream or proxy request. Webhook changes to its options are applied to the query.
+/// Runs admission for a stream or proxy request. Changes to its options are applied to the query.
 pub async fn connect(chain: &AdmissionChain, call: &mut Call) -> Result<(), Status> {
     let kind = call.kind.subresource(&call.info.subresource).map(|sub| sub.kind.clone()).unwrap_or_default();
     let before = webhook::options(&kind, &call.query);
     let mut options = before.clone();
-    let mut admission = Admission { chain, call, operation: Operation::Connect, old: None };
-    let reviewed = match admission.review(&mut options).await {
-        Ok(()) => policy::validate(&mut admission, &options).await,
-        rejected => rejected,
-    };
+    let reviewed = Admission { chain, call, operation: Operation::Connect, old: None }.review(&mut options).await;
     call.log_audit_annotations();
     reviewed?;
     if options != before {
@@ -75,17 +74,24 @@ impl Admission<'_> {
             }
             webhook::mutate(self, object, &mut rounds).await?;
         }
-        host_claims::stamp(self, object).await
+        state_annotations::protect(self, object);
+        Ok(())
     }
 
-    /// Calls webhooks for an object that is not stored under the call's kind: a deletion (null), a Binding, an Eviction
-    /// or stream options.
+    /// Runs policies and webhooks for an object that is not stored under the call's kind: a deletion (null), a Binding,
+    /// an Eviction, a TokenRequest or stream options.
     pub async fn review(&mut self, object: &mut Value) -> Result<(), Status> {
+        policy::mutate(self, object, false).await?;
         let mut rounds = Reinvocation::default();
         webhook::mutate(self, object, &mut rounds).await?;
         if rounds.begin_second() {
+            if policy::mutate(self, object, true).await? {
+                rounds.changed();
+            }
             webhook::mutate(self, object, &mut rounds).await?;
         }
+
+        policy::validate(self, object).await?;
         self.call_validating_webhooks(object).await
     }
 
@@ -122,8 +128,14 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Runs the validating phase. For deletions, `object` is null.
+    /// Runs the validating phase: built-in rules and policies.
     pub async fn validate(&mut self, object: &Value) -> Result<(), Status> {
+        self.check_builtin_rules(object).await?;
+        policy::validate(self, object).await
+    }
+
+    /// Runs the built-in rules. For deletions, `object` is null.
+    pub async fn check_builtin_rules(&mut self, object: &Value) -> Result<(), Status> {
         skiff_api::size::check(object, self.old)?;
         namespace::protect_system_namespaces(self)?;
         node::restrict(self, object).await?;
@@ -137,8 +149,7 @@ impl Admission<'_> {
         resize::check(self, object).await?;
         networking::check(self, object).await?;
         certificates::check(self, object).await?;
-        escalation::check_escalation(self, object).await?;
-        policy::validate(self, object).await
+        escalation::check_escalation(self, object).await
     }
 
     /// Sets the requester of a CertificateSigningRequest to the authenticated user, overriding the client's values.

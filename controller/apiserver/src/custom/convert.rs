@@ -7,7 +7,7 @@ use crate::dialer::WebhookRequest;
 use crate::metadata::new_uid;
 use crate::metrics::Metrics;
 use crate::storage::encode::Stored;
-use crate::storage::forms;
+use crate::storage::{claim_times, forms};
 use bytes::Bytes;
 use skiff_api::custom::{Conversion, conversion_failed};
 use skiff_api::status::Status;
@@ -46,6 +46,7 @@ pub async fn to_kind(converter: &Converter, kind: &Kind, mut objects: Vec<Stored
     }
     let decode = |object: &Stored| {
         let mut object = object.decode();
+        claim_times::remove(&mut object, kind);
         forms::fill(&mut object, kind);
         object
     };

@@ -1,12 +1,14 @@
 //! Converts stored objects on read: to the requested version, and with defaults that were added to the schema since.
 //! `custom::convert` handles conversions that need a webhook.
 
+use super::claim_times;
 use super::encode::Stored;
 use skiff_api::{Kind, defaults, meta};
 use skiff_json::{Value, json};
 
-/// The object in the version of `kind`, unchanged if no conversion is needed.
+/// The object as the API serves it in the version of `kind`, unchanged if no conversion is needed.
 pub fn as_kind(stored: Stored, kind: &Kind) -> Stored {
+    let stored = claim_times::hide(stored, kind);
     if !kind.rules.has_other_versions() || needs_no_conversion(&stored, kind) {
         return stored;
     }

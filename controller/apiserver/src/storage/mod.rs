@@ -1,5 +1,6 @@
 //! The storage layer: keys, stored encoding, encryption at rest, watch-backed indexes and continue tokens.
 
+pub mod claim_times;
 pub mod continue_token;
 pub mod encode;
 pub mod errors;

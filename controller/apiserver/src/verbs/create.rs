@@ -132,6 +132,7 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_reviewed
     let claims = allocation::claim(state, &kind, object, None).await?;
     let also = admission::quota::charge(state, call, object, None).await?;
     call.add_write_warnings(object, None);
+    admission::host_claims::stamp(state, call, object, None).await?;
     Ok(Write {
         key: keys::object(&kind, call.key_namespace(), meta::name(object)),
         expected: 0,

@@ -3,7 +3,7 @@
 //! A change is a function from the current object to the new one. It is retried after a concurrent write, unless the
 //! client specified a resourceVersion, in which case the client gets a conflict.
 
-use crate::admission::{Admission, Operation, quota};
+use crate::admission::{Admission, Operation, host_claims, quota};
 use crate::allocation;
 use crate::call::{Body, Call};
 use crate::custom::convert;
@@ -11,6 +11,7 @@ use crate::decode;
 use crate::metadata;
 use crate::reply::Reply;
 use crate::state::State;
+use crate::storage::claim_times;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
@@ -69,7 +70,7 @@ async fn stored_for_comparison(state: &State, call: &Call) -> Option<(Revision, 
         return None;
     }
     let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Local).await;
-    let found = found.ok().flatten().map(|stored| (stored.revision, stored.decode()));
+    let found = found.ok().flatten().map(|stored| (stored.revision, claim_times::hide(stored, &call.kind).decode()));
     found.filter(|(_, found)| call.kind.is_version(meta::api_version(found)))
 }
 
@@ -201,6 +202,7 @@ async fn attempt_change(
     let kind = call.kind.clone();
     let Changed { object: mut new, tracked } = make(call, old)?;
     check_preconditions(call, &new, old, current.revision)?;
+    claim_times::remove(&mut new, &kind);
     metadata::dedupe_owners(call, &mut new);
     metadata::preserve_system_fields(&mut new, old);
     let subresource = call.info.subresource.clone();
@@ -227,6 +229,7 @@ async fn attempt_change(
     let also = quota::charge(state, call, &new, Some(old)).await?;
     call.add_write_warnings(&new, Some(old));
     apply::restore_times_if_unchanged(old, &mut new);
+    host_claims::stamp(state, call, &mut new, Some(current)).await?;
     let bytes = convert::to_store(&state.converter, &kind, &new).await?;
     if call.dry_run() {
         return Ok(Some(Reply::ok(&kind, Stored { bytes, revision: current.revision })));

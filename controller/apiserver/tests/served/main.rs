@@ -29,6 +29,7 @@ mod protobuf;
 mod relay;
 mod scale;
 mod service_ranges;
+mod state_annotations;
 mod upstream;
 mod validation;
 mod webhooks;

@@ -105,20 +105,39 @@ async fn unenforced_restriction_gets_a_warning() -> anyhow::Result<()> {
 async fn host_added_by_an_edit_is_younger_than_earlier_claims() -> anyhow::Result<()> {
     let cluster = with_class().await?;
     let spec = |hosts: &[&str]| json!({"ingressClassName": "own", "rules": hosts.iter().map(|host| json!({"host": host})).collect::<Vec<_>>()});
-    let since = |reply: &TestResponse, host: &str| {
-        let ingress = reply.json();
-        let created = meta::creation_timestamp(&ingress).expect(&reply.text).as_second();
-        ClaimTimes::new(created, meta::annotation(&ingress, CLAIMED_AT)).since(host)
+    let since = async |ingress: &str, host: &str| {
+        let range = KeyRange::key(format!("/registry/networking.k8s.io/ingresses/{ingress}"));
+        let found = cluster.server.objects().range(RangeRequest { range, ..Default::default() }).await?;
+        let stored: Value = skiff_json::from_slice(&found.kvs[0].value)?;
+        let created = meta::creation_timestamp(&stored).expect("a creation time").as_second();
+        anyhow::Ok(ClaimTimes::new(created, meta::annotation(&stored, CLAIMED_AT)).since(host))
     };
-    let old = write(&cluster, "default/ingresses", named("old", spec(&["old.example"]))).await?;
-    let young = write(&cluster, "kube-public/ingresses", named("young", spec(&["young.example"]))).await?;
-    assert_eq!(meta::annotation(&young.json(), CLAIMED_AT), None);
+    write(&cluster, "default/ingresses", named("old", spec(&["old.example"]))).await?;
+    write(&cluster, "kube-public/ingresses", named("young", spec(&["young.example"]))).await?;
+    let first = since("default/old", "old.example").await?;
+
     let edited =
         write(&cluster, "default/ingresses/old", json!({"spec": spec(&["old.example", "young.example"])})).await?;
-    assert!(since(&edited, "young.example") > since(&young, "young.example"), "{}", edited.text);
-    assert_eq!(since(&edited, "old.example"), since(&old, "old.example"));
-    let erased =
-        write(&cluster, "default/ingresses/old", json!({"metadata": {"annotations": {CLAIMED_AT: null}}})).await?;
-    assert_eq!(since(&erased, "young.example"), since(&edited, "young.example"));
+    let added = since("default/old", "young.example").await?;
+    assert!(added > since("kube-public/young", "young.example").await?, "{}", edited.text);
+    assert_eq!(since("default/old", "old.example").await?, first);
+
+    let annotated = |value: Value| json!({"metadata": {"annotations": {CLAIMED_AT: value}}});
+    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
+    for (at, patch) in
+        [("old", annotated(Value::Null)), ("old", annotated("young.example=1".into())), ("old/status", status)]
+    {
+        let reply = write(&cluster, &format!("default/ingresses/{at}"), patch).await?;
+        assert!(reply.code == 200 && !reply.text.contains(CLAIMED_AT), "{}", reply.text);
+        assert_eq!(since("default/old", "young.example").await?, added);
+    }
+
+    let pair = cluster.user("admin", Some("system:masters"))?;
+    for rest in ["/old", "", "?watch=true&timeoutSeconds=1"] {
+        let path = format!("/apis/networking.k8s.io/v1/namespaces/default/ingresses{rest}");
+        let request = TestRequest { pair: Some(&pair), method: "GET", path: &path, ..Default::default() };
+        let reply = request.execute(&cluster).await?;
+        assert!(reply.text.contains("young.example") && !reply.text.contains("annotations"), "{}", reply.text);
+    }
     Ok(())
 }

@@ -8,8 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
-
-pub const ANNOTATION: &str = "skiff.dev/autoscaler";
+use skiff_types::state_annotations::SCALE_HISTORY;
 
 /// Times are Unix seconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,8 +24,7 @@ pub struct ScaleHistory {
 impl ScaleHistory {
     /// An invalid annotation is ignored.
     pub fn of(metadata: &ObjectMeta) -> ScaleHistory {
-        let text = metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
-        text.and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default()
+        SCALE_HISTORY.in_metadata(metadata).and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default()
     }
 
     /// The annotation value, or None if the history is empty.

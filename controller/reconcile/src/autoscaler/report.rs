@@ -1,6 +1,6 @@
 //! Builds an HPA's status, conditions and events. The status is written only if it changed.
 
-use super::history::{ANNOTATION, ScaleHistory};
+use super::history::ScaleHistory;
 use super::measure::MetricError;
 use super::stabilization::Limit;
 use crate::action::{Action, EventNote, time, value};
@@ -9,6 +9,7 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
 use skiff_api::selector::LabelSelector;
+use skiff_types::state_annotations::SCALE_HISTORY;
 use skiff_view::{Key, Resource};
 
 pub(super) fn resource() -> Resource {
@@ -178,9 +179,10 @@ impl<'a> Report<'a> {
 
     pub fn save_history(&mut self, memory: &ScaleHistory) {
         let annotations = self.now.metadata.annotations.get_or_insert_default();
+        annotations.remove(SCALE_HISTORY.legacy_key);
         match memory.text() {
-            Some(text) => drop(annotations.insert(ANNOTATION.into(), text)),
-            None => drop(annotations.remove(ANNOTATION)),
+            Some(text) => drop(annotations.insert(SCALE_HISTORY.key.into(), text)),
+            None => drop(annotations.remove(SCALE_HISTORY.key)),
         }
     }
 

@@ -206,9 +206,11 @@ fn reconciles_on_creation_and_periodically() {
 #[test]
 fn scales_down_after_stabilization_window() {
     let is = |what: &str, memory: Value, rest: Value, expect: &str| {
-        let mut rest = rest;
-        merge(&mut rest, json!({"metadata": {"annotations": {history::ANNOTATION: memory.to_string()}}}));
-        assert_scale(what, &world(&[10, 10, 10, 10], rest), expect);
+        for key in ["skiff.kubernetes.io/autoscaler", "skiff.dev/autoscaler"] {
+            let mut rest = rest.clone();
+            merge(&mut rest, json!({"metadata": {"annotations": {key: memory.to_string()}}}));
+            assert_scale(what, &world(&[10, 10, 10, 10], rest), expect);
+        }
     };
     assert_scale("just now", &world(&[10, 10, 10, 10], json!({})), "");
     let recommended = |second: i64| json!({"recommended": [[second, 4], [second + 1, 1]]});

@@ -2,9 +2,8 @@
 
 use skiff_json::Value;
 use skiff_types::meta;
+pub use skiff_types::state_annotations::ROLLOUT_CAUSE as ANNOTATION;
 
-/// Its value is `GENERATION: TEXT`.
-pub const ANNOTATION: &str = "skiff.dev/rollout-cause";
 /// The start of the text of a rollback.
 pub const ROLLED_BACK: &str = "rolled back";
 const CHARS_MAX: usize = 300;
@@ -13,7 +12,7 @@ const CHARS_MAX: usize = 300;
 pub(super) fn set(workload: &mut Value, text: &str) {
     let text: String = text.chars().take(CHARS_MAX).collect();
     let value = format!("{}: {text}", meta::generation(workload) + 1);
-    meta::set_annotation(workload, ANNOTATION, &value);
+    ANNOTATION.set(workload, &value);
 }
 
 /// The annotation's text, if it describes a generation after `known`, up to `current`.

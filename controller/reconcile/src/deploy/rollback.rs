@@ -8,17 +8,17 @@ use super::{Problem, cause, ownership, reload};
 use jiff::Timestamp;
 use skiff_json::Value;
 use skiff_types::meta;
+use skiff_types::state_annotations::ACCEPTED_REVISION;
 
 /// The annotation with which a workload opts in.
 pub const ANNOTATION: &str = "skiff.dev/rollback-on-failure";
 pub const FIELD_MANAGER: &str = "skiff-rollback";
-const ACCEPTED: &str = "skiff.dev/accepted-revision";
 /// When a workload opts in, a revision older than this is not a rollout in progress.
 const RECENT_SECONDS: i64 = 900;
 
 /// Whether the current revision can still be rolled back.
 pub fn is_on_trial(rollout: Rollout<'_>) -> bool {
-    let accepted = meta::annotation(rollout.workload, ACCEPTED);
+    let accepted = ACCEPTED_REVISION.get(rollout.workload);
     rollout.is_observed()
         && rollout.hold().is_none()
         && rollout.workload["spec"]["replicas"] != 0
@@ -28,7 +28,7 @@ pub fn is_on_trial(rollout: Rollout<'_>) -> bool {
 /// The workload with its current revision accepted.
 pub fn accept(rollout: Rollout<'_>) -> Option<Value> {
     let mut next = rollout.workload.clone();
-    meta::set_annotation(&mut next, ACCEPTED, meta::name(rollout.history().first()?));
+    ACCEPTED_REVISION.set(&mut next, meta::name(rollout.history().first()?));
     Some(next)
 }
 
@@ -36,7 +36,7 @@ pub fn accept(rollout: Rollout<'_>) -> Option<Value> {
 pub fn plan(rollout: Rollout<'_>, problem: &Problem, now: Timestamp) -> Option<Value> {
     let history = rollout.history();
     let (current, older) = history.split_first()?;
-    let accepted = meta::annotation(rollout.workload, ACCEPTED);
+    let accepted = ACCEPTED_REVISION.get(rollout.workload);
     let is_recent = meta::creation_timestamp(current).is_some_and(|at| now < meta::seconds_after(at, RECENT_SECONDS));
 
     let serves =
@@ -52,7 +52,7 @@ pub fn plan(rollout: Rollout<'_>, problem: &Problem, now: Timestamp) -> Option<V
 
     let mut next = rollout.workload.clone();
     next["spec"]["template"] = template;
-    meta::set_annotation(&mut next, ACCEPTED, meta::name(target));
+    ACCEPTED_REVISION.set(&mut next, meta::name(target));
     cause::set(&mut next, &format!("{} to revision {}: {problem}", cause::ROLLED_BACK, revision_number(target)));
     Some(next)
 }
