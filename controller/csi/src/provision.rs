@@ -13,7 +13,7 @@ use skiff_api::meta;
 use skiff_csi::convert::{StringMap, capability, is_block, size_bytes};
 use skiff_csi::csi::{self, CapacityRange, CreateVolumeRequest, Handle, VolumeContentSource};
 use skiff_json::{Value, json};
-use skiff_view::claims::{class_of, storage, volume_name};
+use skiff_view::claims::{class_of, selected_node, storage, volume_name};
 use skiff_view::{Identity, Key};
 use std::sync::Arc;
 
@@ -24,7 +24,6 @@ pub const PV_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finali
 pub const SNAPSHOTS: &str = "snapshot.storage.k8s.io";
 const PROVISIONING_FINALIZER: &str = "skiff.dev/provisioning";
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const SECRETS: [(&str, &str); 5] = [
     ("controller-publish", "controllerPublishSecretRef"),
     ("controller-expand", "controllerExpandSecretRef"),
@@ -96,7 +95,7 @@ fn provision_work(
         let like = PersistentVolumeSpec { access_modes, volume_mode, mount_options, ..Default::default() };
         capability(&like, parameters.reserved("fstype"))
     };
-    let node = parameters.annotations.get(SELECTED_NODE).map(String::as_str);
+    let node = selected_node(claim);
     let required_bytes = storage(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
     let request = CreateVolumeRequest {
         name: parameters.created.1.clone(),

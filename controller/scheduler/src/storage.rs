@@ -12,7 +12,7 @@ use skiff_api::local_volumes::{DRIVER, NO_PROVISIONER};
 use skiff_api::meta::{list_at, str_at};
 use skiff_api::quantity::Quantity;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
-use skiff_view::claims::{is_for_one_pod, node_terms, storage};
+use skiff_view::claims::{is_for_one_pod, node_terms, selected_node, storage};
 use skiff_view::{ClaimState, Document, Key, Pod, View};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,6 +30,16 @@ fn allowed(class: &StorageClass) -> Option<Vec<NodeTerm>> {
         match_fields: None,
     };
     Some(terms.iter().map(|one| NodeTerm::of(&term(one))).collect())
+}
+
+/// The node that a claim's annotation selects, if it exists. The volume is being provisioned there.
+fn selected(view: &View, key: &Key) -> Option<Vec<NodeTerm>> {
+    let node = selected_node(view.persistent_volume_claims.get(key)?)?;
+    view.nodes.get(&Key::new("", node))?;
+
+    let name =
+        NodeSelectorRequirement { key: "metadata.name".into(), operator: "In".into(), values: Some(vec![node.into()]) };
+    Some(vec![NodeTerm::of(&NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![name]) })])
 }
 
 /// The drivers of a CSINode and their volume limits.
@@ -125,6 +135,9 @@ impl Storage {
                 ClaimState::WaitsForPod(class) => {
                     if class.provisioner == NO_PROVISIONER && pod.node.is_none() {
                         storage.found(view, &key);
+                    }
+                    if class.provisioner == DRIVER && pod.node.is_none() {
+                        storage.reach.extend(selected(view, &key));
                     }
                     storage.reach.extend(allowed(class).filter(|_| pod.node.is_none()));
                     if is_driver(view, &class.provisioner) {

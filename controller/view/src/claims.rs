@@ -23,6 +23,9 @@ const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Marks the default StorageClass.
 const DEFAULT_MARK: &str = "storageclass.kubernetes.io/is-default-class";
 
+/// The node for which a claim's volume is to be provisioned. kube-scheduler sets it before it binds the pod.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
 /// The binding state of a PVC.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClaimState<'a> {
@@ -44,6 +47,11 @@ pub fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
 /// The volume that a claim names.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// The value of [`SELECTED_NODE`].
+pub fn selected_node(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.metadata.annotations.as_ref()?.get(SELECTED_NODE).map(String::as_str)
 }
 
 /// The claim that a volume references, ignoring its UID.

@@ -6,19 +6,21 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use skiff_api::local_volumes::{self, DRIVER, LocalVolume, NO_PROVISIONER};
 use skiff_json::{Value, json};
+use skiff_types::state_annotations::FORMER_CLAIM_CLASS;
 use skiff_types::volume_classes::{CHANGING, FORMER_CLASS};
-use skiff_view::claims::{class_of, is_for, node_terms, satisfies, storage, volume_name, waits_for_pod};
-use skiff_view::{Identity, Key};
+use skiff_view::claims::{
+    SELECTED_NODE, class_of, is_for, node_terms, satisfies, selected_node, storage, volume_name, waits_for_pod,
+};
+use skiff_view::{Identity, Key, Pod};
 use std::sync::Arc;
 
 /// Marks a PVC whose binding is complete. If its volume then disappears, the PVC is lost.
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Marks a binding made by this controller and not by the user.
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// PVC annotations for external provisioners: the provisioner's name, and the selected node.
+/// PVC annotations with the name of an external provisioner.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 const DISABLED: &str = "the servers have --disable local-path; use another StorageClass, or remove that flag";
 
@@ -119,9 +121,8 @@ impl ClaimState<'_> {
                 self.set_status(json!({"conditions": conditions}));
             }
         } else if changing.iter().any(|condition| condition.reason.as_ref() == Some(class)) {
-            self.change(
-                json!({"metadata": {"annotations": {FORMER_CLASS: current}}, "spec": {"storageClassName": class}}),
-            );
+            let annotations = json!({(FORMER_CLAIM_CLASS.key): current, (FORMER_CLAIM_CLASS.legacy_key): null});
+            self.change(json!({"metadata": {"annotations": annotations}, "spec": {"storageClassName": class}}));
         } else {
             conditions.push(json!({"type": CHANGING, "status": "True", "reason": class}));
             self.set_status(json!({"conditions": conditions}));
@@ -199,6 +200,11 @@ impl ClaimState<'_> {
         let pods = view.pods_with_claim(self.key).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting());
         let first = pods.min_by_key(|(key, pod)| (pod.node.is_none(), pod.created, *key));
         let own = || view.volumes_for(self.key, self.claim).into_iter().find(|volume| self.is_taken(volume));
+        let is_foreign = first.map(|(_, pod)| has_foreign_scheduler(pod));
+        // Skiff's scheduler follows the annotation only for a local volume, and overwrites it for the others.
+        let is_local = class.is_some_and(|class| class.provisioner == DRIVER);
+        let selected = selected_node(self.claim).filter(|_| is_local || is_foreign != Some(false));
+
         match first.map(|(key, pod)| (key, pod.node.as_deref())) {
             Some((_, Some(node))) => {
                 // If the node is gone, so is its disk, and its pods will be deleted.
@@ -208,6 +214,13 @@ impl ClaimState<'_> {
             }
             // The volume was provisioned for a pod that is gone. The next pod is scheduled to the volume's node.
             _ if let Some(volume) = own() => self.name(volume),
+            _ if let Some(node) = selected.and_then(|name| view.nodes.get(&Key::new("", name))) => {
+                self.find(class, Some(node));
+            }
+            // The node is gone. kube-scheduler selects another one once the annotation is removed.
+            _ if selected.is_some() && is_foreign == Some(true) => {
+                self.change(json!({"metadata": {"annotations": {SELECTED_NODE: null}}}));
+            }
             Some((pod, None)) => {
                 self.record_event(
                     false,
@@ -275,8 +288,7 @@ impl ClaimState<'_> {
             }
             provisioner => {
                 // The pod that selected the node may have been replaced on another node.
-                let selected = self.claim.metadata.annotations.as_ref().and_then(|all| all.get(SELECTED_NODE));
-                let is_placed = node.is_none() || selected.map(String::as_str) == node_name;
+                let is_placed = node.is_none() || selected_node(self.claim) == node_name;
                 let is_annotated = is_placed && PROVISIONER.iter().all(|name| self.has(name));
                 if !is_annotated {
                     let mut annotations = json!({PROVISIONER[0]: provisioner, PROVISIONER[1]: provisioner});
@@ -336,6 +348,10 @@ impl ClaimState<'_> {
             announce: Some(note(self.identity, "PersistentVolumeClaim", false, "ProvisioningSucceeded", message)),
         })
     }
+}
+
+fn has_foreign_scheduler(pod: &Pod) -> bool {
+    pod.spec.scheduler_name.as_deref().is_some_and(|name| name != "default-scheduler" && !name.starts_with("skiff-"))
 }
 
 fn is_accessible(volume: &PersistentVolume, node: &Node) -> bool {

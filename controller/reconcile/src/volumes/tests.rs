@@ -271,3 +271,33 @@ fn marks_a_local_volume_once_a_pod_has_run() {
         assert_eq!(lines.iter().filter(|line| line.contains(USED)).count(), expect, "{phase}: {lines:?}");
     }
 }
+
+#[test]
+fn provisions_on_the_node_that_another_scheduler_selected() {
+    let external = "update persistentvolumeclaims d/c metadata.annotations.volume.kubernetes.io/storage-provisioner=";
+    let reschedules = "update persistentvolumeclaims d/c metadata.annotations.volume.kubernetes.io/selected-node-";
+    let waits = "event PersistentVolumeClaim d/c WaitForPodScheduled";
+    for (class_name, scheduler, selected, expect) in [
+        ("local-path", Some("jupyterhub"), "n1", "create persistentvolumes pvc-c"),
+        ("local-path", Some("default-scheduler"), "n1", "create persistentvolumes pvc-c"),
+        ("local-path", None, "n1", "create persistentvolumes pvc-c"),
+        ("local-path", Some("jupyterhub"), "gone", reschedules),
+        ("local-path", Some("default-scheduler"), "gone", waits),
+        ("k", Some("jupyterhub"), "n1", external),
+        ("k", None, "n1", external),
+        ("k", Some("default-scheduler"), "n1", waits),
+    ] {
+        let metadata = json!({"annotations": {"volume.kubernetes.io/selected-node": selected}});
+        let claim = claim("c", json!({"metadata": metadata, "spec": {"storageClassName": class_name}}));
+        let waiting = scheduler.map(|name| {
+            let mut pod = pod("");
+            pod["spec"]["schedulerName"] = name.into();
+            pod
+        });
+        let objects = [class(), class_of("nfs.example", "WaitForFirstConsumer"), node(), claim];
+
+        let world = World::of(objects.into_iter().chain(waiting));
+        let lines = world.lines(&world.plan(&Volumes, "d/c"));
+        assert!(lines[0].starts_with(expect), "{class_name} {scheduler:?} {selected}: {lines:?}");
+    }
+}

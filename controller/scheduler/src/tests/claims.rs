@@ -68,6 +68,11 @@ fn a_pod_goes_where_its_volumes_are() {
     let none = "0/3 nodes are available: 3 node(s) didn't match PersistentVolume's node affinity";
     check("to a node that is gone", &[(claims, "c", claim("", "v")), (volumes, "v", volume("n9", "c"))], &[none]);
     check("provisioned on the selected node", &[(claims, "c", claim("local-path", ""))], &["p n1"]);
+    for (node, expect) in [("n3", "p n3"), ("gone", "p n1")] {
+        let mut selected = claim("local-path", "");
+        selected["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": node});
+        check("its claim selects a node", &[(claims, "c", selected)], &[expect]);
+    }
     let none = "0/3 nodes are available: 3 node(s) didn't find available persistent volumes to bind";
     check("made by hand, and not made", &[(claims, "c", claim("by-hand", ""))], &[none]);
     check("made by hand", &[(claims, "c", claim("by-hand", "")), (volumes, "v", volume("n2", ""))], &["p n2"]);
