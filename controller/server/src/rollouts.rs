@@ -1,32 +1,52 @@
 //! The leader's task for workloads that opt in to rollbacks, or to a rollout when their configuration changes.
 //!
 //! It is not a controller, because the view holds neither the data of ConfigMaps and Secrets nor full pod statuses.
+//!
+//! A tenant decides what a check costs. So each namespace has its own rounds, which run beside those of the others, and
+//! pauses after each in proportion to its cost.
 
-use crate::state::Leader;
+#[cfg(test)]
+mod tests;
+
 use skiff_api::selector::LabelSelector;
 use skiff_api::status::Status;
 use skiff_api::{Kind, kinds, meta};
 use skiff_apiserver::{Client, Select, UserInfo};
+use skiff_daemon::supervise::catch_panic_async;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
+use skiff_manager::LeaderContext;
+use skiff_reconcile::EventNote;
 use skiff_reconcile::deploy::{Goal, Monitor, Rollout, cause, reload, revision_resource, rollback};
-use skiff_view::{Key, View};
+use skiff_view::{Key, Resource, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a finished rollout must stay ready. A container without a probe is ready until it crashes.
 const PROBATION: Duration = Duration::from_secs(10);
 /// How often a rollout is checked while its workload does not change.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
+/// The delay after a failed check doubles from [`INTERVAL`] up to this.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// A namespace pauses this many times as long as its round took, up to a limit.
+const PAUSE_PER_WORK: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Values by the kind and key of a workload.
+type ByWorkload<T> = BTreeMap<(&'static str, Key), T>;
 
 /// One workload that has opted in.
 #[derive(Default)]
 struct Tracked {
-    /// The resource versions of the workload and its sources at the last successful check.
+    /// The resource versions of the workload and its sources when its last check was due.
     versions: Vec<String>,
+    is_due: bool,
     sources: BTreeSet<reload::Source>,
     trial: Option<Trial>,
+    /// When the last check failed, and the delay before the next.
+    retry: Option<(Instant, Duration)>,
 }
 
 /// A rollout that may still be rolled back.
@@ -38,19 +58,23 @@ struct Trial {
     monitor: Monitor,
 }
 
-/// The kind, key and resource version of each workload that has opted in.
-fn opted_in(view: &View) -> BTreeMap<(&'static str, Key), String> {
+/// The resource version of each workload that has opted in, by namespace.
+fn opted_in(view: &View) -> BTreeMap<String, ByWorkload<String>> {
     let all = (view.deployments.iter().map(|(key, object)| ("Deployment", key, &object.metadata)))
         .chain(view.stateful_sets.iter().map(|(key, object)| ("StatefulSet", key, &object.metadata)))
         .chain(view.daemon_sets.iter().map(|(key, object)| ("DaemonSet", key, &object.metadata)));
 
-    all.filter_map(|(kind, key, metadata)| {
-        let annotations = metadata.annotations.as_ref().filter(|_| metadata.deletion_timestamp.is_none())?;
-        let is_set = |name: &str| annotations.get(name).is_some_and(|value| value == "true");
-        (is_set(reload::ANNOTATION) || is_set(rollback::ANNOTATION))
-            .then(|| ((kind, key.clone()), metadata.resource_version.clone().unwrap_or_default()))
-    })
-    .collect()
+    let mut found = BTreeMap::<_, ByWorkload<_>>::new();
+    for (kind, key, metadata) in all.filter(|(_, _, metadata)| metadata.deletion_timestamp.is_none()) {
+        let is_set = |name: &str| {
+            metadata.annotations.as_ref().and_then(|all| all.get(name)).is_some_and(|value| value == "true")
+        };
+        if is_set(reload::ANNOTATION) || is_set(rollback::ANNOTATION) {
+            let version = metadata.resource_version.clone().unwrap_or_default();
+            found.entry(key.namespace.clone()).or_default().insert((kind, key.clone()), version);
+        }
+    }
+    found
 }
 
 fn source_version(view: &View, namespace: &str, (kind, name): &reload::Source) -> String {
@@ -62,39 +86,90 @@ fn source_version(view: &View, namespace: &str, (kind, name): &reload::Source) -
     identity.map(|identity| identity.resource_version.clone()).unwrap_or_default()
 }
 
-pub async fn run(Leader { leading, .. }: Leader) -> TaskResult {
+pub async fn run(leading: LeaderContext) -> TaskResult {
     leading.wait_for_view().await?;
-    let client = leading.api.client(UserInfo::apiserver()).with_manager("skiff-rollouts").fenced(leading.term);
     let mut revisions = leading.view.revision.clone();
-    let mut tracked = BTreeMap::<_, Tracked>::new();
+    // A namespace has `None` during its round.
+    let mut namespaces = BTreeMap::<String, Option<ByWorkload<Tracked>>>::new();
+    let mut rounds = JoinSet::new();
 
     loop {
-        let workloads = opted_in(&leading.view.read());
-        tracked.retain(|id, _| workloads.contains_key(id));
+        while let Some(finished) = rounds.try_join_next() {
+            let (namespace, tracked) = finished?;
+            namespaces.insert(namespace, Some(tracked));
+        }
 
-        for ((kind, key), version) in workloads {
-            let state = tracked.entry((kind, key.clone())).or_default();
-            let sources =
-                state.sources.iter().map(|source| source_version(&leading.view.read(), &key.namespace, source));
-            let versions: Vec<_> = sources.chain([version]).collect();
-            let is_due = state.trial.as_ref().is_some_and(|trial| trial.checked.elapsed() >= TRIAL_INTERVAL);
-            if versions == state.versions && !is_due {
-                continue;
-            }
-
-            match state.check(&client, kind, &key).await {
-                Ok(()) => state.versions = versions,
-                // The workload has changed or is gone, which the next round sees.
-                Err(status) if matches!(status.code(), 404 | 409) => {}
-                Err(status) => tasks::report_item_error(&format!("{kind} {}/{}: {status}", key.namespace, key.name)),
+        let all = opted_in(&leading.view.read());
+        namespaces.retain(|namespace, tracked| tracked.is_none() || all.contains_key(namespace));
+        for (namespace, workloads) in all {
+            let idle = namespaces.entry(namespace.clone()).or_insert_with(|| Some(ByWorkload::new()));
+            if let Some(tracked) = idle.take_if(|tracked| mark_due(tracked, workloads, &leading.view.read())) {
+                let leading = leading.clone();
+                rounds.spawn(tasks::inherit(async move { (namespace, round(&leading, tracked).await) }));
             }
         }
 
         skiff_daemon::polling::next_round(INTERVAL).await;
-        if tracked.is_empty() {
+        if namespaces.is_empty() {
             revisions.changed().await?;
         }
     }
+}
+
+/// Updates the workloads of a namespace, and returns whether any needs a check.
+fn mark_due(tracked: &mut ByWorkload<Tracked>, workloads: ByWorkload<String>, view: &View) -> bool {
+    tracked.retain(|id, _| workloads.contains_key(id));
+
+    for ((kind, key), version) in workloads {
+        let state = tracked.entry((kind, key.clone())).or_default();
+        let sources = state.sources.iter().map(|source| source_version(view, &key.namespace, source));
+        let versions: Vec<_> = sources.chain([version]).collect();
+        let timer = state.retry.or(state.trial.as_ref().map(|trial| (trial.checked, TRIAL_INTERVAL)));
+
+        state.is_due = versions != state.versions || timer.is_some_and(|(since, delay)| since.elapsed() >= delay);
+        state.versions = versions;
+    }
+    tracked.values().any(|state| state.is_due)
+}
+
+/// Checks the due workloads of one namespace.
+async fn round(leading: &LeaderContext, mut tracked: ByWorkload<Tracked>) -> ByWorkload<Tracked> {
+    let client = leading.api.client(UserInfo::apiserver()).with_manager("skiff-rollouts").fenced(leading.term);
+    let begun = Instant::now();
+
+    for ((kind, key), state) in tracked.iter_mut().filter(|(_, state)| state.is_due) {
+        let checked = catch_panic_async("rollouts", key, state.check(&client, kind, key)).await;
+        let failure = checked.unwrap_or_else(|panic| Err(Status::internal_error(panic.0))).err();
+        skiff_manager::report_write(&format!("{kind} {key}"), failure.as_ref());
+
+        let delay = state.retry.map_or(INTERVAL, |(_, delay)| (delay * 2).min(RETRY_DELAY_MAX));
+        state.retry = failure.is_some().then(|| (Instant::now(), delay));
+        if let Some(status) = failure.filter(|status| skiff_manager::is_rejection(status) && status.code != 404) {
+            report_rejection(leading, &client, (kind, key), &status).await;
+        }
+    }
+
+    tokio::time::sleep((begun.elapsed() * PAUSE_PER_WORK).min(PAUSE_MAX)).await;
+    tracked
+}
+
+async fn report_rejection(leading: &LeaderContext, client: &Client, (kind, key): (&'static str, &Key), why: &Status) {
+    let resource = Resource::new("apps", "v1", &format!("{}s", kind.to_lowercase()));
+    let Some(uid) = leading.view.read().identity_at(&resource, key).map(|workload| workload.uid.clone()) else {
+        return;
+    };
+
+    let message = format!("Skiff cannot roll this workload or roll it back until its update is accepted: {why}");
+    let note = EventNote {
+        resource,
+        kind: kind.into(),
+        key: key.clone(),
+        uid,
+        warning: true,
+        reason: "FailedUpdate",
+        message,
+    };
+    leading.events.record(client, &note, "skiff-server").await;
 }
 
 async fn list(client: &Client, group: &str, plural: &str, select: &Select) -> Result<Vec<Value>, Status> {
@@ -112,7 +187,9 @@ impl Tracked {
         let mut sources = Vec::new();
         for source in &self.sources {
             let kind = kinds::by_kind("", "v1", source.0).ok_or_else(Status::no_such_resource)?;
-            sources.push((source.clone(), client.find(&kind, &key.namespace, &source.1).await?));
+            let object = client.find(&kind, &key.namespace, &source.1).await?;
+            sources.push((source.clone(), object.map(|object| reload::content_hash(source.0, &object))));
+            tokio::task::yield_now().await;
         }
         if let Some(next) = rollback::return_fields(&workload).or_else(|| reload::plan(&workload, &sources)) {
             return write(client, &kind, next).await;
@@ -168,7 +245,7 @@ impl Tracked {
 async fn write(client: &Client, kind: &Kind, workload: Value) -> Result<(), Status> {
     let namespace = meta::namespace(&workload);
     let written = client.update(kind, namespace, workload.clone()).await?;
-    let annotation = meta::annotation(&written, cause::ANNOTATION).unwrap_or_default();
+    let annotation = cause::ANNOTATION.get(&written).unwrap_or_default();
     let Some(message) = cause::between(annotation, meta::generation(&workload), meta::generation(&written)) else {
         return Ok(());
     };

@@ -6,11 +6,11 @@ use super::cause;
 use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
 use skiff_types::meta;
+use skiff_types::state_annotations::CONFIG_HASHES;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The annotation with which a workload opts in.
 pub const ANNOTATION: &str = "skiff.dev/roll-on-config-change";
-const RECORD: &str = "skiff.dev/config-hashes";
 /// The annotation of the pod template whose change starts the rollout.
 pub(super) const STAMP: &str = "skiff.dev/config-hash";
 
@@ -50,25 +50,25 @@ fn hash(text: &str) -> String {
 }
 
 /// A Secret's UID is the salt, so that a reader of the workload cannot test guesses of its values.
-fn content_hash(kind: &str, object: &Value) -> String {
+pub fn content_hash(kind: &str, object: &Value) -> String {
     let entries = ["data", "binaryData"].into_iter().filter_map(|field| object[field].as_object()).flatten();
     let sorted: BTreeMap<_, _> = entries.map(|(key, value)| (key.as_str(), value)).collect();
     let salt = if kind == "Secret" { meta::uid(object) } else { "" };
     hash(&format!("{salt}{}", json!(sorted)))
 }
 
-/// The workload to write, if any, given each of its sources with its object. A deleted source rolls nothing, because
-/// new pods might not start without it.
-pub fn plan(workload: &Value, sources: &[(Source, Option<Value>)]) -> Option<Value> {
+/// The workload to write, if any, given each of its sources with its [`content_hash`]. A deleted source rolls nothing,
+/// because new pods might not start without it.
+pub fn plan(workload: &Value, sources: &[(Source, Option<String>)]) -> Option<Value> {
     let recorded: BTreeMap<String, String> =
-        meta::annotation(workload, RECORD).and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default();
+        CONFIG_HASHES.get(workload).and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default();
 
     let mut hashes = BTreeMap::new();
     let mut changed = Vec::new();
-    for ((kind, name), object) in sources {
+    for ((kind, name), content) in sources {
         let key = format!("{}/{name}", kind.to_lowercase());
         let before = recorded.get(&key);
-        let current = object.as_ref().map(|object| content_hash(kind, object)).or(before.cloned()).unwrap_or_default();
+        let current = content.as_ref().or(before).cloned().unwrap_or_default();
         if before.is_some_and(|before| *before != current) {
             changed.push(key.clone());
         }
@@ -80,7 +80,7 @@ pub fn plan(workload: &Value, sources: &[(Source, Option<Value>)]) -> Option<Val
 
     let record = json!(hashes).to_string();
     let mut next = workload.clone();
-    meta::set_annotation(&mut next, RECORD, &record);
+    CONFIG_HASHES.set(&mut next, &record);
     if !changed.is_empty() {
         meta::set_annotation(&mut next["spec"]["template"], STAMP, &hash(&record));
         cause::set(&mut next, &format!("{} changed", changed.join(", ")));

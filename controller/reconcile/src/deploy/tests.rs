@@ -58,7 +58,8 @@ fn a_crashing_container_gets_one_more_start_after_the_others_are_ready() {
 
 #[test]
 fn only_a_change_of_content_rolls_the_pods() {
-    let source = |text: Option<&str>| [(("Secret", "s".to_owned()), text.map(|text| json!({"data": {"k": text}})))];
+    let hash = |text: &str| reload::content_hash("Secret", &json!({"data": {"k": text}}));
+    let source = |text: Option<&str>| [(("Secret", "s".to_owned()), text.map(hash))];
     let workload = json!({"metadata": {"generation": 1}, "spec": {"template": {"metadata": {}}}});
 
     let recorded = reload::plan(&workload, &source(Some("a"))).unwrap();
@@ -68,7 +69,7 @@ fn only_a_change_of_content_rolls_the_pods() {
 
     let rolled = reload::plan(&recorded, &source(Some("b"))).unwrap();
     assert_ne!(rolled["spec"], workload["spec"]);
-    assert_eq!(rolled["metadata"]["annotations"][cause::ANNOTATION], "2: secret/s changed");
+    assert_eq!(rolled["metadata"]["annotations"][cause::ANNOTATION.key], "2: secret/s changed");
 }
 
 #[test]

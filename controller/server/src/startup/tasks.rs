@@ -59,7 +59,7 @@ fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("failure-detector", liveness::detect_failures);
     tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
     tasks.spawn("timeline", timeline::run);
-    tasks.spawn("rollouts", crate::rollouts::run);
+    tasks.spawn("rollouts", |leader| crate::rollouts::run(leader.leading));
     tasks.spawn("volume-moves", volumes::run);
     tasks.spawn("storage", crate::storage::run);
     tasks.spawn("storage-failover", crate::storage::fail_over);
