@@ -1,0 +1,1 @@
+"""Third-party programs that manage a cluster from outside."""
