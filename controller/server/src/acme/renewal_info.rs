@@ -4,7 +4,8 @@ use super::retry_after;
 use anyhow::{Context as _, ensure};
 use instant_acme::{BodyWrapper, CertificateIdentifier, HttpClient};
 use jiff::{SignedDuration, Timestamp};
-use skiff_json::Value;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use skiff_view::Key;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,6 +16,18 @@ const INTERVAL_MIN: SignedDuration = SignedDuration::from_mins(1);
 const INTERVAL_MAX: SignedDuration = SignedDuration::from_hours(24);
 /// No certificate is queried for this long once the CA is unreachable, because each query would wait for its timeout.
 const OUTAGE_PAUSE: SignedDuration = SignedDuration::from_hours(1);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Directory {
+    renewal_info: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Info {
+    suggested_window: Range<Timestamp>,
+}
 
 /// What the CA has suggested for one certificate.
 #[derive(Clone, Debug)]
@@ -55,13 +68,10 @@ impl RenewalInfo {
         let mut suggestion = Suggestion { next_query: now + INTERVAL, ..self.known(key, id) };
 
         match get(http, directory, now).await {
-            Ok((directory, _)) => {
-                if let Some(base) = directory["renewalInfo"].as_str() {
-                    update(&mut suggestion, http, base, now)
-                        .await
-                        .unwrap_or_else(|error| tracing::info!(secret = %key, "no renewal information: {error:#}"));
-                }
-            }
+            Ok((Directory { renewal_info: None }, _)) => {}
+            Ok((Directory { renewal_info: Some(base) }, _)) => update(&mut suggestion, http, &base, now)
+                .await
+                .unwrap_or_else(|error| tracing::info!(secret = %key, "no renewal information: {error:#}")),
             Err(error) => {
                 tracing::info!("no renewal information: {error:#}");
                 self.paused_until = now + OUTAGE_PAUSE;
@@ -86,19 +96,20 @@ impl RenewalInfo {
 
 async fn update(suggestion: &mut Suggestion, http: &dyn HttpClient, base: &str, now: Timestamp) -> anyhow::Result<()> {
     let url = format!("{}/{}", base.trim_end_matches('/'), suggestion.id);
-    let (info, wait) = get(http, &url, now).await?;
+    let (Info { suggested_window }, wait) = get(http, &url, now).await?;
+    ensure!(!suggested_window.is_empty(), "the ACME server suggests an empty window");
 
-    let time = |name: &str| info["suggestedWindow"][name].as_str()?.parse::<Timestamp>().ok();
-    let window = time("start").zip(time("end")).filter(|(start, end)| start < end);
-    let (start, end) = window.context("the ACME server suggests no valid window")?;
-
-    suggestion.window = Some(start..end);
+    suggestion.window = Some(suggested_window);
     suggestion.next_query = now + wait.unwrap_or(INTERVAL).clamp(INTERVAL_MIN, INTERVAL_MAX);
     Ok(())
 }
 
 /// Returns a JSON document and its `Retry-After`.
-async fn get(http: &dyn HttpClient, url: &str, now: Timestamp) -> anyhow::Result<(Value, Option<SignedDuration>)> {
+async fn get<T: DeserializeOwned>(
+    http: &dyn HttpClient,
+    url: &str,
+    now: Timestamp,
+) -> anyhow::Result<(T, Option<SignedDuration>)> {
     let request = http::Request::get(url).body(BodyWrapper::from(Vec::new()))?;
     let mut response = http.request(request).await.with_context(|| format!("requesting {url}"))?;
     ensure!(response.parts.status.is_success(), "{url} returned {}", response.parts.status);
@@ -114,7 +125,7 @@ mod tests {
     use bytes::Bytes;
     use futures_util::future::BoxFuture;
     use instant_acme::{BytesResponse, Error};
-    use skiff_json::json;
+    use skiff_json::{Value, json};
 
     /// The directory, and the window for the certificate `issuer.serial`.
     struct Ca(Value, Value);
