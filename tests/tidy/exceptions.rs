@@ -67,7 +67,6 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/shared/discovery.rs", &["singularResource", "responseKind.kind"]),
     // The Gateway API, whose kinds are defined on demand.
     ("controller/reconcile/src/external/gateway", &[]),
-    ("controller/apiserver/src/admission/host_claims.rs", &["spec.controllerName"]),
     ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
     // A kubeconfig, and the agent's servers.json.
     ("cli/src/commands/up/user_kubeconfig.rs", &[]),

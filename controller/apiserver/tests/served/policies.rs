@@ -323,7 +323,7 @@ async fn policies_are_reinvoked_after_a_change() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The policy's message is what it saw: the operation, the kinds of the request and object, and whether it is a dry run.
+/// The policy reports the operation, the kinds of the request and the object, and whether it is a dry run.
 #[tokio::test]
 async fn policies_see_subresources_as_webhooks_do() -> anyhow::Result<()> {
     let server = AdminSession::start().await?;
