@@ -321,8 +321,12 @@ def test_kube_scheduler_runs_as_a_second_scheduler_and_fails_over(cluster):
     replicas = cluster.wait_for_pods(2, "second")
 
     def schedule(name):
-        """Returns the leader, once it has placed a pod."""
-        cluster.apply(named("Pod", name, spec=web_pod(schedulerName="second")))
+        """Returns the leader, once it has placed a pod with a new claim."""
+        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+        pod = web_pod(
+            schedulerName="second", volumes=[{"name": "scratch", "persistentVolumeClaim": {"claimName": name}}]
+        )
+        cluster.apply(named("PersistentVolumeClaim", name, spec=claim), named("Pod", name, spec=pod))
         cluster.wait_for_pods(1, name)
         by = wait_until(
             "the event exists", lambda: [e for e in cluster.events("Scheduled") if e["involvedObject"]["name"] == name]
