@@ -129,11 +129,12 @@ fn volumes() -> Result<(), Failed> {
         ensure_that("memory is not on the host", !memory.join("m").exists())?;
         ensure_that("but reachable", pod.through_helper(&memory)?.join("m").exists())?;
 
-        let mut spec = fixture.container("options", "grep -c ' /memory .*noswap' /proc/mounts");
+        let mut spec = fixture.container("options", "cat /proc/mounts");
         spec.mounts = vec![mount(&memory, "", "/memory", false)];
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
         let has_noswap = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([6, 4]);
-        equal(fixture.run(&pod, spec).await?.1.as_str(), if has_noswap { "1\n" } else { "0\n" })?;
+        let (_, mounts) = fixture.run(&pod, spec).await?;
+        equal(mounts.lines().any(|line| line.contains(" /memory ") && line.contains("noswap")), has_noswap)?;
         Ok(pod.delete().await?)
     })
 }

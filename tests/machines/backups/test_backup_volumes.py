@@ -76,6 +76,40 @@ def test_hooks_surround_the_copy_and_a_torn_copy_is_marked(bench):
     assert take()[1] == ""
 
 
+def test_a_slow_volume_fails_alone_and_a_backup_stops_with_its_client(bench):
+    cluster = Cluster(bench, agents=0, server_flags=["--backup-incremental", "--backup-volume-timeout=5s"])
+    hooks = {
+        "pre.hook.backup.velero.io/command": json.dumps(["sh", "-c", "touch /db/started; sleep 300"]),
+        "pre.hook.backup.velero.io/timeout": "5m",
+        "post.hook.backup.velero.io/command": json.dumps(["rm", "/db/started"]),
+    }
+    # The sync of a shared disk could take longer than the time limit.
+    cluster["s1"].sh(f"mkdir -p {VOLUMES}; mount -t tmpfs volumes {VOLUMES}")
+    s1 = start(cluster, hooks)
+    cluster.apply(claim("sparse"), workload("StatefulSet", "sparse", pod_with("sparse")))
+    running_on(cluster, "sparse", "s1")
+    in_volume(cluster, "sparse", "truncate -s 8000G hole; echo end >>hole")
+
+    def is_hook_running():
+        return in_volume(cluster, "db", "ls") != ""
+
+    for arguments in [], ["/var/lib/full.tar.gz", "--volumes"]:
+        result = s1.skiff("backup", "create", "--quiet", *arguments, check=False)
+        assert result.returncode == 1 and "default/sparse" not in result.stderr
+        assert re.search("default/db.*longer than 5s.*--backup-volume-timeout", result.stderr)
+        wait_until("the node gives up the pre hook, and runs the post hook", lambda: not is_hook_running())
+
+    backups = s1.sh("ls /var/lib/skiff/backups").stdout.split()
+    client = s1.spawn("sh", "-c", f"echo $$ >/var/lib/client; exec {BINARY} backup create")
+    wait_until("the pre hook runs", is_hook_running)
+    s1.sh("kill $(cat /var/lib/client)")
+    wait_until("the backup stops", lambda: client.poll() is not None and not is_hook_running())
+
+    annotate(cluster, "pre.hook.backup.velero.io/command", "true")
+    s1.skiff("backup", "create", "--quiet")
+    assert len(s1.sh("ls /var/lib/skiff/backups").stdout.split()) == len(backups) + 1
+
+
 @pytest.mark.parametrize("disk", ["tmpfs", pytest.param("xfs", marks=[pytest.mark.long, pytest.mark.alone])])
 def test_a_busy_file_that_takes_most_of_its_disk_is_saved_as_of_one_moment(bench, disk):
     if disk == "xfs":
