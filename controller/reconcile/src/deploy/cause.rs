@@ -13,6 +13,11 @@ pub(super) fn set(workload: &mut Value, text: &str) {
     let text: String = text.chars().take(CHARS_MAX).collect();
     let value = format!("{}: {text}", meta::generation(workload) + 1);
     ANNOTATION.set(workload, &value);
+
+    // An older CLI would take the rollback for a success. The workload differs from its manifest in any case.
+    if text.starts_with(ROLLED_BACK) {
+        meta::set_annotation(workload, ANNOTATION.legacy_key, &value);
+    }
 }
 
 /// The annotation's text, if it describes a generation after `known`, up to `current`.
@@ -20,4 +25,21 @@ pub fn between(annotation: &str, known: i64, current: i64) -> Option<&str> {
     let (generation, text) = annotation.split_once(": ")?;
     let generation: i64 = generation.parse().ok()?;
     (known < generation && generation <= current).then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn only_a_rollback_is_also_under_the_legacy_key() {
+        let mut workload = json!({"metadata": {"generation": 1}});
+
+        set(&mut workload, "rolled back to revision 1");
+        assert_eq!(meta::annotation(&workload, ANNOTATION.legacy_key), Some("2: rolled back to revision 1"));
+
+        set(&mut workload, "secret/s changed");
+        assert_eq!(workload["metadata"]["annotations"], json!({ANNOTATION.key: "2: secret/s changed"}));
+    }
 }
