@@ -22,7 +22,7 @@ pub fn is_mirror(pod: &Pod) -> bool {
         && pod.metadata.annotations.as_ref().is_some_and(|notes| notes.contains_key(MIRROR))
 }
 
-/// Returns the node-local UID of an API pod. A pod that is not a mirror runs under its own, whatever its annotation says.
+/// Returns the node-local UID of an API pod. Only a mirror pod has another than its own.
 pub fn local_uid(pod: &Pod) -> &str {
     let meta = &pod.metadata;
     let named = || {

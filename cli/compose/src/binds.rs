@@ -28,15 +28,11 @@ pub struct Request<'r> {
     pub is_copied: bool,
 }
 
-pub fn mounts_of(service: &Value) -> &[Value] {
-    meta::list_at(service, &["volumes"])
-}
-
 /// The sources that any service of the project writes to, and whether each is relative.
 fn written_sources(document: &Value) -> impl Iterator<Item = (&Path, bool)> {
     let services = document["services"].as_object().into_iter().flat_map(|services| services.values());
     services
-        .flat_map(mounts_of)
+        .flat_map(|service| meta::list_at(service, &["volumes"]))
         .filter(|mount| mount["type"] == "bind" && mount["read_only"] != true && mount["read_only"] != "true")
         .map(|mount| (Path::new(meta::str_at(mount, &["source"])), mount["relative"] == true))
         .filter(|(source, is_relative)| *is_relative || !is_system_path(source))

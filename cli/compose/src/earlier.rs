@@ -1,21 +1,12 @@
 //! Keeps the files that a service saw under a release without records, whose `down` left only PVCs and the namespace.
 
-use crate::binds::mounts_of;
 use crate::claims;
 use crate::names::{dns_label, for_path};
-use crate::output::{Context, Draft};
+use crate::output::{Context, Draft, Folder};
 use skiff_json::Value;
 use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
-
-/// A bind mount or an NFS export, which may have files below a `VOLUME` of the image.
-pub struct Folder {
-    pub target: PathBuf,
-    /// The same files on this machine, if it has them.
-    pub local: Option<PathBuf>,
-    pub is_read_only: bool,
-}
 
 /// Whether a folder has files at the path of a `VOLUME`.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -30,10 +21,12 @@ fn stays_in_view(content: Content, is_read_only: bool, may_have_run_without_volu
     may_have_run_without_volume && (content == Content::Files || (content == Content::Unknown && !is_read_only))
 }
 
-impl Folder {
-    fn local_path_of(&self, target: &Path) -> Option<PathBuf> {
-        Some(self.local.as_ref()?.join(target.strip_prefix(&self.target).ok()?))
-    }
+fn local_path(folder: &Folder, target: &Path) -> Option<PathBuf> {
+    Some(folder.local.as_ref()?.join(target.strip_prefix(&folder.target).ok()?))
+}
+
+fn mounts_of(service: &Value) -> &[Value] {
+    meta::list_at(service, &["volumes"])
 }
 
 fn content_of(path: &Path) -> Content {
@@ -54,7 +47,7 @@ pub fn folder_holds_volume(context: &mut Context<'_>, draft: &Draft, target: &st
         return false;
     };
 
-    let local = folder.local_path_of(Path::new(target));
+    let local = local_path(folder, Path::new(target));
     let content = local.as_deref().map_or(Content::Unknown, content_of);
     let has_had_volume = context.settings.claims.contains_key(&for_path(service, target))
         || context.result.record.anonymous.get(service).is_some_and(|volumes| volumes.contains_key(target))
@@ -83,7 +76,7 @@ pub fn folder_holds_volume(context: &mut Context<'_>, draft: &Draft, target: &st
     false
 }
 
-/// The node other than this machine's to which the PVCs of a release without records tie a service that mounts `source`.
+/// The other node to which the PVCs of a release without records tie a service that mounts `source`.
 /// That release never tied the service to this machine for a small folder or a system path.
 pub fn other_node_of<'p>(context: &Context<'p>, source: &Path) -> Option<&'p String> {
     let settings = context.settings;

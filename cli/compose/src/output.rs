@@ -1,6 +1,5 @@
 //! The settings and the result of a conversion, and the state that its parts share.
 
-use crate::earlier::Folder;
 use crate::fields::Fields;
 use crate::load::Project;
 use crate::names::{PROJECT_LABEL, selector};
@@ -119,6 +118,14 @@ pub struct Context<'p> {
     /// By section (`volumes`, `networks`, `secrets`, `configs`) and name.
     pub definitions: BTreeMap<&'static str, BTreeMap<String, Fields>>,
     pub result: Conversion,
+}
+
+/// A bind mount or an NFS export, which may have files below a `VOLUME` of the image.
+pub struct Folder {
+    pub target: PathBuf,
+    /// The same files on this machine, if it has them.
+    pub local: Option<PathBuf>,
+    pub is_read_only: bool,
 }
 
 /// One service while it is converted.

@@ -21,7 +21,7 @@ pub struct Record {
     /// The mount points that a release without records gave each service. They also hold the files of any `VOLUME`
     /// below them, which a volume of its own would hide.
     pub adopted_mounts: BTreeMap<String, Vec<PathBuf>>,
-    /// Whether the namespace is older than the record, so that such a release may have run the project and taken it down.
+    /// Whether the namespace is older than the record, so that such a release may have run the project.
     pub may_predate_records: Option<bool>,
     /// The `Id` and the configuration of each image, by its name in the file.
     pub images: BTreeMap<String, Value>,

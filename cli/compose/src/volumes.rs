@@ -1,13 +1,12 @@
 //! Converts a service's volumes, bind mounts and tmpfs mounts, and those that its image declares.
 
 use crate::binds::{Request, is_system_path};
-use crate::earlier::{self, Folder};
 use crate::fields::{Fields, scalar};
 use crate::merge::absolute;
 use crate::names::{dns_label, for_path};
-use crate::output::{Context, Draft, HOSTNAME};
+use crate::output::{Context, Draft, Folder, HOSTNAME};
 use crate::record::Place;
-use crate::{claims, files, unsupported};
+use crate::{claims, earlier, files, unsupported};
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 use skiff_types::compose::IMAGE_IDS;

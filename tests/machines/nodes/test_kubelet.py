@@ -58,11 +58,21 @@ def cluster(module_bench):
 def kubelet_get(cluster, machine, path, token=None, tls=None):
     """The status and body of a request that verifies the node's address against the cluster CA."""
     tls = tls or ssl.create_default_context(cafile=machine.data_dir / "agent/ca.crt")
+    tls.verify_flags |= ssl.VERIFY_X509_STRICT
     connection = http.client.HTTPSConnection(machine.address, 10250, context=tls, timeout=20)
     with network_of(cluster.bench.pid), contextlib.closing(connection):
         connection.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
         response = connection.getresponse()
         return response.status, response.read().decode()
+
+
+def test_the_api_servers_certificate_passes_the_checks_of_python_3_13(cluster):
+    tls = ssl.create_default_context(cafile=cluster["s1"].data_dir / "agent/ca.crt")
+    tls.verify_flags |= ssl.VERIFY_X509_STRICT
+    connection = http.client.HTTPSConnection(cluster["s1"].address, 6443, context=tls, timeout=20)
+    with network_of(cluster.bench.pid), contextlib.closing(connection):
+        connection.request("GET", "/version")
+        assert connection.getresponse().status == 200
 
 
 def test_the_kubelet_api_serves_only_what_rbac_grants(cluster):

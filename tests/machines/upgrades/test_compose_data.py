@@ -88,7 +88,12 @@ class Twins:
         self.apply(self.reference, self.after, self.old)
         self.apply(self.upgraded, self.after, BINARY)
 
-        expected = set("".join(self.in_each_pod(self.reference, READ)).splitlines())
+        # Other files end with the pod, which the first `up` of a new release replaces.
+        targets = [mount.removesuffix(":ro").rpartition(":")[2] for mount in self.mounts]
+        lasting = tuple(f"{path}/" for path in [*targets, *VOLUMES.split()])
+        expected = {
+            line for line in "".join(self.in_each_pod(self.reference, READ)).split() if line.startswith(lasting)
+        }
         missing = {line for seen in self.in_each_pod(self.upgraded, READ) for line in expected - set(seen.splitlines())}
         self.reference("down", binary=self.old)
         self.upgraded("down")
@@ -118,7 +123,7 @@ def test_services_see_the_files_that_they_saw_before(bench, release):
     upgrade(cluster)
 
     missing = {repr(twins): twins.missing_files() for twins in projects}
-    assert {case: files for case, files in missing.items() if files} == {}
+    assert not any(missing.values()), "\n".join(f"{case}: {files}" for case, files in missing.items() if files)
 
 
 @pytest.mark.parametrize("has_init", [False, True])
