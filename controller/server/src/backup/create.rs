@@ -219,6 +219,9 @@ fn copy_volume(
         if chunk.is_err() && last_chunk.elapsed() < STALL_MAX && is_live() {
             return None;
         }
+        if let Ok(Ok(bytes)) = &chunk {
+            budget.add_received(bytes.len());
+        }
         last_chunk = Instant::now();
         Some(chunk.unwrap_or_else(|late| Err(late.into())))
     }));

@@ -62,7 +62,9 @@ async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream, budge
         let request = http::Request::post("/repository/job").body(body)?;
         let mut chunks = node::send(&server, &node, request).await?.into_data_stream();
         while let Some(chunk) = tokio::time::timeout(STALL_MAX, chunks.next()).await.context("the node has stalled")? {
-            to_server.write_all(&chunk?).await?;
+            let chunk = chunk?;
+            budget.add_received(chunk.len());
+            to_server.write_all(&chunk).await?;
         }
         Ok(())
     };
@@ -70,6 +72,6 @@ async fn relay(server: Arc<ServerState>, node: String, pipe: DuplexStream, budge
     tokio::select! {
         received = node::while_alive(&server, &node, receive) => received,
         sent = tokio::io::copy(&mut from_server, &mut to_node) => Ok(sent.map(drop)?),
-        stopped = budget.exhausted() => Err(stopped.into()),
+        stopped = budget.clone().exhausted() => Err(stopped.into()),
     }
 }
