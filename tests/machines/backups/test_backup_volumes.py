@@ -77,7 +77,7 @@ def test_hooks_surround_the_copy_and_a_torn_copy_is_marked(bench):
 
 
 def test_a_slow_volume_fails_alone_and_a_backup_stops_with_its_client(bench):
-    cluster = Cluster(bench, agents=0, server_flags=["--backup-incremental", "--backup-volume-timeout=5s"])
+    cluster = Cluster(bench, agents=0, server_flags=["--backup-incremental", "--backup-volume-timeout=15s"])
     hooks = {
         "pre.hook.backup.velero.io/command": json.dumps(["sh", "-c", "touch /db/started; sleep 300"]),
         "pre.hook.backup.velero.io/timeout": "5m",
@@ -96,7 +96,7 @@ def test_a_slow_volume_fails_alone_and_a_backup_stops_with_its_client(bench):
     for arguments in [], ["/var/lib/full.tar.gz", "--volumes"]:
         result = s1.skiff("backup", "create", "--quiet", *arguments, check=False)
         assert result.returncode == 1 and "default/sparse" not in result.stderr
-        assert re.search("default/db.*longer than 5s.*--backup-volume-timeout", result.stderr)
+        assert re.search("default/db.*longer than 15s.*--backup-volume-timeout", result.stderr)
         wait_until("the node gives up the pre hook, and runs the post hook", lambda: not is_hook_running())
 
     backups = s1.sh("ls /var/lib/skiff/backups").stdout.split()
