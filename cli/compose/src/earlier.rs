@@ -59,8 +59,8 @@ pub fn folder_holds_volume(context: &mut Context<'_>, draft: &Draft, target: &st
     if stays_in_view(content, folder.is_read_only, may_be_earlier) {
         context.result.record.adopted_mounts.entry(service.clone()).or_default().push(folder.target.clone());
         context.warn(format!(
-            "{service} keeps {target} in the folder at {}, where an earlier release would have put its data; for a \
-             volume there, as in Docker, add {target} to its volumes",
+            "{service} keeps {target} in the folder at {}, where an earlier release would have put its data; to \
+             cover that with an empty volume, as Docker does, add {target} to its volumes",
             folder.target.display()
         ));
         return true;

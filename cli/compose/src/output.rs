@@ -85,6 +85,8 @@ pub struct Service {
     pub guests: Vec<String>,
     /// The mount points and PVCs for its image's `VOLUME`s.
     pub image_volumes: Vec<(String, String)>,
+    /// The other `VOLUME`s, which are in a folder or volume that may have data of its own.
+    pub mounted_image_volumes: Vec<String>,
 }
 
 /// The image of one service.

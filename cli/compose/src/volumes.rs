@@ -48,16 +48,33 @@ pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow
         let target = clean(path);
         let mounts = meta::list_at(&draft.container, &["volumeMounts"]);
         let adopted = context.result.record.adopted_mounts.get(&draft.service.name);
+        // A record that was rebuilt from the workloads has adopted all their mounts.
+        let has_own_mount = deployed_mount(context, draft, &target).is_some();
         let holds_it = |mount: &Value| {
             let point = PathBuf::from(clean(meta::str_at(mount, &["mountPath"])));
             let is_adopted = adopted.is_some_and(|points| points.contains(&point))
                 || claims::predates_records(context, meta::str_at(mount, &["name"]));
-            point == Path::new(&target) || (is_adopted && Path::new(&target).starts_with(point))
+            point == Path::new(&target) || (is_adopted && !has_own_mount && Path::new(&target).starts_with(point))
         };
+        let is_new_claim = |mount: &&Value| {
+            let name = meta::str_at(mount, &["name"]);
+            let is_whole = clean(meta::str_at(mount, &["mountPath"])) == target && mount["subPath"].is_null();
+            let is_claim = |object: &Value| object["kind"] == "PersistentVolumeClaim" && meta::name(object) == name;
+            let is_created = context.result.shared.iter().any(is_claim);
+            is_whole
+                && is_created
+                && !context.settings.claims.contains_key(name)
+                && !context.result.fills.contains_key(name)
+        };
+        if let Some(mount) = mounts.iter().find(is_new_claim) {
+            draft.service.image_volumes.push((target, meta::str_at(mount, &["name"]).to_owned()));
+            continue;
+        }
         if mounts.iter().any(holds_it)
             || keep_deployed_mount(context, draft, &target)?
             || earlier::folder_holds_volume(context, draft, &target)
         {
+            draft.service.mounted_image_volumes.push(target);
             continue;
         }
 
@@ -155,7 +172,11 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::
         .or_else(|| claims::predates_records(context, &base).then(|| base.clone()));
     let earlier = earlier.filter(|name| settings.claims.contains_key(name) && !is_renewed(context, draft));
 
-    let has_many_pods = draft.replicas > 1 || draft.is_global;
+    // Replicas that are scaled to zero will return, and could not share a PVC.
+    let had_many_pods =
+        context.deployed(draft).is_some_and(|(workload, _)| workload["spec"]["replicas"].as_u64() > Some(1))
+            || deployed_mount(context, draft, target).is_some_and(|(.., volume)| volume["ephemeral"].is_object());
+    let has_many_pods = draft.replicas > 1 || draft.is_global || (draft.replicas == 0 && had_many_pods);
     let name = match earlier {
         Some(name) if has_many_pods && !claims::predates_records(context, &name) => bail!(
             "the replicas of {service} would all write to the PVC {name} at {target}; to give each an empty volume and \

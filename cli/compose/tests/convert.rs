@@ -474,3 +474,57 @@ fn a_service_of_an_earlier_release_stays_with_its_volumes() {
         assert_eq!(pod(&conversion, "a")["nodeSelector"]["kubernetes.io/hostname"].as_str(), node, "{mount}");
     }
 }
+
+fn with_image_volume(record: Record) -> Record {
+    Record { images: [("i".into(), json!({"Id": "1", "Volumes": {"/db/data": {}}}))].into(), ..record }
+}
+
+fn workloads(conversion: &Conversion) -> Vec<Value> {
+    conversion.services.iter().map(|service| service.objects.last().unwrap().clone()).collect()
+}
+
+#[test]
+fn a_rebuilt_record_keeps_the_volume_below_a_mount() {
+    let files = [("compose.yaml", &b"services: {a: {image: i, volumes: ['n:/db']}}\nvolumes: {n: }"[..])];
+    let record = with_image_volume(Record::default());
+    let first = with_settings(&files, Settings { record, ..Settings::default() }).unwrap();
+
+    let adopted_mounts = [("a".into(), vec!["/db".into(), "/db/data".into()])].into();
+    let record = with_image_volume(Record { adopted_mounts, ..Record::default() });
+    let second =
+        with_settings(&files, Settings { record, deployed: workloads(&first), ..after(&first, None) }).unwrap();
+    assert_eq!(pod(&first, "a"), pod(&second, "a"));
+}
+
+#[test]
+fn only_a_new_claim_at_an_images_volume_can_take_the_containers_files() {
+    for (mount, is_new_claim) in
+        [("/db/data", true), ("n:/db/data/", true), ("old:/db/data", false), ("./pg:/db/data", false)]
+    {
+        let text = format!("services: {{a: {{image: i, volumes: ['{mount}']}}}}\nvolumes: {{n: , old: }}");
+        let settings = Settings {
+            record: with_image_volume(Record::default()),
+            claims: [("old".into(), json!({"metadata": {"name": "old"}}))].into(),
+            own_node: Some("n".into()),
+            ..Settings::default()
+        };
+
+        let conversion = with_settings(&[("compose.yaml", text.as_bytes())], settings).unwrap();
+        let own = &conversion.services[0];
+        assert_eq!(own.image_volumes.len(), usize::from(is_new_claim), "{mount}");
+        assert_eq!(own.mounted_image_volumes.len(), usize::from(!is_new_claim), "{mount}");
+    }
+}
+
+#[test]
+fn replicas_return_from_zero_with_their_own_volumes() {
+    let files = [("compose.yaml", &b"services: {a: {image: i}}"[..])];
+    let mut last = Conversion { record: with_image_volume(Record::default()), ..Conversion::default() };
+
+    for count in [2, 0, 0, 2] {
+        let settings =
+            Settings { scale: [("a".into(), count)].into(), deployed: workloads(&last), ..after(&last, None) };
+        last = with_settings(&files, settings).unwrap();
+        assert!(pod(&last, "a")["volumes"][0]["ephemeral"].is_object(), "{count}: {last:?}");
+    }
+}

@@ -146,3 +146,38 @@ def test_an_image_without_tar_keeps_the_files_under_its_volume(bench, has_init):
         project("exec", "app", "/ash", "-c", "read row </state/rows; echo $row >>/state/rows; echo $row").stdout
         == "precious\n"
     )
+
+
+def test_an_edit_discards_no_files_of_a_container_silently(bench):
+    old = require_variable("SKIFF_RELEASE_0_2")
+    cluster = Cluster(bench, agents=0)
+    build(cluster, "db:1", "VOLUME /db")
+
+    def deployed(name, script="true", **keys):
+        project = Project(cluster, name, {"app": service(image="db:1", **keys)}, volumes={"data": None})
+        project("up", binary=old)
+        project.sh("app", f"mkdir -p /db; echo precious >/db/rows; {script}")
+        return project
+
+    for name, mount in {"anonymous": "/db", "named": "data:/db"}.items():
+        project = deployed(name)
+        project.services["app"]["volumes"] = [mount]
+        project("up")
+        assert project.sh("app", "cat /db/rows") == "precious"
+
+    project = deployed("folder")
+    project.services["app"]["volumes"] = ["./db:/db"]
+    assert "which the new mount would discard" in project.rejected("up")
+    project("up", "--force-recreate")
+
+    assert "sparse files" in deployed("sparse", "truncate -s 1000G /db/hole").rejected("up")
+
+    project = deployed("replicas", deploy={"replicas": 2})
+    assert "would lose /db" in project.rejected("up", "--scale", "app=0")
+    assert "keeps the pods" in project("up").stderr
+    project("up", "--scale", "app=0", "--force-recreate")
+    wait_until("no replica is left", lambda: project.rows() == [])
+    project("up")
+    project("stop")
+    project("up", "--scale", "app=0")
+    assert cluster.get("/apis/apps/v1/namespaces/replicas/deployments/app")["spec"]["replicas"] == 0

@@ -44,7 +44,7 @@ pub async fn run(objects: &Objects, args: CpArgs) -> anyhow::Result<()> {
         (Some((service, path)), None) => {
             let container = containers::running(objects, service, args.index).await?.remove(0);
             let (dir, name) = split(&path);
-            let mut archive = download(objects, &container, dir, name).await?;
+            let mut archive = download(objects, &container, dir, name, u64::MAX).await?;
             if args.destination == "-" {
                 io::copy(&mut archive, &mut io::stdout())?;
                 return Ok(());
@@ -78,13 +78,42 @@ pub async fn run(objects: &Objects, args: CpArgs) -> anyhow::Result<()> {
     }
 }
 
+/// A file that accepts a limited number of bytes.
+struct Limited {
+    file: File,
+    bytes_left: u64,
+}
+
+impl io::Write for Limited {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let left = self.bytes_left.checked_sub(bytes.len() as u64);
+        self.bytes_left =
+            left.ok_or_else(|| io::Error::other("its sparse files would fill the disk; delete or truncate them"))?;
+
+        self.file.write_all(bytes)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
 /// Returns a temporary archive of `name` in the container's folder `dir`.
-pub async fn download(objects: &Objects, container: &Container, dir: &str, name: &str) -> anyhow::Result<File> {
-    let mut archive = tempfile::tempfile().context("creating a temporary file")?;
+pub async fn download(
+    objects: &Objects,
+    container: &Container,
+    dir: &str,
+    name: &str,
+    bytes_max: u64,
+) -> anyhow::Result<File> {
+    let file = tempfile::tempfile().context("creating a temporary file")?;
+    let mut archive = Limited { file, bytes_left: bytes_max };
     exec::check(objects, container, &["tar", "-cf", "-", "-C", dir, "--", name], Box::new(io::empty()), &mut archive)
         .await?;
-    archive.rewind()?;
-    Ok(archive)
+
+    archive.file.rewind()?;
+    Ok(archive.file)
 }
 
 pub async fn extract(

@@ -7,7 +7,7 @@ use super::fill::{FALLBACK_IMAGE, IDLE, MOUNT_POINT, with_volume};
 use super::objects::{Objects, claims_of, if_permitted, is_workload, kind, service, template};
 use super::state::POLL_INTERVAL;
 use super::survey::Survey;
-use super::{cp, exec};
+use super::{cp, exec, images};
 use anyhow::{Context as _, bail, ensure};
 use sha2::{Digest as _, Sha256};
 use skiff_compose::{Conversion, HASH_ANNOTATION, Service};
@@ -17,6 +17,7 @@ use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, Seek as _};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How often a running container's files are read, until two passes agree.
@@ -29,6 +30,10 @@ for pid in $(ls /proc | grep '^[0-9]' | sort -n); do
   other=$(readlink /proc/$pid/ns/mnt) && [ $pid -ge $0 ] && [ "$other" != "$own" ] && exec echo /proc/$pid/root
 done
 exit 1"#;
+/// Succeeds if the folder in `$0` is missing or empty.
+const IS_EMPTY: &str = r#"test ! -e "$0" || { names=$(ls -A "$0") && test -z "$names"; }"#;
+/// How much larger than twice its files an archive may be, because `tar` fills holes.
+const HOLES_BYTES_MAX: u64 = 1 << 30;
 /// The fields of a container that both releases derive from the file in the same way.
 const SETTINGS: [&str; 8] =
     ["image", "command", "args", "env", "envFrom", "workingDir", "resources", "securityContext"];
@@ -87,13 +92,14 @@ pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut 
         }
         let stored = objects.apply(&trial, true).await?;
         if has_new_content || has_new_image || !is_same_service(template(live), template(&stored)) {
-            eprintln!("warning: the pods of {} are replaced, and their files in {paths} end with them", own.name);
+            eprintln!("warning: the files in {paths} end with the present pods of {}", own.name);
             continue;
         }
 
         eprintln!(
-            "warning: {} keeps the pods of an earlier release, because they have files in {paths}; a change of its image, \
-             command, variables or mounts replaces them, and --force-recreate applies any other",
+            "warning: {} keeps the pods of an earlier release, because they have files in {paths}. A change of its \
+             image, command, variables, resources, privileges, networks or mounts discards those files, and any other \
+             change waits for --force-recreate",
             own.name
         );
         workload["spec"]["template"] = template(live).clone();
@@ -103,6 +109,36 @@ pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut 
         let copies = survey.live.iter().filter(|copy| matches!(kind(copy), "ConfigMap" | "Secret"));
         let copies: Vec<_> = copies.filter(|copy| service(copy) == own.name).filter(is_missing).cloned().collect();
         own.objects.splice(..0, copies);
+    }
+    Ok(())
+}
+
+/// Fails if a container has files under a `VOLUME`, and is scaled to zero or gets another mount there.
+pub async fn ensure_no_files_are_lost(
+    objects: &Objects,
+    survey: &Survey,
+    conversion: &Conversion,
+) -> anyhow::Result<()> {
+    for own in &conversion.services {
+        let Some(live) = earlier_workload(survey, own) else { continue };
+        if own.objects.last().is_some_and(|workload| workload["spec"]["replicas"] == 0) {
+            images::ensure_volumes_are_mounted(objects, std::slice::from_ref(&own.name)).await?;
+        }
+
+        let before = mount_points(template(live), false);
+        let was_mounted = |target: &&String| before.iter().any(|point| Path::new(target).starts_with(point));
+
+        for target in own.mounted_image_volumes.iter().filter(|target| !was_mounted(target)) {
+            let running = containers::list(objects, std::slice::from_ref(&own.name)).await?;
+            for container in running.iter().filter(|container| container.is_running()) {
+                ensure!(
+                    succeeds(objects, container, &["sh", "-c", IS_EMPTY, target]).await?,
+                    "{} has files in {target} of its container, which the new mount would discard; run `skiff compose up` \
+                     once without that mount, which moves them to a volume, or pass --force-recreate\nno service was changed",
+                    own.name
+                );
+            }
+        }
     }
     Ok(())
 }
@@ -146,6 +182,9 @@ pub async fn copy_to_volumes<'s>(
             )
         })?;
         eprintln!("copied {target} of {} from its container to the volume {claim}", service.name);
+        if running.len() > 1 {
+            eprintln!("warning: the other replicas' files in {target} end with their pods");
+        }
         copied = Some(live);
     }
     Ok(copied)
@@ -158,7 +197,7 @@ async fn succeeds(objects: &Objects, container: &Container, command: &[&str]) ->
 
 /// A container that has `tar`, and the path at which it sees the files of `container`.
 async fn reader_of(objects: &Objects, container: &Container) -> anyhow::Result<(Container, String)> {
-    if succeeds(objects, container, &["sh", "-c", "command -v tar && env test -d /"]).await? {
+    if succeeds(objects, container, &["sh", "-c", "command -v tar && command -v du && env test -d /"]).await? {
         return Ok((container.clone(), String::new()));
     }
 
@@ -210,9 +249,14 @@ async fn add_reader(objects: &Objects, target: &Container) -> anyhow::Result<Con
 
 /// An archive of a folder that did not change while it was read.
 async fn steady_archive(objects: &Objects, container: &Container, dir: &str) -> anyhow::Result<File> {
+    let mut usage = Vec::new();
+    exec::check(objects, container, &["du", "-sk", dir], Box::new(io::empty()), &mut usage).await?;
+    let used_kib: u64 = String::from_utf8_lossy(&usage).split('\t').next().unwrap_or_default().parse()?;
+    let bytes_max = used_kib.saturating_mul(2 << 10).saturating_add(HOLES_BYTES_MAX);
+
     let mut previous = None;
     for _ in 0..PASSES_MAX {
-        let mut archive = cp::download(objects, container, dir, ".").await?;
+        let mut archive = cp::download(objects, container, dir, ".", bytes_max).await?;
         let mut hasher = Sha256::new();
         let mut reader = io::BufReader::new(&archive);
         while let chunk @ [_, ..] = reader.fill_buf()? {

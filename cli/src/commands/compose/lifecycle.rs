@@ -254,6 +254,15 @@ pub async fn resume(objects: &Objects, live: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Like [`resume`], unless the workload that was just applied has no replicas.
+pub async fn resume_as(objects: &Objects, live: &Value, applied: &Value) -> anyhow::Result<()> {
+    let mut live = live.clone();
+    if is_stopped(&live) && !is_stopped(applied) && applied["spec"]["replicas"] == 0 {
+        meta::set_annotation(&mut live, STOPPED, "0");
+    }
+    resume(objects, &live).await
+}
+
 /// Runs the workload's containers again that have exited and will not restart.
 pub async fn replace_exited(objects: &Objects, workload: &Value, pods: &[Value]) -> anyhow::Result<()> {
     for pod in pods.iter().filter(|pod| service(pod) == service(workload) && kind(workload) != "Job") {

@@ -12,6 +12,7 @@ use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
 use skiff_compose::{Conversion, HOSTNAME, PROJECT_LABEL, Settings};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use skiff_view::Key;
@@ -25,6 +26,11 @@ pub struct Plan {
     /// The live workloads to stop first, because another service takes over their data.
     pub yielding: Vec<Value>,
     problems: Vec<String>,
+}
+
+/// One line for each message, which may quote the record.
+pub fn lines(messages: &[String]) -> String {
+    messages.iter().map(|message| message.one_line()).collect::<Vec<_>>().join("\n")
 }
 
 impl Plan {
@@ -62,7 +68,7 @@ impl Plan {
             plan.check_pods(objects, survey, &workloads).await?;
         }
 
-        ensure!(plan.problems.is_empty(), "{}\nno service was changed", plan.problems.join("\n"));
+        ensure!(plan.problems.is_empty(), "{}\nno service was changed", lines(&plan.problems));
         Ok(plan)
     }
 
@@ -178,7 +184,7 @@ impl Plan {
                         _ => "copy its data to a volume with a new name".into(),
                     };
                     let message = format!("the volume {name} is not in the class {class}; {advice}");
-                    if is_new_class { self.problems.push(message) } else { eprintln!("warning: {message}") }
+                    if is_new_class { self.problems.push(message) } else { eprintln!("warning: {}", message.one_line()) }
                 }
                 (None, _) if is_global => {
                     let is_same = |other: &&Value| {

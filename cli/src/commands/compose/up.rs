@@ -3,7 +3,7 @@
 use super::attached::AttachArgs;
 use super::images::ImageArgs;
 use super::objects::{CLAIM, Objects, REQUESTS_MAX, is_stopped, is_workload, kind, service, template};
-use super::plan::Plan;
+use super::plan::{Plan, lines};
 use super::project::{ConvertArgs, ProjectArgs};
 use super::state::{self, WaitArgs};
 use super::survey::Survey;
@@ -12,6 +12,7 @@ use crate::commands::shared::deploy::{Journal, SETTLE_TIME};
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_compose::{Condition, Conversion, HASH_ANNOTATION, OneOff, Project, Service, Settings, dns_label};
+use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
 use skiff_types::compose::{IMAGE_IDS, KEEP_FILES};
 use skiff_types::meta;
@@ -167,7 +168,7 @@ fn inherits_files(workload: &Value, live: &Value, is_atomic: bool) -> bool {
 /// Converts the services that the command may change.
 fn convert(project: &Project, settings: &Settings, common: &DeployArgs) -> anyhow::Result<Conversion> {
     let mut conversion = skiff_compose::convert(project, settings)?;
-    ensure!(conversion.missing.is_empty(), "{}\nnothing was changed", conversion.missing.join("\n"));
+    ensure!(conversion.missing.is_empty(), "{}\nnothing was changed", lines(&conversion.missing));
 
     if common.no_deps && !settings.services.is_empty() {
         let has = |service: &Service, name: &String| service.name == *name || service.guests.contains(name);
@@ -207,11 +208,12 @@ impl<'a> Deployment<'a> {
         ensure!(failures.is_empty(), "{}\nno service was changed", failures.join("\n"));
 
         let mut conversion = convert(&project, &settings, common)?;
-        conversion.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        conversion.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.one_line()));
         if settings.services.is_empty() {
             conversion.record.images.retain(|name, _| conversion.images.iter().any(|image| image.name == *name));
         }
         if !changes.force_recreate && !changes.renew_anon_volumes && !changes.no_recreate {
+            earlier::ensure_no_files_are_lost(objects, &survey, &conversion).await?;
             earlier::keep_replicas(objects, &survey, &mut conversion).await?;
         }
         for service in &mut conversion.services {
@@ -367,7 +369,7 @@ impl<'a> Deployment<'a> {
 
             ports::publish_on_loopback(objects, &self.survey, object, &live).await?;
             if is_workload(object) && !self.changes.no_start {
-                lifecycle::resume(objects, &live).await?;
+                lifecycle::resume_as(objects, &live, object).await?;
                 if before.is_some_and(|before| before["spec"]["template"] == live["spec"]["template"]) {
                     lifecycle::replace_exited(objects, &live, pods).await?;
                     let is_updated = |name| {
