@@ -348,7 +348,7 @@ fn pull_with_a_token() -> Result<(), Failed> {
             let path = line.split(' ').nth(1).unwrap_or_default();
             let has = |text: &str| request.lines().any(|l| l.eq_ignore_ascii_case(text));
             let host = request.lines().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();
-            let (status, body) = if path.starts_with("/token?scope=repository%3Ashell%3Apull&service=s") {
+            let (status, body) = if path == "/token?service=s&scope=repository%3Ashell%3Apull" {
                 match has("authorization: Basic dXNlcjpyaWdodA==") {
                     true => ("200 OK".to_owned(), br#"{"access_token":"good"}"#.to_vec()),
                     false => ("403 Forbidden".to_owned(), br#"{"errors":[{"code":"DENIED","message":"no"}]}"#.to_vec()),

@@ -503,16 +503,24 @@ class Cluster:
 
     def get(self, path, server=None):
         """An object or list of the API. Polling with this costs far less than with kubectl."""
+        return self._request("GET", path, server)
+
+    def patch(self, path, patch):
+        """Applies a merge patch, without the time that kubectl takes to start."""
+        headers = {"Content-Type": "application/merge-patch+json"}
+        return self._request("PATCH", path, body=json.dumps(patch), headers=headers)
+
+    def _request(self, method, path, server=None, **content):
         connection = http.client.HTTPSConnection(
             (server or self.servers[0]).address, 6443, context=self._tls, timeout=10
         )
         with network_of(self.bench.pid), contextlib.closing(connection):
-            connection.request("GET", path)
+            connection.request(method, path, **content)
             connection.sock.settimeout(PATIENT_SECONDS)
             response = connection.getresponse()
             body = response.read()
         if response.status != 200:
-            raise OSError(f"GET {path}: HTTP {response.status} {body.decode()}")
+            raise OSError(f"{method} {path}: HTTP {response.status} {body.decode()}")
         return json.loads(body)
 
     def kubectl(self, *arguments, **options):

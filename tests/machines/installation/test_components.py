@@ -1,7 +1,5 @@
 """Built-in components give way to other controllers, and `--disable` turns them off."""
 
-import json
-
 import pytest
 
 from harness.bench import Cluster, http_get, network_of, service, wait_until, web_pod, workload
@@ -23,8 +21,7 @@ def names(cluster, path):
 
 
 def set_addresses(cluster, entries):
-    patch = json.dumps({"status": {"loadBalancer": {"ingress": entries}}})
-    cluster.kubectl("patch", "service", "web", "--subresource=status", "--type=merge", "-p", patch)
+    cluster.patch(f"{SERVICE}/status", {"status": {"loadBalancer": {"ingress": entries}}})
 
 
 def serves(machine, port):

@@ -90,7 +90,7 @@ impl<'l> CsiFixture<'l> {
         self.k.run(&format!("delete namespace {} --timeout=60s", self.name))?;
         let is_empty = |dir: PathBuf| wait_until(&format!("{dir:?} is empty"), || Ok(fs::read_dir(&dir)?.count() == 0));
         is_empty(self.pool.join("disks"))?;
-        for dir in ["a1/agent/mounts", "a2/agent/mounts", "a1/agent/kubelet/pods", "a2/agent/kubelet/pods"] {
+        for dir in ["a1/agent/mounts", "a2/agent/mounts"] {
             is_empty(self.k.local.dir.join(dir))?;
         }
         self.k.until("get pv,volumeattachments -o json", |all| !all.contains("disks.test"))?;
@@ -98,6 +98,9 @@ impl<'l> CsiFixture<'l> {
         wait_until("no namespace holds a mount of a disk", || Ok(self.devices().is_empty()))?;
         ensure!(self.read("wrong").is_empty(), "{}", self.read("wrong"));
         self.system.run("delete daemonset disks")?;
+        for dir in ["a1/agent/kubelet/pods", "a2/agent/kubelet/pods"] {
+            is_empty(self.k.local.dir.join(dir))?;
+        }
         self.k.until("get csinodes -o json", |all| !all.contains(".test")).map(drop)
     }
 }
