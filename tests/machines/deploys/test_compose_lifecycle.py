@@ -96,7 +96,8 @@ def test_projects_of_earlier_releases_keep_their_data(bench, release):
         folders = "library/inner large/inner named anonymous db"
         project.sh("app", f"for d in {folders}; do mkdir -p /$d; echo -n $d' ' >/$d/mark; done")
 
-        assert "would lose /db" in project.rejected("restart")
+        has_image_volumes = release != "SKIFF_RELEASE_0_2"
+        assert has_image_volumes or "would lose /db" in project.rejected("restart")
 
         project.write("library/new", "x")
         project.machine = cluster["a1"]
@@ -104,7 +105,7 @@ def test_projects_of_earlier_releases_keep_their_data(bench, release):
             project("down", "-v")
         project("up")
         found = project.sh("app", f"for d in {folders}; do cat /$d/mark; done; true")
-        assert found == (folders if name == "updated" else "library/inner large/inner")
+        assert found == (folders if name == "updated" else "" if has_image_volumes else "library/inner large/inner")
         assert project.rows()[0]["node"] == "s1"
 
 
