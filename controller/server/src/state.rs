@@ -56,6 +56,10 @@ pub(crate) struct ServerState {
     /// Set once the API is ready.
     pub api: OnceLock<ApiServer>,
     pub backups: watch::Sender<skiff_backup::ServerStatus>,
+    /// This server's list of problems. `None` until the first evaluation.
+    pub health: watch::Sender<Option<Arc<skiff_health::Report>>>,
+    /// The receivers that alerts do not reach, for that list.
+    pub alert_problems: watch::Sender<Vec<skiff_health::Problem>>,
     /// The state of replicated storage, while this server leads.
     pub storage: watch::Sender<Option<skiff_storage::status::Status>>,
     /// When the certificate in each ACME Secret expires, while this server leads.

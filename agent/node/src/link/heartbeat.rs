@@ -136,6 +136,7 @@ impl Link {
                 applied: self.inner.applied.load(Ordering::Acquire),
                 stance: skiff_identity::trust_fingerprint(&self.inner.trust.pem(), certificate),
                 usage: has_new_usage.then(|| usage.borrow_and_update().clone()).flatten(),
+                health_json: Default::default(),
                 // The pod manager holds one receiver; each additional one belongs to a fenced pod.
                 holds: self.inner.lease.receiver_count() > 1,
                 can_probe: !self.probe_ports().is_empty(),

@@ -64,6 +64,8 @@ pub(super) async fn start(
         traffic: Arc::new(Traffic::new(jiff::Timestamp::now().as_millisecond())),
         storage: watch::Sender::default(),
         certificate_expiries: watch::Sender::default(),
+        health: watch::Sender::default(),
+        alert_problems: watch::Sender::default(),
         backups: watch::Sender::new(ServerStatus { server: options.name.clone(), ..Default::default() }),
         sealing: keys,
         authority,

@@ -1,0 +1,3 @@
+//! Turns observations of a cluster into its list of problems.
+
+pub mod backups;

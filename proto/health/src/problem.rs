@@ -1,0 +1,209 @@
+//! A problem: one thing that is wrong with one subject, or that Skiff could not observe.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The pair of `kind` and `subject` identifies a problem for as long as it lasts. Its texts may contain tenants' text.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Problem {
+    pub kind: Kind,
+    pub subject: Subject,
+    pub severity: Severity,
+    pub since: Timestamp,
+    /// One sentence that names the subject, without a full stop.
+    pub summary: String,
+    /// What Skiff observed.
+    #[serde(default)]
+    pub evidence: Vec<String>,
+    /// What Skiff has done about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub action: Option<String>,
+    pub next_step: String,
+    /// The subject whose problem explains this one. Problems with one cause are one incident.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Subject>,
+}
+
+impl Problem {
+    /// A problem without evidence, action or cause.
+    pub fn new(
+        kind: Kind,
+        subject: Subject,
+        severity: Severity,
+        since: Timestamp,
+        summary: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Problem {
+        Problem {
+            kind,
+            subject,
+            severity,
+            since,
+            summary: summary.into(),
+            evidence: Vec::new(),
+            action: None,
+            next_step: next_step.into(),
+            cause: None,
+        }
+    }
+
+    /// Adds lines of evidence.
+    pub fn with_evidence(mut self, lines: impl IntoIterator<Item = String>) -> Problem {
+        self.evidence.extend(lines);
+        self
+    }
+
+    /// The subject that names this problem's incident.
+    pub fn incident(&self) -> &Subject {
+        self.cause.as_ref().unwrap_or(&self.subject)
+    }
+}
+
+/// In rising order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Expected to pass without help, such as a workload that is starting.
+    Notice,
+    /// Users feel nothing yet, or only a part fails.
+    Warning,
+    /// Users feel it, or data is in danger.
+    Critical,
+    /// Skiff could not observe the subject.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Severity {
+    /// Whether a problem of this severity is sent as an alert.
+    pub fn needs_a_person(self) -> bool {
+        matches!(self, Severity::Warning | Severity::Critical)
+    }
+}
+
+/// The names are part of the JSON output, of alerts and of metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Kind {
+    QuorumLost,
+    QuorumAtRisk,
+    MachineLost,
+    ServerDown,
+    NodeNotReady,
+    NodeUnreachable,
+    NodePressure,
+    DiskStalled,
+    DiskFull,
+    DiskFilling,
+    ClockSkew,
+    SettingsDiffer,
+    VirtualIpFailing,
+    StorageUnavailable,
+    StorageDegraded,
+    WorkloadDown,
+    WorkloadDegraded,
+    RolloutFailing,
+    JobFailing,
+    SiteDown,
+    SiteDegraded,
+    VolumeFull,
+    VolumeFilling,
+    CertificateExpiring,
+    BackupFailing,
+    BackupOverdue,
+    BackupOnSameMachine,
+    NotBackedUp,
+    AlertsFailing,
+    TaskFailing,
+    NotObserved,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
+}
+
+/// What a problem is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Subject {
+    pub kind: SubjectKind,
+    /// Empty for a subject that belongs to no tenant.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// Empty for the cluster and its storage.
+    #[serde(default)]
+    pub name: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum SubjectKind {
+    Cluster,
+    /// A server, a node, or both under one name.
+    Machine,
+    Storage,
+    /// The backups of one server, or of all if the name is empty.
+    Backups,
+    /// A receiver of alerts.
+    Receiver,
+    /// A background task, as `MACHINE/TASK`.
+    Task,
+    Deployment,
+    StatefulSet,
+    DaemonSet,
+    CronJob,
+    Job,
+    Pod,
+    /// A host name, or a Service that is published outside the cluster.
+    Site,
+    /// A PersistentVolumeClaim.
+    Volume,
+    /// A folder of a Compose project.
+    Folder,
+    Certificate,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl Subject {
+    pub fn cluster() -> Subject {
+        Subject::new(SubjectKind::Cluster, "", "")
+    }
+
+    pub fn machine(name: &str) -> Subject {
+        Subject::new(SubjectKind::Machine, "", name)
+    }
+
+    pub fn new(kind: SubjectKind, namespace: &str, name: &str) -> Subject {
+        Subject { kind, namespace: namespace.into(), name: name.into() }
+    }
+}
+
+/// For example `Deployment shop/web` or `Machine a`.
+impl fmt::Display for Subject {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.namespace.as_str(), self.name.as_str()) {
+            ("", "") => write!(formatter, "{:?}", self.kind),
+            ("", name) => write!(formatter, "{:?} {name}", self.kind),
+            (namespace, name) => write!(formatter, "{:?} {namespace}/{name}", self.kind),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn problem_of_a_later_release_is_readable() {
+        let later = json!({
+            "kind": "New", "subject": {"kind": "Rack", "name": "r"}, "severity": "dire", "extra": 1,
+            "since": "2026-01-01T00:00:00Z", "summary": "s", "nextStep": "n",
+        });
+        let problem: Problem = skiff_json::from_value(later).unwrap();
+
+        assert_eq!(problem.kind, Kind::Other);
+        assert_eq!(problem.subject.kind, SubjectKind::Other);
+        assert_eq!(problem.severity, Severity::Unknown);
+    }
+}
