@@ -140,6 +140,11 @@ impl Server {
         self.listening.clone()
     }
 
+    /// The pods whose latest HTTP requests have failed.
+    pub fn failing_backends(&self) -> Vec<(std::net::SocketAddr, crate::Failures)> {
+        self.proxy.pool.failing()
+    }
+
     /// Response counts, indexed by the first digit of the status code.
     pub fn response_counts(&self) -> [u64; 6] {
         std::array::from_fn(|class| self.proxy.response_counts[class].load(Ordering::Relaxed))

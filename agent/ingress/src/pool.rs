@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::header::HOST;
 use http::uri::{Authority, Scheme};
@@ -19,6 +19,7 @@ use crate::connector::Connector;
 use crate::http1::body::PodBody;
 use crate::http1::connection::{Connection, IdleConnections, Stream};
 use crate::http1::exchange;
+use crate::outcomes::{Failures, Outcomes};
 use crate::table::BackendProtocol;
 use crate::trust::WithId;
 use crate::upload::{Upload, with_head_of};
@@ -47,6 +48,7 @@ pub struct Pool {
 /// One port of a backend pod.
 pub struct PodEndpoint {
     pub at: SocketAddr,
+    pub outcomes: Outcomes,
     tls: Option<Arc<WithId<Connector>>>,
     /// Requests whose responses are not yet complete.
     in_flight: AtomicUsize,
@@ -151,6 +153,12 @@ impl Pool {
         Some(second.filter(|second| second.in_flight() < first.in_flight()).unwrap_or(first))
     }
 
+    /// The pods whose latest requests have failed.
+    pub fn failing(&self) -> Vec<(SocketAddr, Failures)> {
+        let now = Instant::now();
+        lock(&self.pods).values().filter_map(|pod| Some((pod.at, pod.outcomes.failures(now)?))).collect()
+    }
+
     /// Drops pods that are no longer backends, and expired idle connections. Requests in flight are unaffected.
     pub fn prune(&self, wanted: impl Iterator<Item = SocketAddr>, connectors: impl Iterator<Item = u64>) {
         let wanted: HashSet<_> = wanted.collect();
@@ -166,6 +174,7 @@ impl PodEndpoint {
     fn new(at: SocketAddr, tls: BackendConnector<'_>) -> PodEndpoint {
         PodEndpoint {
             at,
+            outcomes: Outcomes::default(),
             tls: tls.cloned(),
             in_flight: AtomicUsize::new(0),
             idle: Default::default(),

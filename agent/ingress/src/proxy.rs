@@ -385,17 +385,23 @@ impl Proxy {
         let mut attempts = Attempts::new(request.method().is_idempotent() && request.body().is_repeatable());
         loop {
             let busy = attempts.next_pod(&self.pool, to)?;
+            let attempt = busy.pod.outcomes.begin();
             let sent =
                 progress.with_idle_timeout(terms.answer_timeout, pin!(busy.pod.send(request, to.app_protocol))).await;
             let error = match sent {
-                Some(Ok(response)) => return Ok((response, busy)),
+                Some(Ok(response)) => {
+                    attempt.finish(Some(response.status()));
+                    return Ok((response, busy));
+                }
                 Some(Err(error)) => error,
                 None => SendError::TimedOut(terms.answer_timeout),
             };
 
             if let Some(fault) = progress.fault() {
+                attempt.discard();
                 return Err(body_failed(fault, terms));
             }
+            attempt.finish(None);
             attempts.failed(&busy.pod, error, to)?;
         }
     }

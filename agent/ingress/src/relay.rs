@@ -112,6 +112,7 @@ impl Exchange<'_> {
                 Err(reply) => return Ok(Err(reply)),
             };
 
+            let attempt = busy.pod.outcomes.begin();
             let sent = {
                 let deadline = Instant::now() + limit;
                 let mut pending = pin!(self.send(&busy.pod));
@@ -125,6 +126,7 @@ impl Exchange<'_> {
                 .await?
             };
 
+            attempt.finish(sent.as_ref().ok().map(|response| response.status));
             let error = match sent {
                 Ok(response) => return Ok(Ok((response, busy))),
                 Err(error) => error,

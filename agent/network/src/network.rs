@@ -210,6 +210,17 @@ impl Network {
         Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::all(&trials))).await??)
     }
 
+    /// Returns those of `nodes` whose pod addresses do not respond. A working path costs one packet.
+    pub async fn unreachable(&self, nodes: Vec<String>) -> Result<Vec<String>> {
+        let chosen = move |inner: &mut Inner| {
+            let trials = inner.routing.probes(&inner.config, |name| nodes.iter().any(|node| node == name));
+            Ok((inner.namespace.try_clone()?, trials))
+        };
+        let (namespace, trials) = self.with(chosen).await?;
+
+        Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::silent(&trials))).await??)
+    }
+
     /// Like [`Network::probe`] for one node, after discovering and applying the path MTU.
     pub async fn probe_node(&self, node: String) -> Result<Vec<ProbeResult>> {
         let chosen = move |inner: &mut Inner| {

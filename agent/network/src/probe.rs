@@ -20,6 +20,7 @@ use crate::peers::{PeerPath, UDP_PORT};
 
 /// The timeout times the tries exceeds the kernel's one-second ICMP error rate limit.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(600);
+const QUICK_ECHO_TIMEOUT: Duration = Duration::from_millis(50);
 const TRIES: usize = 3;
 const CONCURRENCY: usize = 32;
 /// An unassigned port.
@@ -122,6 +123,21 @@ pub(crate) fn responds(from: IpAddr, to: IpAddr) -> bool {
     let connect_closed_port = || dial(SockType::Stream, None, from, (to, CLOSED_PORT).into());
     (0..2).any(|_| echo(from, to, SMALL_BYTES).is_ok())
         || connect_closed_port().map_or_else(|error| error.kind() == ErrorKind::ConnectionRefused, |_| true)
+}
+
+/// Returns the nodes of the paths that do not respond. Only a path whose first echo is late gets a thread.
+pub(crate) fn silent(path_probes: &[PathProbe]) -> Vec<String> {
+    std::thread::scope(|scope| {
+        let mut retries = Vec::new();
+        for path_probe in path_probes {
+            let from = inner_address(path_probe.from);
+            let to = inner_address(path_probe.to);
+            if echoes(from, to, &[SMALL_BYTES], QUICK_ECHO_TIMEOUT, false).is_err() {
+                retries.push(scope.spawn(move || (!responds(from, to)).then(|| path_probe.node.clone())));
+            }
+        }
+        retries.into_iter().flat_map(|retry| retry.join()).flatten().collect()
+    })
 }
 
 fn run_probes(path_probe: &PathProbe, path: PeerPath) -> ProbeResponses {

@@ -61,6 +61,14 @@ pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
     Router::new().route("/checkup", get(handler)).merge(probe_pods)
 }
 
+/// The faults of the host and of the agent's data, without those of disk space. Blocks.
+pub(crate) fn standing_faults(network: &Network, dir: &Path) -> Vec<String> {
+    // The list of problems judges disks by their own measurements, and a missing controller is no outage.
+    let readings = HostReadings { blocks: (0, 0), files: (0, 0), ..read(dir, &network.pods()) };
+    let readings = HostReadings { controllers: "cpu memory pids".into(), ..readings };
+    faults(&readings).into_iter().chain(data_faults(dir)).collect()
+}
+
 /// Reports a second cluster, a missing volume disk, and missing volumes that pods wait for. `dir` is the agent's.
 pub fn data_faults(dir: &Path) -> Vec<String> {
     let split = match crate::cluster_pin::ClusterPin::load(dir) {

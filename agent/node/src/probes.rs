@@ -147,7 +147,7 @@ fn report_condition(link: &Link, condition: Condition) {
 
 /// Selects the peers for this round. Each node uses a random order, so no peer is probed by all at once or can choose
 /// its position.
-fn sample(mut names: Vec<&str>, order: &RandomState, turn: usize) -> Vec<String> {
+pub fn sample(mut names: Vec<&str>, order: &RandomState, turn: usize) -> Vec<String> {
     names.sort_by_cached_key(|name| order.hash_one(name));
     (0..PEER_SAMPLE.min(names.len())).map(|nth| names[(turn * PEER_SAMPLE + nth) % names.len()].to_owned()).collect()
 }

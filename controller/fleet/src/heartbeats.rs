@@ -4,6 +4,7 @@
 //! before [`FailureDetector::silence_min`]. After a leader change or a pause of this server, gaps are measured from
 //! that moment.
 
+use crate::health::HealthReports;
 use crate::indirect_probes::IndirectProbes;
 use skiff_daemon::metrics::{self, labels};
 
@@ -92,6 +93,7 @@ struct Node {
 pub struct Heartbeats {
     /// What other nodes report about those whose heartbeats are overdue.
     pub probes: IndirectProbes,
+    pub health: HealthReports,
     detector: FailureDetector,
     nodes: Mutex<HashMap<String, Node>>,
     /// Nodes that were evaluated before their first heartbeat, with the time of the first evaluation.
@@ -107,6 +109,7 @@ impl Heartbeats {
     pub fn new(detector: FailureDetector) -> Self {
         Heartbeats {
             probes: IndirectProbes::default(),
+            health: HealthReports::default(),
             detector,
             nodes: Mutex::default(),
             awaited: Mutex::default(),
@@ -246,6 +249,16 @@ impl Heartbeats {
     /// The time since a node's last heartbeat.
     pub fn silence(&self, name: &str, now: Instant) -> Option<Duration> {
         self.nodes().get(name).map(|node| now.duration_since(node.last))
+    }
+
+    /// For how long a node's heartbeats have been missing, not counting the time that a restart or a first connection
+    /// may take.
+    pub fn absence(&self, name: &str, now: Instant) -> Duration {
+        let (since, grace) = match self.nodes().get(name) {
+            Some(node) => (node.last, if node.stopping { RESTART_GRACE } else { Duration::ZERO }),
+            None => (self.started, FIRST_BEAT_GRACE),
+        };
+        now.duration_since(since).saturating_sub(grace)
     }
 
     /// Per-node metrics in the Prometheus text format.

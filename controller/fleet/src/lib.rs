@@ -13,6 +13,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod calls;
+mod health;
 pub mod heartbeats;
 mod indirect_probes;
 mod interest;
@@ -27,6 +28,7 @@ pub mod traffic;
 mod usage;
 
 pub use calls::{CallError, CallStream, Calls};
+pub use health::HealthReports;
 pub use heartbeats::{FailureDetector, HeartbeatStatus, Heartbeats};
 pub use indirect_probes::IndirectProbes;
 pub use interest::ObjectLoader;

@@ -68,6 +68,8 @@ pub trait NodeApi: Send + Sync + 'static {
     fn members(&self) -> ApiFuture<pb::MemberList>;
     /// This server's own version and position in the Raft log.
     fn progress(&self) -> pb::Progress;
+    /// This server's own measurements for the list of problems.
+    fn health(&self) -> skiff_health::observed::ServerHealth;
     /// Performs a CA rotation step, if one is given, and returns the rotation status.
     fn rotate_authority(&self, step: String) -> ApiFuture<pb::Rotation>;
     /// Removes a server by name or ID, and returns the remaining members.

@@ -134,6 +134,9 @@ impl Fleet for FleetService {
                 if let Some(usage) = beat.usage {
                     usage_reports.record(&node, usage, Timestamp::now());
                 }
+                if !beat.health_json.is_empty() {
+                    beats.health.record(&node, &beat.health_json);
+                }
                 if let Some(responses) = beat.responses {
                     traffic.record(&mut cursor, responses, Timestamp::now().as_millisecond());
                 }
@@ -265,6 +268,13 @@ impl Fleet for FleetService {
     async fn member_progress(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::Progress>, Status> {
         require_admin(&request)?;
         Ok(Response::new(self.sessions.api.progress()))
+    }
+
+    async fn member_health(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::Health>, Status> {
+        require_admin(&request)?;
+        let json =
+            skiff_json::to_vec(&self.sessions.api.health()).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(pb::Health { json: json.into() }))
     }
 
     async fn rotate_authority(&self, request: Request<pb::RotationStep>) -> Result<Response<pb::Rotation>, Status> {

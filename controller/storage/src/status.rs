@@ -3,7 +3,7 @@
 use crate::plan;
 use crate::world::World;
 use skiff_storage::observed::CephState;
-use skiff_storage::spec::{COPIES, Membership, Osd, Phase};
+use skiff_storage::spec::{COPIES, Daemon, Membership, Osd, Phase};
 use skiff_storage::status::{Health, MachineState, MachineStatus, Status, size};
 
 /// Ceph's health checks that need an operator, with the next step.
@@ -36,6 +36,7 @@ pub fn describe(world: &World) -> Status {
     let mut status = Status {
         health,
         summary,
+        is_unobserved: world.ceph.is_err(),
         copies: ceph.copies().min(COPIES),
         rebuilt_percent,
         capacity_bytes: ceph.capacity_bytes(spec),
@@ -89,17 +90,17 @@ fn rebuilt_percent(ceph: &CephState) -> Option<u64> {
 fn machine(world: &World, ceph: &CephState, Osd { daemon, disk, size_bytes }: &Osd) -> MachineStatus {
     let monitor = world.spec.monitors.iter().find(|monitor| monitor.daemon.node == daemon.node);
     // Without a quorum, only the agents can tell which machines run.
-    let is_up = if world.ceph.is_ok() { ceph.is_up(&daemon.id) } else { world.started_image(daemon).is_some() };
+    let is_up = |daemon: &Daemon| if world.ceph.is_ok() { ceph.is_up(&daemon.id) } else { world.is_live(&daemon.node) };
 
     MachineStatus {
         node: daemon.node.clone(),
         state: match daemon.membership {
             Membership::Joining => MachineState::Joining,
             Membership::Leaving => MachineState::Leaving,
-            Membership::Member if is_up => MachineState::Up,
+            Membership::Member if is_up(daemon) => MachineState::Up,
             Membership::Member => MachineState::Down,
         },
-        monitor: monitor.map(|monitor| ceph.is_up(&monitor.daemon.id)),
+        monitor: monitor.map(|monitor| is_up(&monitor.daemon)),
         disk: disk.clone(),
         size_bytes: *size_bytes,
         used_bytes: ceph.osds.get(&daemon.id).map_or(0, |osd| osd.used_bytes),
@@ -116,7 +117,14 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
         _ if status.health == Health::Starting => return problems,
         Ok(ceph) => ceph,
         Err(error) => {
-            problems.push(format!("two of Ceph's three monitors must run; start their machines ({error})"));
+            let monitors = world.spec.monitors.iter().map(|monitor| monitor.daemon.node.as_str());
+            let silent: Vec<_> = monitors.filter(|node| !world.is_live(node)).collect();
+            problems.push(match silent.len() {
+                2.. => format!("two of Ceph's three monitors must run; start {} ({error})", silent.join(" or ")),
+                _ => format!(
+                    "Ceph did not respond ({error}); `skiff status` shows a hung disk, a cut path or a wrong clock"
+                ),
+            });
             return problems;
         }
     };
@@ -127,10 +135,11 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
             MachineState::Up if *monitor == Some(false) => "monitor",
             _ => continue,
         };
-        problems.push(format!(
-            "the {what} on node {node} is offline; start the machine and check its ceph pods in kube-system, or if it \
-             is gone, run `skiff storage add NEW --replace {node}`"
-        ));
+        let next_step = match world.is_live(node) {
+            true => "the machine runs, so check its disk, its network and its ceph pods in kube-system".into(),
+            false => format!("start the machine, or if it is gone, run `skiff storage add NEW --replace {node}`"),
+        };
+        problems.push(format!("the {what} on node {node} is offline; {next_step}"));
     }
 
     problems.extend(CHECKS.iter().filter_map(|(code, fix)| Some(format!("Ceph: {}; {fix}", ceph.checks.get(*code)?))));

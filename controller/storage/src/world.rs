@@ -17,6 +17,11 @@ impl World {
         self.nodes.get(node)?.as_ref()?.as_ref().ok()
     }
 
+    /// Whether a node sends heartbeats.
+    pub(crate) fn is_live(&self, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(Option::is_some)
+    }
+
     pub(crate) fn started_image(&self, daemon: &Daemon) -> Option<&String> {
         self.report(&daemon.node)?.started.get(&daemon.id)
     }

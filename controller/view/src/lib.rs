@@ -15,7 +15,7 @@
 //! | `indexes`, `identities` | secondary indexes |
 //! | `identity`, `owner`, `metadata` | metadata common to all kinds |
 //! | `pod`, `spec`, `replica_set`, `summaries`, `network_policy`, `packed` | the cached form of objects |
-//! | `devices` | a pod's ResourceClaims |
+//! | `devices`, `trouble` | a pod's ResourceClaims, and why it does not run |
 //! | `claims` | PVC state and PV matching |
 //! | `ingress` | which Ingresses the nodes serve |
 //! | `pool`, `shared_parts` | interning of values that many objects share |
@@ -49,6 +49,7 @@ mod shared_parts;
 mod spec;
 mod summaries;
 mod table;
+mod trouble;
 mod view;
 
 pub use address_manager::{AddressManager, CONTROLLER_MANAGER};
@@ -69,4 +70,5 @@ pub use skiff_api::object::{Key, Resource};
 pub use spec::{Container, PodSpec};
 pub use summaries::{ConfigMap, Credential, Event, Purpose, Secret};
 pub use table::Table;
+pub use trouble::Trouble;
 pub use view::{Unreadable, View};

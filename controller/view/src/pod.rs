@@ -5,6 +5,7 @@ use crate::identity::Identity;
 use crate::metadata::{Labels, Metadata, time};
 use crate::row::{Row, RowContext};
 use crate::spec::PodSpec;
+use crate::trouble::{StateJson, Trouble};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
@@ -62,6 +63,7 @@ pub struct Pod {
     pub disrupted: Option<Box<Condition>>,
     /// Whether `PodScheduled` is false.
     pub is_unschedulable: bool,
+    pub trouble: Option<Box<Trouble>>,
     /// Whether it has the condition `skiff.dev/Suspected`: its node has probably failed.
     pub is_suspected: bool,
     /// Whether a container mounts a `hostPath` volume for writing.
@@ -146,21 +148,8 @@ struct ContainerJson {
     name: String,
     restart_count: i32,
     state: StateJson,
+    last_state: StateJson,
     allocated_resources: BTreeMap<String, Amount>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct StateJson {
-    terminated: Option<Terminated>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Terminated {
-    exit_code: i32,
-    #[serde(deserialize_with = "time")]
-    finished_at: Option<Timestamp>,
 }
 
 impl Status {
@@ -176,6 +165,17 @@ impl Status {
 
     fn containers(&self) -> impl Iterator<Item = &ContainerJson> {
         self.init_container_statuses.iter().chain(&self.container_statuses)
+    }
+
+    fn trouble(&self) -> Option<Trouble> {
+        let is_unschedulable =
+            |c: &&ConditionJson| c.kind == "PodScheduled" && c.reason.as_deref() == Some("Unschedulable");
+        if let Some(condition) = self.conditions.iter().find(is_unschedulable) {
+            return Some(Trouble::unschedulable(condition.message.as_deref()));
+        }
+
+        let of = |one: &ContainerJson| Trouble::of_container(&one.name, one.restart_count, &one.state, &one.last_state);
+        self.containers().filter_map(of).max_by_key(Trouble::rank)
     }
 
     fn end(&self) -> Option<Box<Termination>> {
@@ -271,6 +271,7 @@ impl Row for Pod {
             all_restarts: status.containers().map(|one| one.restart_count).fold(0, i32::saturating_add),
             failures_before: FAILURES.iter().find_map(|name| rest.annotations.get(*name)?.parse().ok()).unwrap_or(0),
             end: status.end(),
+            trouble: status.trouble().map(Box::new),
             was_ready: ready.as_ref().is_some_and(|ready| ready.holds || is_later(ready.since, status.start_time)),
             ready,
             disrupted,

@@ -1,9 +1,14 @@
-//! The list of problems that every surface shows, and the measurements that nodes send for it.
+//! The list of problems that every surface shows, and the measurements that machines send for it.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod disk;
+pub mod forecast;
+pub mod observed;
 mod problem;
+pub mod received;
 mod report;
+pub mod text;
 
 pub use problem::{Kind, Problem, Severity, Subject, SubjectKind};
-pub use report::{PATH, Report, Site, SiteState, Workload};
+pub use report::{PATH, Report, Scope, Site, SiteState, Workload};

@@ -61,7 +61,6 @@ impl Problem {
     }
 }
 
-/// In rising order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Severity {
@@ -77,6 +76,16 @@ pub enum Severity {
 }
 
 impl Severity {
+    /// For sorting. What is unknown ranks between a notice and a warning.
+    pub fn rank(self) -> u8 {
+        match self {
+            Severity::Notice => 0,
+            Severity::Unknown => 1,
+            Severity::Warning => 2,
+            Severity::Critical => 3,
+        }
+    }
+
     /// Whether a problem of this severity is sent as an alert.
     pub fn needs_a_person(self) -> bool {
         matches!(self, Severity::Warning | Severity::Critical)
@@ -93,11 +102,13 @@ pub enum Kind {
     NodeNotReady,
     NodeUnreachable,
     NodePressure,
+    HostFault,
     DiskStalled,
     DiskFull,
     DiskFilling,
     ClockSkew,
     SettingsDiffer,
+    StoreFull,
     VirtualIpFailing,
     StorageUnavailable,
     StorageDegraded,
@@ -139,6 +150,7 @@ pub enum SubjectKind {
     Cluster,
     /// A server, a node, or both under one name.
     Machine,
+    VirtualIp,
     Storage,
     /// The backups of one server, or of all if the name is empty.
     Backups,
@@ -171,6 +183,10 @@ impl Subject {
 
     pub fn machine(name: &str) -> Subject {
         Subject::new(SubjectKind::Machine, "", name)
+    }
+
+    pub fn is_machine(&self) -> bool {
+        self.kind == SubjectKind::Machine
     }
 
     pub fn new(kind: SubjectKind, namespace: &str, name: &str) -> Subject {

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 pub struct Status {
     pub health: Health,
     pub summary: String,
+    /// Ceph did not respond, so the state of a machine only shows whether it sends heartbeats.
+    pub is_unobserved: bool,
     /// The number of copies of the least protected data.
     pub copies: usize,
     pub rebuilt_percent: Option<u64>,

@@ -33,6 +33,7 @@ use client::Client;
 use protocol::{Config, Status};
 use skiff_daemon::debug::{DebugRequest, ProcessReport};
 use skiff_daemon::tasks::{self, TaskResult, TaskStatus};
+use skiff_health::observed::{FailingBackend, FailingTask};
 use skiff_proto::fleet::{Responses, Welcome};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -155,6 +156,13 @@ impl DataPlane {
         self.0.wanted.send_modify(|wanted| wanted.0 += 1);
         let _ = timeout(WAIT_MAX, self.caught_up()).await;
         self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
+    }
+
+    /// The pods that fail the proxy's requests, and the process's failing tasks. An older process reports none.
+    pub(super) fn failures(&self) -> (Vec<FailingBackend>, Vec<FailingTask>) {
+        let status = self.0.status.borrow();
+        let json = status.as_ref().map(|status| &status.failures_json).filter(|json| !json.is_empty());
+        json.and_then(|json| skiff_json::from_slice(json).ok()).unwrap_or_default()
     }
 
     /// Passes a debug request on to the process.

@@ -88,6 +88,9 @@ pub struct Status {
     /// HTTP responses so far, by the first digit of their status code; 0 for requests that the client abandoned.
     #[prost(uint64, repeated, tag = "5")]
     pub responses: Vec<u64>,
+    /// The proxy's failing backends and the process's failing tasks, as a JSON pair. Empty if there are none.
+    #[prost(bytes = "vec", tag = "6")]
+    pub failures_json: Vec<u8>,
 }
 
 impl Update {

@@ -5,6 +5,8 @@ use super::health::{CONNECTION_TIMEOUT, HealthCheckServers};
 use super::protocol::{Config, Status, Update};
 use super::state::DataPlaneState;
 use skiff_dns::Zone;
+use skiff_health::observed::{FailingBackend, FailingTask};
+use skiff_ingress::Failures;
 use skiff_ingress::{ListenerStatus, Ports, Sockets, Table};
 use skiff_network::Cidr;
 use std::sync::Arc;
@@ -111,7 +113,19 @@ impl Services {
             is_ingress_ready: listening.errors.is_empty(),
             ingress_message: describe(&listening),
             responses: self.proxy.response_counts().to_vec(),
+            failures_json: self.failures_json(),
         }
+    }
+
+    fn failures_json(&self) -> Vec<u8> {
+        let describe = |(address, failures)| FailingBackend { address, all_fail: failures == Failures::All };
+        let backends: Vec<_> = self.proxy.failing_backends().into_iter().map(describe).collect();
+        let tasks = FailingTask::among("data-plane", &skiff_daemon::tasks::statuses());
+
+        if backends.is_empty() && tasks.is_empty() {
+            return Vec::new();
+        }
+        skiff_json::json!((backends, tasks)).to_string().into_bytes()
     }
 
     /// Stops accepting; the future completes when everything in flight has finished. Updates still apply meanwhile.

@@ -124,10 +124,13 @@ impl Link {
         let mut now = self.inner.beat_now.subscribe();
         let mut usage = self.inner.usage.subscribe();
         usage.mark_changed();
+        let mut health = self.inner.health.subscribe();
+        health.mark_changed();
         let mut sequence = 0;
         loop {
             sequence += 1;
             let has_new_usage = usage.has_changed().unwrap_or(false);
+            let has_new_health = health.has_changed().unwrap_or(false);
             let beat = pb::Beat {
                 node: String::new(),
                 instance: self.inner.machine.instance(),
@@ -136,7 +139,7 @@ impl Link {
                 applied: self.inner.applied.load(Ordering::Acquire),
                 stance: skiff_identity::trust_fingerprint(&self.inner.trust.pem(), certificate),
                 usage: has_new_usage.then(|| usage.borrow_and_update().clone()).flatten(),
-                health_json: Default::default(),
+                health_json: if has_new_health { health.borrow_and_update().clone() } else { Default::default() },
                 // The pod manager holds one receiver; each additional one belongs to a fenced pod.
                 holds: self.inner.lease.receiver_count() > 1,
                 can_probe: !self.probe_ports().is_empty(),

@@ -80,6 +80,8 @@ struct Inner {
     beat_now: watch::Sender<u64>,
     /// Resource usage to send with the next heartbeat.
     usage: watch::Sender<Option<pb::Usage>>,
+    /// Measurements for the list of problems, as JSON, to send with the next heartbeat.
+    health: watch::Sender<bytes::Bytes>,
     /// The Ingress response counts, which every heartbeat carries.
     responses: Mutex<Option<pb::Responses>>,
     lease: watch::Sender<Lease>,
@@ -151,6 +153,7 @@ impl Link {
             applied: AtomicU64::new(0),
             beat_now: watch::Sender::new(0),
             usage: watch::Sender::new(None),
+            health: watch::Sender::default(),
             responses: Mutex::default(),
             lease: watch::Sender::new(Lease::default()),
             probe_ports: Default::default(),
@@ -513,6 +516,11 @@ impl Link {
             }
         }
         self.inner.usage.send_replace(Some(usage));
+    }
+
+    /// Sends the node's measurements to every server.
+    pub fn report_health(&self, json: Vec<u8>) {
+        self.inner.health.send_replace(json.into());
     }
 
     /// Sets the Ingress response counts for the next heartbeats, and returns whether there were new responses.

@@ -21,6 +21,7 @@ mod ingress_problems;
 mod ingresses;
 mod pools;
 mod ports;
+pub mod sites;
 #[cfg(test)]
 mod tests;
 mod unserved;

@@ -1,0 +1,215 @@
+//! Finds the Ready pods that do not listen on a port to which a site sends their traffic.
+//!
+//! It reads the pod's socket table, because a test connection would fill the logs of many programs, and some block the
+//! address that makes it. Reading a table walks a hash table of the kernel, so a round reads only a few.
+
+use crate::tables::Tables;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_health::observed::ClosedPort;
+use skiff_pods::{Key, PodDirectory, PodSnapshot};
+use skiff_routing::Part;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead as _, BufReader};
+use std::sync::Arc;
+
+/// A round checks this many pods that are new, have restarted or had a closed port, and this many others.
+const SUSPECTS_PER_ROUND: usize = 16;
+const OTHERS_PER_ROUND: usize = 4;
+/// The kernel produces only the lines that are read, and the listening sockets come first.
+const LINE_BYTES: usize = 150;
+const LISTEN: &str = "0A";
+
+pub struct ListenerChecks {
+    pods: PodDirectory,
+    tables: Option<Arc<Tables>>,
+    wanted: BTreeMap<Key, BTreeSet<u16>>,
+    results: BTreeMap<Key, Checked>,
+    round: u64,
+}
+
+struct Checked {
+    round: u64,
+    /// The start of the pod's newest container.
+    started_ms: Option<u64>,
+    ports: BTreeSet<u16>,
+    /// Whether each is open on the loopback address.
+    closed: BTreeMap<u16, bool>,
+}
+
+impl ListenerChecks {
+    pub fn new(pods: PodDirectory) -> ListenerChecks {
+        ListenerChecks { pods, tables: None, wanted: BTreeMap::new(), results: BTreeMap::new(), round: 0 }
+    }
+
+    pub fn follow(&mut self, tables: Arc<Tables>, node: &str) {
+        if self.tables.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &tables)) {
+            self.wanted = wanted_ports(&tables, node);
+            self.results.retain(|key, checked| self.wanted.get(key) == Some(&checked.ports));
+            self.tables = Some(tables);
+        }
+    }
+
+    pub async fn closed_ports(&mut self) -> anyhow::Result<Vec<ClosedPort>> {
+        self.round += 1;
+        let round = self.round;
+        let due = self.due();
+
+        if !due.is_empty() {
+            // A pod whose table cannot be read is stopping.
+            let check = move |(key, pod, ports): (Key, PodSnapshot, BTreeSet<u16>)| {
+                let closed = closed_in(&pod, &ports).unwrap_or_default();
+                (key, Checked { round, started_ms: newest_start(&pod), ports, closed })
+            };
+            let checked: Vec<_> = tokio::task::spawn_blocking(move || due.into_iter().map(check).collect()).await?;
+            self.results.extend(checked);
+        }
+
+        let all = self.results.iter().flat_map(|((namespace, pod), checked)| {
+            checked.closed.iter().map(|(&port, &is_loopback_only)| ClosedPort {
+                namespace: namespace.clone(),
+                pod: pod.clone(),
+                port,
+                is_loopback_only,
+            })
+        });
+        Ok(all.collect())
+    }
+
+    /// The pods to check in this round: of each group, those that were checked longest ago.
+    fn due(&self) -> Vec<(Key, PodSnapshot, BTreeSet<u16>)> {
+        let snapshot =
+            |(key, ports): (&Key, &BTreeSet<u16>)| Some((key.clone(), self.pods.get(&key.0, &key.1)?, ports.clone()));
+        let mut all: Vec<_> =
+            self.wanted.iter().filter_map(snapshot).filter(|(_, pod, _)| !may_redirect(&pod.object)).collect();
+        all.sort_by_key(|(key, ..)| self.results.get(key).map(|checked| checked.round));
+
+        let (mut suspects, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, pod, _)| {
+            self.results.get(key).is_none_or(|last| !last.closed.is_empty() || last.started_ms != newest_start(pod))
+        });
+        suspects.truncate(SUSPECTS_PER_ROUND);
+        suspects.extend(others.into_iter().take(OTHERS_PER_ROUND));
+        suspects
+    }
+}
+
+fn newest_start(pod: &PodSnapshot) -> Option<u64> {
+    pod.containers.iter().filter_map(|(_, container)| container.started_ms).max()
+}
+
+/// Whether the pod can serve a port without a listener, with NAT rules of its own.
+fn may_redirect(pod: &Pod) -> bool {
+    let can = |container: &Container| {
+        container.security_context.as_ref().is_some_and(|context| {
+            let mut added = context.capabilities.iter().flat_map(|capabilities| capabilities.add.iter().flatten());
+            context.privileged == Some(true) || added.any(|name| name.ends_with("NET_ADMIN") || name == "ALL")
+        })
+    };
+    pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten())).any(can)
+}
+
+/// The Services that are published, or that an Ingress or a Gateway route names.
+fn services_of_sites(tables: &Tables) -> BTreeSet<Key> {
+    let mut services = BTreeSet::new();
+
+    for (key, service) in tables.desired.services.keys().zip(tables.desired.services.values()) {
+        let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
+        services.extend(matches!(kind, Some("LoadBalancer" | "NodePort")).then(|| key.clone()));
+    }
+
+    for ((namespace, _), ingress) in tables.ingresses.keys().zip(tables.ingresses.values()) {
+        let Some(spec) = &ingress.spec else { continue };
+        let paths = spec.rules.iter().flatten().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+        let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
+        services.extend(backends.flat_map(|backend| &backend.service).map(|to| (namespace.clone(), to.name.clone())));
+    }
+
+    for part in tables.routing.values() {
+        let Part::Route(route) = &**part else { continue };
+        let targets = route.rules.iter().flat_map(|rule| rule.action.backends());
+        services.extend(targets.map(|(to, _)| (to.namespace.clone(), to.service.clone())));
+    }
+    services
+}
+
+/// The TCP ports of this node's pods that are ready endpoints of those Services.
+fn wanted_ports(tables: &Tables, node: &str) -> BTreeMap<Key, BTreeSet<u16>> {
+    let mut wanted = BTreeMap::<Key, BTreeSet<u16>>::new();
+
+    for service in services_of_sites(tables) {
+        for slice in tables.slices_of(&service) {
+            let tcp = || slice.ports.iter().flatten().filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+            let local = slice.endpoints.iter().flatten().filter(|endpoint| endpoint.node_name.as_deref() == Some(node));
+            let ready = local.filter(|endpoint| endpoint.conditions.as_ref().is_none_or(|is| is.ready != Some(false)));
+
+            for pod in ready.filter_map(|endpoint| endpoint.target_ref.as_ref()?.name.clone()) {
+                let ports = tcp().filter_map(|port| u16::try_from(port.port?).ok());
+                wanted.entry((service.0.clone(), pod)).or_default().extend(ports);
+            }
+        }
+    }
+    wanted
+}
+
+fn closed_in(pod: &PodSnapshot, ports: &BTreeSet<u16>) -> Option<BTreeMap<u16, bool>> {
+    let pid = pod.sandbox.as_ref()?.helper_pid().ok()?;
+    let mut closed = ports.iter().map(|port| (*port, false)).collect();
+
+    for name in ["tcp6", "tcp"] {
+        match std::fs::File::open(format!("/proc/{pid}/net/{name}")) {
+            Ok(table) => remove_open(&mut closed, table).ok()?,
+            // The kernel has no IPv6.
+            Err(_) if name == "tcp6" => {}
+            Err(_) => return None,
+        }
+    }
+    Some(closed)
+}
+
+/// Removes the ports on which a socket of the table listens. Source: the kernel's `proc_net_tcp.rst`.
+fn remove_open(closed: &mut BTreeMap<u16, bool>, table: impl io::Read) -> io::Result<()> {
+    let mut lines = BufReader::with_capacity(LINE_BYTES, table).lines().skip(1);
+
+    while !closed.is_empty()
+        && let Some(line) = lines.next().transpose()?
+    {
+        let [_, local, _, LISTEN, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { break };
+        let Some((ip, port)) = local.split_once(':') else { break };
+        let port = u16::from_str_radix(port, 16).map_err(io::Error::other)?;
+
+        if !is_loopback(ip) {
+            closed.remove(&port);
+        } else if let Some(is_loopback_only) = closed.get_mut(&port) {
+            *is_loopback_only = true;
+        }
+    }
+    Ok(())
+}
+
+/// The table shows an address as 32-bit words in the host's byte order.
+fn is_loopback(hex: &str) -> bool {
+    let words = hex.as_bytes().chunks(8).filter_map(|word| u32::from_str_radix(str::from_utf8(word).ok()?, 16).ok());
+    let bytes: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
+
+    match <[u8; 16]>::try_from(&bytes[..]) {
+        Ok(six) => std::net::Ipv6Addr::from(six).to_canonical().is_loopback(),
+        Err(_) => bytes.first() == Some(&127),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn finds_closed_ports_in_the_kernels_table() {
+        let open = TcpListener::bind("0.0.0.0:0").unwrap();
+        let hidden = TcpListener::bind("127.0.0.1:0").unwrap();
+        let [open_port, hidden_port] = [&open, &hidden].map(|listener| listener.local_addr().unwrap().port());
+
+        let mut closed = BTreeMap::from([(open_port, false), (hidden_port, false), (4, false)]);
+        remove_open(&mut closed, std::fs::File::open("/proc/self/net/tcp").unwrap()).unwrap();
+
+        assert_eq!(closed, BTreeMap::from([(hidden_port, true), (4, false)]));
+    }
+}

@@ -1,0 +1,118 @@
+//! Measures this node for the list of problems, and hands the result to the heartbeats. It judges nothing, and writes
+//! nothing.
+
+mod listeners;
+mod paths;
+mod volumes;
+
+use crate::context::Agent;
+use crate::diagnostics;
+use futures_util::FutureExt as _;
+use listeners::ListenerChecks;
+use skiff_daemon::polling::next_round;
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_health::disk::{DiskHealth, DiskMonitor};
+use skiff_health::observed::{ClosedPort, ENTRIES_MAX, FailingTask, INTERVAL, NodeHealth, VolumeSpace};
+use skiff_pods::PodDirectory;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::watch;
+use volumes::VolumeMonitor;
+
+/// Volumes and the host's settings change slowly, and cost more to read.
+const SLOW_INTERVAL: Duration = Duration::from_secs(20);
+/// Changes within this time share one report.
+const CHANGE_WAIT: Duration = Duration::from_millis(200);
+
+/// The latest results of the measurements that may block.
+#[derive(Default)]
+struct Latest {
+    closed_ports: watch::Sender<Vec<ClosedPort>>,
+    unreachable: watch::Sender<Vec<String>>,
+    volumes: watch::Sender<Vec<VolumeSpace>>,
+    faults: watch::Sender<Vec<String>>,
+}
+
+/// Each measurement has its own loop, so that one which hangs on a disk or a path delays no report.
+pub async fn run(agent: &'static Agent, pods: PodDirectory) -> TaskResult {
+    let latest = Latest::default();
+
+    let Err(error) = tokio::select! {
+        stopped = report(agent, &latest) => stopped,
+        stopped = check_listeners(agent, pods, &latest) => stopped,
+        stopped = paths::monitor(agent, &latest.unreachable) => stopped,
+        stopped = check_slowly(agent, &latest) => stopped,
+    };
+    Err(error)
+}
+
+async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
+    let paths = [agent.options.data_dir.clone(), agent.link.dir().join("volumes")];
+    let mut monitors = paths.map(DiskMonitor::new);
+    let mut unreachable = latest.unreachable.subscribe();
+    let mut closed_ports = latest.closed_ports.subscribe();
+
+    loop {
+        let mut disks: Vec<DiskHealth> = Vec::new();
+        for monitor in &mut monitors {
+            let disk = monitor.sample().await.filter(|disk| disks.iter().all(|known| known.device != disk.device));
+            disks.extend(disk);
+        }
+
+        let (failing_backends, mut failing_tasks) = agent.dataplane.failures();
+        failing_tasks.extend(FailingTask::among("agent", &tasks::statuses()));
+        let health = NodeHealth {
+            now: jiff::Timestamp::now(),
+            disks,
+            volumes: bounded(&latest.volumes.borrow()),
+            closed_ports: bounded(&closed_ports.borrow_and_update()),
+            failing_backends: bounded(&failing_backends),
+            unreachable: unreachable.borrow_and_update().clone(),
+            failing_tasks: bounded(&failing_tasks),
+            faults: bounded(&latest.faults.borrow()),
+        };
+        agent.link.report_health(skiff_json::to_vec(&health)?);
+
+        let change = async {
+            tokio::select! { _ = unreachable.changed() => {}, _ = closed_ports.changed() => {} }
+        };
+        tokio::select! {
+            () = next_round(INTERVAL) => {}
+            () = change.then(|()| tokio::time::sleep(CHANGE_WAIT)) => {}
+        }
+    }
+}
+
+fn bounded<T: Clone>(entries: &[T]) -> Vec<T> {
+    entries.iter().take(ENTRIES_MAX).cloned().collect()
+}
+
+fn publish<T: PartialEq>(to: &watch::Sender<T>, value: T) {
+    to.send_if_modified(|known| {
+        let has_changed = *known != value;
+        *known = value;
+        has_changed
+    });
+}
+
+async fn check_listeners(agent: &Agent, pods: PodDirectory, latest: &Latest) -> anyhow::Result<Infallible> {
+    let mut checks = ListenerChecks::new(pods);
+    loop {
+        let tables = agent.link.tables().borrow().clone();
+        checks.follow(tables, &agent.options.node);
+        publish(&latest.closed_ports, checks.closed_ports().await?);
+
+        next_round(INTERVAL).await;
+    }
+}
+
+async fn check_slowly(agent: &'static Agent, latest: &Latest) -> anyhow::Result<Infallible> {
+    let mut volumes = VolumeMonitor::default();
+    loop {
+        let faults = tokio::task::spawn_blocking(|| diagnostics::standing_faults(&agent.network, agent.link.dir()));
+        latest.faults.send_replace(faults.await?);
+        latest.volumes.send_replace(volumes.sample(agent).await?);
+
+        next_round(SLOW_INTERVAL).await;
+    }
+}

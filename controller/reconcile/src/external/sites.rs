@@ -1,0 +1,205 @@
+//! Lists what the cluster offers to clients outside it: the hosts of Ingresses and Gateway routes, and the published
+//! Services. Each comes with its backends, or with the reason why no request reaches them.
+
+use super::ingress_problems::missing_class;
+use super::ports::{Grants, grants, ingress_points};
+use super::{addresses, claims, condition, gateway, harmless, ingresses};
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use skiff_api::ingress::{READY, is_pooled, ports};
+use skiff_api::meta::{list_at, str_at};
+use skiff_routing::{Port, Target, covers};
+use skiff_view::{Key, View};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Site {
+    /// A URL, or `HOST:PORT`.
+    pub address: String,
+    pub backends: BTreeSet<Target>,
+    /// A Service often publishes ports that nothing uses, so one port that serves is enough.
+    pub is_service: bool,
+    /// The Secrets with its certificates.
+    pub secrets: BTreeSet<Key>,
+    /// Why requests do not reach the backends.
+    pub obstacle: Option<String>,
+}
+
+/// The sites by namespace and name. The name is a host, `*` for any host, or `KIND/NAME`.
+pub fn sites(view: &View) -> BTreeMap<Key, Site> {
+    let grants = grants(view, gateway::ports(view));
+    let mut sites = BTreeMap::new();
+
+    add_ingresses(&mut sites, view, &grants);
+    add_routes(&mut sites, view);
+    for (key, service) in view.services.iter() {
+        let key = Key::new(&key.namespace, format!("service/{}", key.name));
+        sites.extend(of_service(view, service, &grants).map(|site| (key, site)));
+    }
+    sites
+}
+
+fn with_port(host: &str, port: u16) -> String {
+    host.parse::<IpAddr>().map_or(format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
+}
+
+fn url(is_secure: bool, host: &str, port: Option<u16>) -> String {
+    let (scheme, usual_port) = if is_secure { ("https", 443) } else { ("http", 80) };
+    let authority = with_port(host, port.unwrap_or(usual_port));
+    format!("{scheme}://{}", authority.strip_suffix(&format!(":{usual_port}")).unwrap_or(&authority))
+}
+
+fn any_node_address(view: &View) -> String {
+    view.nodes.values().flat_map(|node| addresses(node)).next().unwrap_or_default()
+}
+
+/// Why the nodes serve no Ingress.
+fn common_obstacle(view: &View, grants: &Grants<'_>) -> Option<String> {
+    if let Some(taken) = grants.ingresses.first() {
+        return Some(format!("{taken}, so requests on it reach no Ingress"));
+    }
+
+    let serving = || view.nodes.values().filter(|node| !ports(node).is_empty());
+    if serving().next().is_none() {
+        return Some("no node serves Ingresses".into());
+    }
+
+    let failure = |node| condition(node, READY).filter(|ready| ready.status == "False")?.message.clone();
+    let failures: Option<Vec<_>> = serving().map(|node| failure(node)).collect();
+    failures?.pop().map(|message| format!("no node can open the Ingress ports: {message}"))
+}
+
+fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'_>) {
+    let common = common_obstacle(view, grants);
+    let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
+    let owners: BTreeMap<_, _> = rejected.iter().map(|(claim, owner)| ((&*claim.by.key, claim.host), owner)).collect();
+    let node_ports = view.nodes.values().map(|node| ports(node)).find(|ports| ports.len() == 2).unwrap_or_default();
+
+    for (key, ingress) in view.ingresses.iter() {
+        let is_served = view.is_served(ingress);
+        let obstacle = match is_served {
+            true => common.clone().or_else(|| Some(harmless::settings(view, &key.namespace, ingress).denial?.message)),
+            false => missing_class(view, ingress).map(|(_, message)| message),
+        };
+
+        for host in claims::hosts(ingress) {
+            let secrets = secrets_of(ingress, &key.namespace, host);
+            let ip = ingresses::status_addresses(ingress).into_iter().next().unwrap_or_else(|| any_node_address(view));
+            let taken = owners.get(&(key, host)).map(|owner| format!("the host belongs to the namespace {owner}"));
+
+            let site = sites.entry(Key::new(&key.namespace, if host.is_empty() { "*" } else { host })).or_default();
+            site.secrets.extend(secrets);
+            site.backends.extend(backends_of(ingress, host).filter_map(|backend| target(&key.namespace, backend)));
+            site.obstacle = site.obstacle.take().or(taken).or_else(|| obstacle.clone());
+
+            let is_secure = !site.secrets.is_empty();
+            let port = node_ports.get(usize::from(is_secure)).copied().filter(|_| is_served);
+            site.address = url(is_secure, if host.is_empty() { &ip } else { host }, port);
+        }
+    }
+}
+
+fn secrets_of(ingress: &Ingress, namespace: &str, host: &str) -> Vec<Key> {
+    let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+    let covering = entries.filter(|tls| tls.hosts.as_ref().is_none_or(|all| all.iter().any(|one| covers(one, host))));
+    let names = covering.filter_map(|tls| tls.secret_name.as_deref()).filter(|name| !name.is_empty());
+    names.map(|name| Key::new(namespace, name)).collect()
+}
+
+/// The backends of a host's rules, or else the default backend.
+fn backends_of<'i>(ingress: &'i Ingress, host: &str) -> impl Iterator<Item = &'i IngressBackend> {
+    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    let own = rules.filter(|rule| rule.host.as_deref().unwrap_or_default() == host);
+    let backends: Vec<_> =
+        own.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend).collect();
+
+    let default = ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref()).filter(|_| backends.is_empty());
+    backends.into_iter().chain(default)
+}
+
+fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
+    let service = backend.service.as_ref()?;
+    let wanted = service.port.as_ref()?;
+    let port = match wanted.number {
+        Some(number) => Port::Number(number.try_into().ok()?),
+        None => Port::Name(wanted.name.clone()?),
+    };
+    Some(Target { namespace: namespace.into(), service: service.name.clone(), port })
+}
+
+fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
+    let (gateways, routes) = gateway::evaluate(view);
+    let listeners: Vec<_> = gateways.iter().flat_map(gateway::Gateway::served).collect();
+
+    for route in routes.iter().filter(|route| !route.parents.is_empty()) {
+        let identity = &route.object.identity;
+        let kind = str_at(&route.object.json, &["kind"]).to_lowercase();
+        let own_name = format!("{kind}/{}", identity.key.name);
+
+        let Some(served) = route.served.as_ref().filter(|served| !served.attachments.is_empty()) else {
+            let fault = route.parents.iter().find_map(|(_, verdict)| verdict.as_ref().err());
+            let host = list_at(&route.object.json, &["spec", "hostnames"]).first().and_then(|host| host.as_str());
+            let site = sites.entry(Key::new(&identity.key.namespace, own_name)).or_default();
+            site.address = host.unwrap_or_default().into();
+            site.obstacle = Some(fault.map_or("no listener serves it".into(), |fault| fault.message.clone()));
+            continue;
+        };
+
+        let shares = || served.rules.iter().flat_map(|rule| &rule.action.shares).filter(|share| share.weight > 0);
+        let is_unresolved = shares().next().is_some() && shares().all(|share| share.target.is_none());
+        let obstacle = route.resolved.as_ref().err().filter(|_| is_unresolved).map(|fault| fault.message.clone());
+
+        for (attachment, host) in served.attachments.iter().flat_map(|to| to.hosts.iter().map(move |host| (to, host))) {
+            let listener =
+                listeners.iter().find(|one| one.port == attachment.port && one.host == attachment.listener_host);
+            let secrets = listener.iter().flat_map(|one| &one.secrets).filter_map(|secret| secret.split_once('/'));
+
+            let name = if host.is_empty() { &own_name } else { host };
+            let site = sites.entry(Key::new(&identity.key.namespace, name)).or_default();
+            site.backends.extend(shares().filter_map(|share| share.target.clone()));
+            site.obstacle = site.obstacle.take().or_else(|| obstacle.clone());
+
+            let had_tls = !site.secrets.is_empty();
+            site.secrets.extend(secrets.map(|(namespace, name)| Key::new(namespace, name)));
+            let host = if host.is_empty() { any_node_address(view) } else { host.clone() };
+            if !had_tls {
+                site.address = match kind.as_str() {
+                    "httproute" | "grpcroute" => url(!site.secrets.is_empty(), &host, Some(attachment.port)),
+                    _ => with_port(&host, attachment.port),
+                };
+            }
+        }
+    }
+}
+
+fn of_service(view: &View, service: &Service, grants: &Grants<'_>) -> Option<Site> {
+    let spec = service.spec.as_ref()?;
+    let first = spec.ports.as_ref()?.first()?;
+    let point = ingress_points(service).first().and_then(|point| point.ip.clone().or(point.hostname.clone()));
+    let port = match spec.type_.as_deref()? {
+        "LoadBalancer" => first.port,
+        "NodePort" => first.node_port?,
+        _ => return None,
+    };
+
+    let granted = grants.services.iter().find(|(_, granted, _)| granted.metadata.uid == service.metadata.uid);
+    let conflict = granted.and_then(|(.., outcome)| outcome.as_ref().err()).map(ToString::to_string);
+    let lacks_address = is_pooled(service) && point.is_none();
+
+    let target = |port: &ServicePort| {
+        let number = u16::try_from(port.port).ok()?;
+        Some(Target {
+            namespace: service.metadata.namespace.clone()?,
+            service: service.metadata.name.clone()?,
+            port: if port.protocol.as_deref() == Some("UDP") { Port::Udp(number) } else { Port::Number(number) },
+        })
+    };
+    Some(Site {
+        address: with_port(&point.unwrap_or_else(|| any_node_address(view)), port.try_into().ok()?),
+        backends: spec.ports.iter().flatten().filter_map(target).collect(),
+        is_service: true,
+        secrets: BTreeSet::new(),
+        obstacle: conflict.or(lacks_address.then(|| "it has no address from the pool".into())),
+    })
+}

@@ -1,0 +1,119 @@
+//! Why a pod does not run, as its status reports it.
+
+use crate::metadata::time;
+use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
+
+/// A container that has restarted this often is in a crash loop until it has outlasted its previous run.
+const LOOP_RESTARTS: i32 = 2;
+/// A container that ran for longer was not in a crash loop.
+const LOOP_RUN_MAX: SignedDuration = SignedDuration::from_mins(5);
+const STABLE_MARGIN: SignedDuration = SignedDuration::from_secs(5);
+const MESSAGE_CHARS_MAX: usize = 400;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Trouble {
+    Unschedulable {
+        message: String,
+    },
+    /// The node cannot get the container's image, or cannot create the container.
+    Blocked {
+        container: String,
+        message: String,
+    },
+    /// The node prepares the pod, and reports what it waits for.
+    Preparing {
+        message: String,
+    },
+    Crashing {
+        container: String,
+        exit_code: i32,
+        is_out_of_memory: bool,
+        restarts: i32,
+        /// If it runs again, the time from which it counts as stable.
+        stable_at: Option<Timestamp>,
+    },
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct StateJson {
+    pub terminated: Option<Terminated>,
+    waiting: Option<Waiting>,
+    running: Option<Running>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Terminated {
+    pub exit_code: i32,
+    reason: String,
+    #[serde(deserialize_with = "time")]
+    started_at: Option<Timestamp>,
+    #[serde(deserialize_with = "time")]
+    pub finished_at: Option<Timestamp>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Waiting {
+    reason: String,
+    message: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Running {
+    #[serde(deserialize_with = "time")]
+    started_at: Option<Timestamp>,
+}
+
+fn shortened(message: &str) -> String {
+    message.chars().take(MESSAGE_CHARS_MAX).collect()
+}
+
+impl Trouble {
+    pub(crate) fn unschedulable(message: Option<&str>) -> Trouble {
+        Trouble::Unschedulable { message: shortened(message.unwrap_or_default()) }
+    }
+
+    pub(crate) fn of_container(name: &str, restarts: i32, state: &StateJson, last: &StateJson) -> Option<Trouble> {
+        let crash = |exit: &Terminated, stable_at| Trouble::Crashing {
+            container: name.into(),
+            exit_code: exit.exit_code,
+            is_out_of_memory: exit.reason == "OOMKilled",
+            restarts,
+            stable_at,
+        };
+
+        if let Some(exit) = &state.terminated {
+            return (exit.exit_code != 0).then(|| crash(exit, None));
+        }
+        if let Some(running) = &state.running {
+            let exit = last.terminated.as_ref().filter(|_| restarts >= LOOP_RESTARTS)?;
+            let ran_for = exit.finished_at?.duration_since(exit.started_at?);
+            let stable_at = running.started_at?.checked_add(ran_for + ran_for / 4 + STABLE_MARGIN).ok();
+            return (ran_for <= LOOP_RUN_MAX).then(|| crash(exit, stable_at));
+        }
+
+        let Waiting { reason, message } = state.waiting.as_ref()?;
+        match (reason.as_str(), &last.terminated) {
+            ("CrashLoopBackOff", Some(exit)) => Some(crash(exit, None)),
+            ("" | "ContainerCreating" | "PodInitializing", _) => {
+                (!message.is_empty()).then(|| Trouble::Preparing { message: shortened(message) })
+            }
+            _ => Some(Trouble::Blocked { container: name.into(), message: shortened(&format!("{reason}: {message}")) }),
+        }
+    }
+
+    /// Whether it was a crash, and the container has run for long enough since.
+    pub fn is_over(&self, now: Timestamp) -> bool {
+        matches!(self, Trouble::Crashing { stable_at: Some(stable_at), .. } if *stable_at <= now)
+    }
+
+    /// Orders the troubles of a pod's containers: the one that lasts longest is the greatest.
+    pub(crate) fn rank(&self) -> (bool, Timestamp) {
+        let end = if let Trouble::Crashing { stable_at, .. } = self { *stable_at } else { None };
+        (!matches!(self, Trouble::Preparing { .. }), end.unwrap_or(Timestamp::MAX))
+    }
+}

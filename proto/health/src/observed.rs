@@ -1,0 +1,120 @@
+//! What nodes and servers measure about themselves and send to every server. Versions are mixed, so these types may
+//! only gain fields.
+
+use crate::Problem;
+use crate::disk::{DiskHealth, Space};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use skiff_daemon::debug::redact;
+use skiff_daemon::tasks::{TaskState, TaskStatus};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How often machines measure, and servers evaluate.
+pub const INTERVAL: Duration = Duration::from_secs(5);
+/// A node sends at most this many entries of each list.
+pub const ENTRIES_MAX: usize = 128;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeHealth {
+    /// The node's clock.
+    pub now: Timestamp,
+    pub disks: Vec<DiskHealth>,
+    /// The volumes that have a size of their own.
+    pub volumes: Vec<VolumeSpace>,
+    pub closed_ports: Vec<ClosedPort>,
+    pub failing_backends: Vec<FailingBackend>,
+    /// The nodes whose pod addresses do not respond to this one.
+    pub unreachable: Vec<String>,
+    pub failing_tasks: Vec<FailingTask>,
+    /// Faults of the host or the agent, each with its next step.
+    pub faults: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VolumeSpace {
+    pub namespace: String,
+    pub claim: String,
+    pub space: Space,
+}
+
+/// A port to which a site sends a pod's traffic, and on which the pod does not listen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClosedPort {
+    pub namespace: String,
+    pub pod: String,
+    pub port: u16,
+    pub is_loopback_only: bool,
+}
+
+/// A pod whose latest requests from this node's Ingress proxy have failed: with a 5xx status, or without a response.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FailingBackend {
+    pub address: SocketAddr,
+    /// Otherwise at least half of them have failed.
+    pub all_fail: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailingTask {
+    /// `server`, `agent` or `data-plane`.
+    pub process: String,
+    pub task: String,
+    pub subject: String,
+    pub seconds: u64,
+    pub last_error: String,
+}
+
+impl FailingTask {
+    /// Selects the failing ones of a process's tasks, without the credentials in their errors.
+    pub fn among(process: &str, tasks: &[TaskStatus]) -> Vec<FailingTask> {
+        let describe = |task: &TaskStatus| FailingTask {
+            process: process.into(),
+            task: task.name.clone(),
+            subject: task.subject.clone(),
+            seconds: task.seconds_in_state,
+            last_error: task.last_error.as_deref().map(redact).unwrap_or_default(),
+        };
+        tasks.iter().filter(|task| task.state == TaskState::Failing).map(describe).collect()
+    }
+
+    /// Shorter failures are routine during a leader change or a restart.
+    pub fn is_persistent(&self) -> bool {
+        self.seconds >= 30
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServerHealth {
+    /// The server's clock.
+    pub now: Timestamp,
+    pub has_leader: bool,
+    pub committed_index: u64,
+    pub applied_index: u64,
+    /// Why the store accepts no writes.
+    pub out_of_space: Option<String>,
+    pub disks: Vec<DiskHealth>,
+    /// The nodes from which it receives no heartbeats.
+    pub silent_nodes: Vec<String>,
+    pub failing_tasks: Vec<FailingTask>,
+    /// Where it differs from the cluster's settings, each with its next step.
+    pub settings: Vec<String>,
+    /// The problems that only this server can evaluate: of its alerts and, on the leader, of replicated storage.
+    pub problems: Vec<Problem>,
+    /// Only the leader orders certificates.
+    pub failed_orders: Vec<FailedOrder>,
+}
+
+/// The last attempt to get the certificate of a Secret from an ACME CA.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FailedOrder {
+    pub namespace: String,
+    pub secret: String,
+    pub reason: String,
+    pub retry: Timestamp,
+}
