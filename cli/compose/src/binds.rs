@@ -4,18 +4,10 @@ use crate::names::for_path;
 use crate::output::Context;
 use crate::record::{Bind, Place};
 use crate::{claims, earlier, files};
+use skiff_folders::is_system_path;
 use skiff_json::Value;
 use skiff_types::meta;
 use std::path::{Path, PathBuf};
-
-/// Paths that every node has, and that hold no data of the service.
-const SYSTEM_PATHS: &str = "/dev /proc /sys /run /var/run /lib/modules /usr/bin /usr/lib /usr/share/zoneinfo \
-    /etc/localtime /etc/timezone /etc/machine-id /etc/os-release /etc/passwd /etc/group /etc/ssl/certs";
-
-pub fn is_system_path(path: &Path) -> bool {
-    let is_listed = SYSTEM_PATHS.split(' ').any(|system| path.starts_with(system));
-    (is_listed && !path.starts_with("/run/media")) || path.parent().is_none()
-}
 
 /// A bind mount that needs a place.
 #[derive(Clone, Copy)]

@@ -38,7 +38,6 @@ mod volumes;
 mod volumes_from;
 mod workload;
 
-pub use binds::is_system_path;
 pub use claims::{holds_bind_mount, is_named_volume, lacks_purpose};
 pub use container::literal;
 pub use convert::convert;
@@ -51,3 +50,4 @@ pub use names::{
 pub use one_off::OneOff;
 pub use output::{Build, Condition, Conversion, HOSTNAME, Image, Service, Settings};
 pub use record::{Place, Record};
+pub use skiff_folders::is_system_path;

@@ -1,6 +1,6 @@
 //! Converts a service's volumes, bind mounts and tmpfs mounts, and those that its image declares.
 
-use crate::binds::{Request, is_system_path};
+use crate::binds::Request;
 use crate::fields::{Fields, scalar};
 use crate::merge::absolute;
 use crate::names::{dns_label, for_path};
@@ -8,6 +8,7 @@ use crate::output::{Context, Draft, Folder, HOSTNAME};
 use crate::record::Place;
 use crate::{claims, earlier, files, unsupported};
 use anyhow::{bail, ensure};
+use skiff_folders::is_system_path;
 use skiff_json::{Value, json};
 use skiff_types::compose::IMAGE_IDS;
 use skiff_types::keys::COPY_UP;

@@ -4,7 +4,7 @@ use super::service::data_location;
 use crate::confirm::ConfirmArgs;
 use crate::{missing_data, set_aside};
 use anyhow::{Context as _, ensure};
-use skiff_pods::{LocalVolumeError, LocalVolumes};
+use skiff_pods::{LocalFolders, LocalVolumeError, LocalVolumes};
 use std::path::PathBuf;
 
 /// Go on without data of this machine that is lost or damaged; what remains of it is moved aside
@@ -22,7 +22,7 @@ enum Target {
     Cluster(Options),
     /// Give up this node's identity, so that it can join as a new machine; volumes are kept
     Node(Options),
-    /// Let pods start on an empty directory in place of a missing volume
+    /// Let pods start on an empty directory in place of a missing volume or Compose folder
     Volume {
         /// The volume's name, as in the pod's FailedMount event
         name: String,
@@ -127,6 +127,17 @@ impl Machine {
     }
 
     fn volume(&self, name: &str) -> anyhow::Result<()> {
+        let folders = LocalFolders::new(&self.volume_dir());
+        if let Some(folder) = folders.awaited(name).context("reading the node's folder records")? {
+            tell!("The pods of the folder {folder} will start WITHOUT ITS DATA.");
+            tell!("New backups will replace those that have the data, so copy one out of the backup folder first.");
+            self.confirm.ask()?;
+
+            folders.accept(&folder).with_context(|| format!("recording {folder}"))?;
+            tell!("the pods of the folder {folder} can start");
+            return Ok(());
+        }
+
         let volumes = LocalVolumes::new(&self.volume_dir());
         let missing = volumes.missing().context("reading the node's volume records")?;
         ensure!(

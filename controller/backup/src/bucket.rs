@@ -1,6 +1,7 @@
 //! Backups in an S3-compatible bucket.
 
 use crate::Stored;
+use crate::read_back::Digesting;
 use crate::rejection::{describe, if_exists};
 use crate::retry::{OUTAGE_MAX, retrying};
 use crate::transport::Transport;
@@ -12,6 +13,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::multipart::MultipartStore as _;
 use object_store::path::Path;
 use object_store::{ClientOptions, MultipartId, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig};
+use std::io::Write as _;
 use std::sync::Arc;
 use tokio::io::AsyncReadExt as _;
 
@@ -161,6 +163,38 @@ impl Bucket {
             Err(_) if store.head(path).await.is_ok_and(|object| object.size == backup.bytes) => Ok(()),
             Err(error) => Err(failed(error)),
         }
+    }
+
+    /// Downloads an object of this folder, and returns its SHA-256.
+    pub async fn digest(&self, name: &str) -> anyhow::Result<String> {
+        let object = Bucket { path: self.path.clone().join(name), ..self.clone() };
+        let (_, mut content) = object.open().await?;
+        let mut digesting = Digesting::new(std::io::sink());
+        let mut buffer = vec![0; 256 << 10];
+
+        loop {
+            match content.read(&mut buffer).await.with_context(|| format!("reading {}", object.url()))? {
+                0 => return Ok(digesting.finish()?),
+                count => digesting.write_all(&buffer[..count])?,
+            }
+        }
+    }
+
+    /// Makes sure that this folder has a file with its digest. `is_listed` is whether it has an object of that name.
+    pub async fn upload_verified(&self, backup: &Stored, sha256: &str, is_listed: bool) -> anyhow::Result<()> {
+        if is_listed && self.digest(backup.name()).await? == sha256 {
+            return Ok(());
+        }
+
+        self.upload(backup).await?;
+        anyhow::ensure!(
+            self.digest(backup.name()).await? == sha256,
+            "{}/{} differs from the backup that was written; check the bucket, any proxy before it, and the disk of {}",
+            self.url(),
+            backup.name(),
+            backup.location
+        );
+        Ok(())
     }
 
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {

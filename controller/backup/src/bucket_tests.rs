@@ -106,6 +106,26 @@ fn every_upload_has_a_signed_checksum() {
 }
 
 #[test]
+fn an_upload_counts_only_if_it_reads_back() {
+    let dir = skiff_test_support::temp_dir("bucket");
+    std::fs::write(dir.path().join("file"), "backup").unwrap();
+    let backup = &list_folder(dir.path()).unwrap()[0];
+    let sha256 = crate::digest_of(&b"backup"[..]).unwrap();
+
+    for (stored, expected) in [(Some("backup"), ""), (Some("back"), "differs"), (None, "NoSuchKey")] {
+        let mock = Mock::new(move |request, _| match stored {
+            _ if request.method == Method::PUT => [("etag", "1")].into_response(),
+            Some(content) => content.into_response(),
+            None => error(404, "NoSuchKey"),
+        });
+
+        let result = mock.runtime.block_on(mock.bucket().upload_verified(backup, &sha256, false));
+        assert_eq!(result.is_ok(), expected.is_empty(), "{result:?}");
+        assert!(format!("{result:?}").contains(expected), "{result:?}");
+    }
+}
+
+#[test]
 fn only_an_error_that_can_pass_is_retried() {
     let responses = Mutex::new(vec![
         error(404, "NoSuchKey"),

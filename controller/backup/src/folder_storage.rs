@@ -1,8 +1,9 @@
 //! The files of a restic repository in the backup folder.
 
+use crate::stored::drop_cache;
 use crate::{DiskThreshold, NewFile, RepositoryFiles, SparingFile};
 use bytes::Bytes;
-use skiff_restic::{PACKS, Storage};
+use skiff_restic::{PACKS, Storage, WHOLE_FILE};
 use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::{self, BufWriter, Write as _};
 use std::ops::Range;
@@ -58,6 +59,11 @@ impl Storage for FolderStorage {
     fn read(&self, path: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
         let path = self.dir.join(path);
         let read = File::open(&path).and_then(|file| {
+            // A whole file is read to check it, which its cached pages would not do.
+            if range == WHOLE_FILE {
+                drop_cache(&file)?;
+            }
+
             let mut bytes = vec![0; range.end.min(file.metadata()?.len()).saturating_sub(range.start) as usize];
             file.read_exact_at(&mut bytes, range.start).map(|()| bytes.into())
         });

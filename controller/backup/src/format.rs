@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use skiff_folders::Folder;
 use std::collections::BTreeMap;
 
 /// The newest version of the archive's layout. A reader rejects a higher one.
@@ -53,8 +54,7 @@ impl Manifest {
 
     /// Whether the volumes are in repositories. In other backups, only optional images can be.
     pub fn is_incremental(&self, summary: &Summary) -> bool {
-        self.format == Manifest::format_for(true, false)
-            || summary.volumes.iter().any(|volume| volume.snapshot.is_some())
+        self.format == Manifest::format_for(true, false) || summary.data().any(|volume| volume.snapshot.is_some())
     }
 }
 
@@ -69,6 +69,12 @@ pub struct Summary {
     pub missing_images: Vec<String>,
     /// Every `local-path` and replicated volume of the cluster.
     pub volumes: Vec<Volume>,
+    /// Every folder of a Compose project. Releases that restore no folders ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<Volume>,
+    /// The other data of the cluster, which no backup can have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsupported: Vec<String>,
     /// The backup folder or `s3://` URL that had the repositories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<String>,
@@ -78,6 +84,9 @@ pub struct Summary {
     /// Whether the images were included by default, so that the backup succeeds without them.
     #[serde(skip)]
     pub are_images_optional: bool,
+    /// Why the images did not reach their repository.
+    #[serde(skip)]
+    pub image_error: Option<String>,
 }
 
 /// A tree in a restic repository.
@@ -92,13 +101,23 @@ pub struct Snapshot {
 }
 
 impl Summary {
+    /// The volumes and the folders.
+    pub fn data(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.iter().chain(&self.folders)
+    }
+
+    /// The volumes and the folders to copy.
+    pub fn wanted_data(&mut self) -> impl Iterator<Item = &mut Volume> {
+        self.volumes.iter_mut().chain(&mut self.folders).filter(|volume| !volume.is_excluded)
+    }
+
     /// Names the volumes and images that were requested and could not be copied.
     pub fn failure(&self) -> Option<String> {
         let describe = |volume: &Volume| match &volume.copy {
             VolumeCopy::Failed(reason) => Some(format!("{volume}: {reason}")),
             _ => None,
         };
-        let failed: Vec<_> = self.volumes.iter().filter_map(describe).collect();
+        let failed: Vec<_> = self.data().filter_map(describe).collect();
 
         let images = if self.are_images_optional { &Vec::new() } else { &self.missing_images };
         let lists = [("volumes", &failed), ("images", images)];
@@ -108,11 +127,11 @@ impl Summary {
     }
 }
 
-/// A `local-path` or replicated volume.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// A `local-path` or replicated volume, or a folder.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
-    /// The PersistentVolume.
+    /// The PersistentVolume, or the folder's ID.
     pub name: String,
     /// The PVC as `namespace/name`.
     pub claim: Option<String>,
@@ -124,11 +143,17 @@ pub struct Volume {
     /// The copy, if it is in a repository and not in the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Snapshot>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<Folder>,
+    /// Its owner has specified that it needs no backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_excluded: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum VolumeCopy {
+    #[default]
     NotRequested,
     /// As it was at one moment, like the disk after a power failure.
     Consistent,
@@ -138,6 +163,11 @@ pub enum VolumeCopy {
 }
 
 impl Volume {
+    pub fn of_folder(folder: Folder) -> Volume {
+        let id = folder.id();
+        Volume { name: id.clone(), node: folder.node.clone(), directory: id, folder: Some(folder), ..Volume::default() }
+    }
+
     /// The entry that holds the volume's own tar archive.
     pub fn entry(&self) -> String {
         format!("volumes/{}.tar", self.name)
@@ -154,7 +184,8 @@ impl Volume {
 
 impl std::fmt::Display for Volume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let name = self.claim.as_ref().unwrap_or(&self.name);
+        let folder = self.folder.as_ref().map(ToString::to_string);
+        let name = folder.as_ref().or(self.claim.as_ref()).unwrap_or(&self.name);
         if self.is_replicated() {
             write!(f, "{name} on replicated storage")
         } else {

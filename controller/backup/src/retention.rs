@@ -5,6 +5,7 @@
 //! only to what a user deleted while it was intact.
 
 use crate::{Stored, Summary, VolumeCopy};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +19,14 @@ pub struct Inventory {
     pub bytes: u64,
     /// Whether each copy is consistent.
     pub copies: BTreeMap<String, bool>,
+    /// The digest of the file as it was written. `None` from an older release.
+    pub sha256: Option<String>,
+    /// For a backup in the bucket that was read back from there, when it was taken.
+    pub proven: Option<Timestamp>,
 }
 
 impl Inventory {
-    /// The PersistentVolumes that the backup has, and whether each copy is consistent.
+    /// The volumes and folders that the backup has, and whether each copy is consistent.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
         self.copies.iter().filter_map(|(item, is_consistent)| Some((item.strip_prefix("volume ")?, *is_consistent)))
     }
@@ -47,7 +52,7 @@ pub struct Protected {
 impl Protected {
     /// Notes a new backup and returns its inventory.
     pub fn note(&mut self, summary: &Summary, has_images: bool, bytes: u64) -> Inventory {
-        let volumes = summary.volumes.iter().map(|volume| (format!("volume {}", volume.name), volume.copy.clone()));
+        let volumes = summary.data().map(|volume| (format!("volume {}", volume.name), volume.copy.clone()));
         let images = summary.images.iter().map(|image| {
             let copy = match (has_images, summary.missing_images.contains(image)) {
                 (false, _) => VolumeCopy::NotRequested,
@@ -70,7 +75,7 @@ impl Protected {
         }
 
         self.sequence += 1;
-        Inventory { sequence: self.sequence, bytes, copies }
+        Inventory { sequence: self.sequence, bytes, copies, ..Inventory::default() }
     }
 
     /// Selects the backups to hold among those after the first `keep`. At most `keep` are held for deleted items.
@@ -138,14 +143,7 @@ mod tests {
                 "!" => VolumeCopy::Failed("the node is down".into()),
                 _ => VolumeCopy::NotRequested,
             };
-            summary.volumes.push(Volume {
-                snapshot: None,
-                name: name.into(),
-                claim: None,
-                node: "n".into(),
-                directory: name.into(),
-                copy,
-            });
+            summary.volumes.push(Volume { name: name.into(), copy, ..Volume::default() });
         }
         summary
     }

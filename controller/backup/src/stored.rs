@@ -1,6 +1,7 @@
 //! Backups in a folder or a bucket: their names, their order, and atomic creation of files.
 
-use anyhow::Context as _;
+use crate::read_back::digest_of;
+use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -87,6 +88,19 @@ pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
     Ok(entries.flatten().filter_map(stored).collect())
 }
 
+/// Whether a folder, or the nearest one above it that exists, is on NFS, SMB or CephFS.
+pub fn is_on_file_server(dir: &Path) -> bool {
+    // Source: statfs(2).
+    const MAGIC_NUMBERS: [u32; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
+    let found = dir.ancestors().find_map(|dir| nix::sys::statfs::statfs(dir).ok());
+    found.is_some_and(|found| MAGIC_NUMBERS.contains(&(found.filesystem_type().0 as u32)))
+}
+
+/// Makes the next read of a synced file come from its disk.
+pub(crate) fn drop_cache(file: &File) -> io::Result<()> {
+    Ok(nix::fcntl::posix_fadvise(file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
+}
+
 /// A private file that gets its name only when it is complete and synced.
 pub struct NewFile {
     file: File,
@@ -107,6 +121,22 @@ impl NewFile {
 
     pub fn is_on_disk_of(&self, dir: &Path) -> bool {
         matches!((self.file.metadata(), dir.metadata()), (Ok(file), Ok(dir)) if file.dev() == dir.dev())
+    }
+
+    /// Reads the file back from its disk, and gives it its name only if it has this digest.
+    pub fn finish_verified(self, path: &Path, sha256: &str) -> anyhow::Result<()> {
+        self.file.sync_all().with_context(|| format!("writing {}", path.display()))?;
+
+        let read = || -> io::Result<String> {
+            let file = File::open(&self.unfinished)?;
+            drop_cache(&file)?;
+            let digest = digest_of(&file)?;
+            drop_cache(&file).map(|()| digest)
+        };
+        let found = read().with_context(|| format!("reading {} back", path.display()))?;
+        ensure!(found == sha256, "{} differs from what was written; check its disk, or use another", path.display());
+
+        self.finish(path)
     }
 
     pub fn finish(self, path: &Path) -> anyhow::Result<()> {
@@ -148,6 +178,20 @@ impl Drop for NewFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_reads_back_differently_gets_no_name() {
+        let dir = skiff_test_support::temp_dir("new-file");
+        let sha256 = digest_of(&b"backup"[..]).unwrap();
+
+        for (stored, is_good) in [("backuq", false), ("back", false), ("backup", true)] {
+            let file = NewFile::create(dir.path(), "s1").unwrap();
+            (&file).write_all(stored.as_bytes()).unwrap();
+
+            assert_eq!(file.finish_verified(&dir.path().join("new"), &sha256).is_ok(), is_good);
+            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), usize::from(is_good));
+        }
+    }
 
     #[test]
     fn retention_keeps_the_newest_and_ignores_other_files() {

@@ -56,7 +56,7 @@ def test_hooks_surround_the_copy_and_a_torn_copy_is_marked(bench):
     assert "default/db has no good backup" in status()
     good, warnings = take()
     assert (restore(s1, good)[0] / "dump").read_text() == "dumped\n"
-    assert (warnings, in_volume(cluster, "db", "ls")) == ("", "")
+    assert "warning" not in warnings and in_volume(cluster, "db", "ls") == ""
     assert re.search("default/db was backed up .* ago$", status(), re.MULTILINE)
     last_good = listed(cluster, "db")[0]["lastBackup"]
 
@@ -65,7 +65,8 @@ def test_hooks_surround_the_copy_and_a_torn_copy_is_marked(bench):
     torn, warnings = take()
     for text in warnings, status(), restore(s1, torn)[1]:
         assert "not consistent" in text
-    assert s1.skiff("backup", "list").stderr == f"warning: the copy of default/db in {torn} is not consistent\n"
+    warnings = re.findall("^warning: (.*)", s1.skiff("backup", "list").stderr, re.MULTILINE)
+    assert warnings == [f"the copy of default/db in {torn} is not consistent"]
     assert last_good and listed(cluster, "db")[0]["lastBackup"] == last_good
 
     events = str(wait_until("an event names the causes", lambda: cluster.events("BackupInconsistent")))

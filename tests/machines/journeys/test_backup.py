@@ -1,8 +1,9 @@
-"""A backup brings a lost server back on a new machine, with its objects and its volume's data."""
+"""A backup brings a lost server back on a new machine, with its objects and the data of its volume and its folder."""
 
 import json
 
 from backups.test_backup import create_counter, replace, revision, use_server
+from backups.test_backup_proof import FOLDER, deploy_database, wait_for_rows
 from harness.bench import Cluster, wait_until, web_pod, workload
 
 RANGES = ["--cluster-cidr", "10.52.0.0/16"]
@@ -27,6 +28,7 @@ def test_a_backup_is_restored_on_a_new_machine(bench):
     cluster.kubectl("create", "secret", "generic", "precious", "--from-literal=key=value")
     cluster.apply(workload("Deployment", "web", web_pod(nodeName="a1")))
     volume = create_counter(cluster, "data", "s1")
+    project = deploy_database(cluster, "s1")
     cluster.wait_for_pods(1, "web")
     post = (server.data_dir / volume / "post").read_text()
     processes = cluster.web_servers()
@@ -43,6 +45,7 @@ def test_a_backup_is_restored_on_a_new_machine(bench):
     restored = new.skiff("backup", "restore", backup, "-i", key).stdout
     data = new.data_dir / volume
     assert "volume of default/data on node s1: restored" in restored
+    assert f"folder {FOLDER}: restored" in restored
     assert int((data / "a").read_text()) - int((data / "z").read_text()) in (0, 1)
     assert ((data / "post").stat().st_uid, (data / "post").stat().st_gid) == (33, 34)
 
@@ -59,6 +62,8 @@ def test_a_backup_is_restored_on_a_new_machine(bench):
     wait_until(
         "the pod has its data", lambda: cluster.kubectl("exec", "data-0", "--", "cat", "/data/post").stdout == post
     )
+    project.machine = new
+    wait_for_rows(project, "precious")
     assert cluster.get("/api/v1/namespaces/default/secrets/precious")["data"] == {"key": "dmFsdWU="}
     assert "NotFound" in cluster.kubectl("get", "configmap", "later", check=False).stderr
     cluster.wait_for_pods(1, "web")

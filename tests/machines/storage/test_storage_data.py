@@ -183,7 +183,7 @@ def test_backups_read_snapshots_and_restore_into_the_class(bench, kind):
     first = backup("first")
     assert copies(cluster, first) == {"default/db": "consistent", "default/unused": "consistent"}
     assert shell(cluster, "cat hook") == "post\n"
-    assert bool(listed(cluster, "db")[0]["lastBackup"]) == (kind == "incremental")
+    assert listed(cluster, "db")[0]["lastBackup"]
 
     cluster.kubectl("cordon", "s1", "a1")
     cluster.kubectl("delete", "pod", "db-0")

@@ -90,9 +90,16 @@ pub fn between_hooks<T>(
     (taken, problems)
 }
 
-/// The running pods that can write to a claim.
+/// The running pods that can write to a claim, or to a folder if the key has its path in place of a name.
 pub fn writers(pods: &PodDirectory, claim: &Key) -> Vec<(Key, PodSnapshot)> {
     let writes = |pod: &PodSnapshot| {
+        if claim.1.starts_with('/') {
+            // A tenant's folder never pauses the pods of another.
+            let overlaps = |mount: &skiff_folders::Mount| skiff_folders::overlaps(&mount.path, &claim.1);
+            return pod.object.metadata.namespace.as_ref() == Some(&claim.0)
+                && skiff_folders::written_by(&pod.object).iter().any(overlaps);
+        }
+
         let mut volumes = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         volumes.any(|volume| skiff_pods::claim_of(&pod.object, volume) == Some((claim.clone(), false)))
     };

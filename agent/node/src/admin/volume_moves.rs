@@ -26,6 +26,7 @@ pub(super) type Response<T> = Result<T, (StatusCode, String)>;
 pub fn routes(moves: Arc<VolumeMoves>, restores: Arc<VolumeRestores>) -> Router {
     let restores = Router::new()
         .route("/volumes/restore", post(restore))
+        .route("/volumes/folder", post(restore_folder))
         .route("/restores/{copy}", post(upload))
         .with_state(restores);
     Router::new()
@@ -75,6 +76,13 @@ async fn receive(State(moves): Moves, Path((id, directory, is_last)): Pass, body
 
 async fn restore(State(restores): Restores, Json(request): Json<RestoreRequest>) -> Response<Json<RestoreStatus>> {
     on_thread(move || restores.handle(&request)).await.map(Json)
+}
+
+async fn restore_folder(
+    State(restores): Restores,
+    Json(request): Json<skiff_folders::Request>,
+) -> Response<Json<skiff_folders::Response>> {
+    on_thread(move || restores.handle_folder(&request)).await.map(Json)
 }
 
 async fn upload(State(restores): Restores, Path(copy): Path<String>, body: Body) -> Response<Json<()>> {

@@ -1,4 +1,4 @@
-//! Serves `local-path` and replicated volumes to a server that takes a backup.
+//! Serves `local-path` volumes, replicated volumes and Compose folders to a server that takes a backup.
 
 use super::backup_pause;
 use super::replicated::ReplicatedVolumes;
@@ -10,7 +10,8 @@ use axum::extract::{Path as UrlPath, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use skiff_pods::{Key, LocalVolumes, PodDirectory, PodManager, VolumeMoves};
+use skiff_folders::Folder;
+use skiff_pods::{Key, LocalFolders, LocalVolumes, PodDirectory, PodManager, VolumeMoves};
 use skiff_restic::remote::{Connection, Job};
 use skiff_restic::{INCONSISTENT, Password, Repository, Saved};
 use skiff_tree::{Check, Pass, Pause};
@@ -38,7 +39,8 @@ struct Volumes {
 }
 
 /// `GET /volumes/DIRECTORY/NAMESPACE/CLAIM` returns the volume's archive. Its last line is a JSON `Result`: whether the
-/// copy is consistent, or why it failed. The routes below `/repository` serve incremental backups.
+/// copy is consistent, or why it failed. The routes below `/repository` serve incremental backups. A folder's
+/// ID can stand for a directory.
 pub fn routes(data_dir: &Path, pods: &PodManager, replicated: Arc<ReplicatedVolumes>, link: Link) -> Router {
     let volumes = Volumes {
         dir: data_dir.join("agent/volumes"),
@@ -52,6 +54,7 @@ pub fn routes(data_dir: &Path, pods: &PodManager, replicated: Arc<ReplicatedVolu
     Router::new()
         .route("/volumes/{directory}/{namespace}/{claim}", get(archive))
         .route("/replicated/archive/{image}/{namespace}/{claim}", get(archive_replicated))
+        .route("/folders/states", post(folder_states))
         .route("/repository/password", post(password))
         .route("/repository/job", post(job))
         .with_state(volumes)
@@ -97,6 +100,31 @@ fn stream_archive(
     response
 }
 
+async fn folder_states(
+    State(volumes): State<Volumes>,
+    Json(folders): Json<Vec<Folder>>,
+) -> Response<Json<Vec<skiff_folders::State>>> {
+    let state = move |folder: &Folder| {
+        let writers = backup_pause::writers(&volumes.pods, &(folder.namespace.clone(), folder.path.clone()));
+        let mut mounts = writers.iter().flat_map(|(_, pod)| skiff_folders::written_by(&pod.object));
+        let state = LocalFolders::new(&volumes.dir).state(folder, mounts.any(|mount| mount.path == folder.path));
+
+        state.unwrap_or_else(|error| {
+            tracing::warn!(%folder, "cannot inspect the folder: {error}");
+            skiff_folders::State::Unknown
+        })
+    };
+
+    // A folder on a hung disk then holds one thread.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let turn = TURN.lock().await;
+    let states = on_thread(move || {
+        let _turn = turn;
+        Ok(folders.iter().map(state).collect())
+    });
+    states.await.map(Json)
+}
+
 async fn password(State(volumes): State<Volumes>, Json(scope): Json<String>) -> Response<Json<Password>> {
     let secret = volumes.dir.with_file_name("backup.key");
     on_thread(move || Password::derive(&secret, &scope).with_context(|| secret.display().to_string())).await.map(Json)
@@ -138,8 +166,7 @@ impl Volumes {
             Job::Prune { repack } => repository.prune(repack).map(|()| None),
             Job::Save { directory, claim, options } => {
                 let (namespace, name) = claim.split_once('/').unwrap_or_default();
-                let pause = ClaimPause { volumes: self, claim: (namespace.into(), name.into()) };
-                let volume = self.path(&directory)?;
+                let (volume, pause) = self.open(&directory, (namespace.into(), name.into()))?;
                 repository.save(&|| Pass::first(&volume, self.check()), Some(&pause), &options).map(Some)
             }
             Job::SaveReplicated { image, claim, is_idle, mut options } => {
@@ -174,7 +201,9 @@ impl Volumes {
     /// Reports the reasons why a copy is not consistent. Returns whether there are none.
     fn report(&self, claim: &Key, problems: &[String]) -> bool {
         if !problems.is_empty() && !self.abandoned.is_cancelled() {
-            let message = format!("The backup of {}/{} is not consistent: {}", claim.0, claim.1, problems.join("; "));
+            let separator = if claim.1.starts_with('/') { ':' } else { '/' };
+            let name = format!("{}{separator}{}", claim.0, claim.1.escape_debug());
+            let message = format!("The backup of {name} is not consistent: {}", problems.join("; "));
             tracing::warn!("{message}");
             self.link.warn("BackupInconsistent", message);
         }
@@ -183,11 +212,22 @@ impl Volumes {
 
     /// Returns whether the copy is of one moment.
     fn pack(&self, directory: &str, claim: Key, output: &mut dyn Write) -> io::Result<bool> {
-        let first = Pass::first(&self.path(directory)?, self.check())?;
-        skiff_tree::archive::write(&first, &ClaimPause { volumes: self, claim }, output)
+        let (volume, pause) = self.open(directory, claim)?;
+        skiff_tree::archive::write(&Pass::first(&volume, self.check())?, &pause, output)
     }
 
-    fn path(&self, directory: &str) -> io::Result<PathBuf> {
+    /// Returns the path of a volume or a folder, and the pause of its pods.
+    fn open(&self, directory: &str, claim: Key) -> io::Result<(PathBuf, ClaimPause<'_>)> {
+        if skiff_folders::is_id(directory) {
+            let folders = LocalFolders::new(&self.dir);
+            let folder = folders.readable(directory).map_err(io::Error::other)?;
+            let claim = (folder.namespace, folder.path);
+            return Ok((
+                folder.real_path.into(),
+                ClaimPause { volumes: self, claim, scratch: folders.scratch().into() },
+            ));
+        }
+
         let volume = self.dir.join(directory);
         if !is_directory_name(directory) || !volume.is_dir() {
             return Err(io::Error::other("the node has no data for it"));
@@ -195,24 +235,25 @@ impl Volumes {
 
         // What lies below an unmounted disk must not count as a newer copy.
         LocalVolumes::new(&self.dir).check(directory).map_err(io::Error::other)?;
-        Ok(volume)
+        Ok((volume, ClaimPause { volumes: self, claim, scratch: self.dir.clone() }))
     }
 }
 
-/// Pauses the pods that write to a claim.
+/// Pauses the pods that write to a claim or a folder.
 struct ClaimPause<'a> {
     volumes: &'a Volumes,
     claim: Key,
+    scratch: PathBuf,
 }
 
 impl Pause for ClaimPause<'_> {
     fn scratch(&self) -> io::Result<(&Path, u64)> {
         // Half, because the pods need space too.
-        Ok((&self.volumes.dir, self.volumes.moves.spare()?.bytes / 2))
+        Ok((&self.scratch, self.volumes.moves.spare()?.bytes / 2))
     }
 
     fn begin(&self) -> Box<dyn FnOnce() -> bool + '_> {
-        let ClaimPause { volumes, claim } = self;
+        let ClaimPause { volumes, claim, .. } = self;
         let resume = backup_pause::begin(&volumes.runtime, &volumes.pods, claim, &volumes.abandoned);
 
         Box::new(move || volumes.report(claim, &resume()))

@@ -28,12 +28,15 @@ struct Holder {
     uid: String,
     key: Key,
     claims: Vec<Key>,
+    /// The paths of the node that it writes to.
+    folders: Vec<String>,
 }
 
 impl Holder {
     fn of(pod: &Pod) -> Holder {
         let id = identity(pod);
-        Holder { uid: id.uid, key: (id.namespace, id.name), claims: claims(pod).collect() }
+        let folders = skiff_folders::written_by(pod).into_iter().map(|mount| mount.path).collect();
+        Holder { uid: id.uid, key: (id.namespace, id.name), claims: claims(pod).collect(), folders }
     }
 
     /// Decides whether this running pod keeps a new one from starting.
@@ -84,6 +87,13 @@ impl RunningPods {
     /// Whether a pod with this claim may have processes.
     pub fn uses(&self, claim: &Key) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).values().any(|holder| holder.claims.contains(claim))
+    }
+
+    /// The pods that may have processes and write to a folder, or to one above or below it.
+    pub fn writers_of(&self, path: &str) -> Vec<Key> {
+        let holders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let writes = |holder: &&Holder| holder.folders.iter().any(|folder| skiff_folders::overlaps(folder, path));
+        holders.values().filter(writes).map(|holder| holder.key.clone()).collect()
     }
 
     /// Records that a pod has no processes left.

@@ -1,6 +1,7 @@
 //! The checks that protect data before a pod gets a sandbox: its volumes are present, and no other pod excludes it.
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_folders::{Folder, USED_FOLDERS};
 use skiff_types::local_volumes::{LocalVolume, was_used};
 use skiff_types::{replicated, volume_moves};
 use skiff_volumes::log_if_slow;
@@ -9,6 +10,7 @@ use tracing::Instrument as _;
 use crate::context::Context;
 use crate::desired::DesiredState;
 use crate::life::exclusion::Conflict;
+use crate::storage::folders::LocalFolders;
 use crate::storage::local_volumes::LocalVolumes;
 use crate::storage::move_record::{MoveRecord, State};
 use crate::storage::projection::fs_group;
@@ -68,7 +70,39 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
             });
         }
     }
+
+    if let Err(error) = check_folders(ctx, pod, state).await {
+        ctx.running.release(pod);
+        return Err(Blocked { reason: "FailedMount", message: format!("MountVolume.SetUp failed: {error}") });
+    }
     Ok(())
+}
+
+/// Checks that the folders of a Compose service are neither awaited nor being restored, and records them.
+async fn check_folders(ctx: &Context, pod: &Pod, state: &DesiredState) -> anyhow::Result<()> {
+    if skiff_folders::service_of(pod).is_none() {
+        return Ok(());
+    }
+
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    for mount in skiff_folders::written_by(pod) {
+        let folder = Folder::new(namespace, &ctx.config.node_name, &mount.path);
+        let was_used = !mount.is_excluded && is_listed_as_used(&folder, state);
+        let folders = LocalFolders::new(&ctx.config.volumes_dir);
+
+        let preparing = tokio::task::spawn_blocking(move || {
+            anyhow::ensure!(!restores::is_folder_held(&folder.path), "{} is being restored from a backup", folder.path);
+            Ok(folders.prepare(&folder, was_used)?)
+        });
+        log_if_slow("the folder's disk", preparing).await??;
+    }
+    Ok(())
+}
+
+fn is_listed_as_used(folder: &Folder, state: &DesiredState) -> bool {
+    let id = folder.id();
+    let own = state.services.namespace(&folder.namespace);
+    own.filter_map(|service| service.metadata.annotations.as_ref()?.get(USED_FOLDERS)).any(|ids| ids.contains(&id))
 }
 
 async fn check_not_held(ctx: &Context, directory: &str) -> anyhow::Result<()> {

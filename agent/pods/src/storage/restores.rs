@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use skiff_daemon::tasks::TaskResult;
+use skiff_folders::{self as folders, overlaps};
 use skiff_runtime::{durable, private};
 use skiff_tree::{Receiver, Sender};
 use skiff_types::local_volumes::{CLASS, is_directory_name};
@@ -20,6 +21,7 @@ use skiff_types::volume_moves::MovedVolume;
 use skiff_types::volume_restores::{Action, RestoreRequest, RestoreStatus};
 
 use crate::context::Context;
+use crate::storage::folders::{LocalFolders, has_data};
 use crate::storage::local_volumes::LocalVolumes;
 use crate::storage::move_record::{MoveRecord, State};
 use crate::storage::moves::MARGIN_PERCENT;
@@ -52,6 +54,12 @@ fn activity() -> MutexGuard<'static, Activity> {
 /// Whether no pod may start on a volume. It blocks while a copy is installed.
 pub(crate) fn is_held(volume: &Path) -> bool {
     activity().holds.get(volume).is_some_and(|renewed| renewed.elapsed() < HOLD)
+}
+
+/// Whether no pod may start on a folder, because of a restore of it or of one above or below it.
+pub(crate) fn is_folder_held(path: &str) -> bool {
+    let holds = &activity().holds;
+    holds.iter().any(|(held, renewed)| renewed.elapsed() < HOLD && overlaps(&held.to_string_lossy(), path))
 }
 
 /// All methods block.
@@ -165,6 +173,60 @@ impl VolumeRestores {
         self.volumes.accept_volume(&volume.directory)?;
         tracing::info!(claim = %volume, volume = volume.name, "restored the volume from a backup");
         Ok(fs::remove_dir(dir)?)
+    }
+
+    /// Takes a step in the restore of a Compose project's folder.
+    pub fn handle_folder(&self, request: &folders::Request) -> anyhow::Result<folders::Response> {
+        let folder = &request.folder;
+        let local = LocalFolders::new(&self.dir);
+        let has_data = match request.action {
+            folders::Action::Await => local.await_data(folder)?,
+            _ => has_data(&folder.path)?,
+        };
+        let inspect =
+            || folders::Response { has_data, writers: self.ctx.running.writers_of(&folder.path), set_aside: None };
+        let folders::Action::Install(copy) = &request.action else { return Ok(inspect()) };
+
+        let dir = self.copy_dir(copy)?;
+        ensure!(dir.join(DATA).try_exists()?, "the uploaded copy is gone");
+        let staging = local.stage(folder)?;
+        let hold = || {
+            let mut activity = activity();
+            activity.holds.insert(folder.path.clone().into(), Instant::now());
+            activity.copies.insert(dir.clone(), (Instant::now(), None));
+            inspect()
+        };
+
+        let response = hold();
+        if !response.writers.is_empty() {
+            return Ok(response);
+        }
+
+        match fs::rename(dir.join(DATA), &staging) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                let renew = || {
+                    hold();
+                    Ok(())
+                };
+                let receive = |input: &mut dyn Read| Receiver::new(&staging).receive(input, &renew);
+                if let Err(error) = skiff_tree::piped(|output| Sender::new(&dir.join(DATA)).send(true, output), receive)
+                {
+                    remove_if_present(&staging)?;
+                    return Err(error).with_context(|| format!("copying the data to {}", staging.display()));
+                }
+            }
+            renamed => renamed?,
+        }
+
+        // A slow disk may have outlasted the hold.
+        let mut response = hold();
+        if response.writers.is_empty() {
+            response.set_aside = local.install(folder, &staging)?.map(|aside| aside.display().to_string());
+            activity().holds.remove(Path::new(&folder.path));
+            tracing::info!(%folder, set_aside = ?response.set_aside, "restored the folder from a backup");
+            remove_if_present(&dir)?;
+        }
+        Ok(response)
     }
 
     /// Copies the data of a mounted replicated volume into the trash, from which it returns as a `local-path` volume.

@@ -1,5 +1,6 @@
 //! `skiff backup create` and `skiff backup keygen`.
 
+use super::coverage;
 use crate::commands::service::data_location;
 use crate::commands::shared::ClusterArgs;
 use crate::commands::shared::backup_flags::disk_threshold;
@@ -7,9 +8,11 @@ use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::TryStreamExt as _;
 use http_body_util::BodyExt as _;
-use skiff_backup::{Identities, NewFile, Recipient, SparingFile, VolumeCopy, encrypt};
+use skiff_backup::{
+    Backup, Digesting, Export, GoodCopy, Identities, NewFile, Recipient, SparingFile, VolumeCopy, encrypt,
+};
 use skiff_client::{Api, ApiError};
-use skiff_server::backup::{ARCHIVE, NOW};
+use skiff_server::backup::{ARCHIVE, EXPORTED, NOW};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -18,12 +21,12 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 /// Write a backup of the running cluster: its objects and keys, and on request images and volumes
 #[derive(clap::Args, Debug)]
 pub struct CreateArgs {
-    /// The file to write [default: one in the server's backup folder, with the settings of its scheduled backups]
+    /// The file to write [default: one in the server's backup folder and bucket, with the settings of its scheduled backups]
     file: Option<PathBuf>,
     /// Include the images of the cluster's registry
     #[arg(long, requires = "file")]
     images: bool,
-    /// Include the local-path and replicated volumes; pods of local-path volumes pause, by default for at most 2 s
+    /// Include the local-path and replicated volumes and Compose folders; pods of local data pause, by default for at most 2 s
     #[arg(long, requires = "file")]
     volumes: bool,
     /// Encrypt the file to this age public key (skiff backup keygen); repeatable
@@ -59,7 +62,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let query = format!("{ARCHIVE}?images={}&volumes={}", args.images, args.volumes);
     let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
     let input = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
-    let backup = tokio::task::block_in_place(|| {
+    let (backup, sha256) = tokio::task::block_in_place(|| {
         let threshold = disk_threshold(Default::default());
         let is_on_node = new.is_on_disk_of(&data_location::or_installed(None).join("agent"));
         let file: Box<dyn Write> = match is_on_node && (args.images || args.volumes) {
@@ -67,16 +70,18 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
             false => Box::new(&new),
         };
 
-        let mut file = io::BufWriter::with_capacity(NewFile::WRITE_BYTES, file);
+        let mut file = Digesting::new(io::BufWriter::with_capacity(NewFile::WRITE_BYTES, file));
         let backup = encrypt(&mut file, &args.recipient, |output| {
             // Reading the archive while it is written verifies it.
             let mut tee = Tee { input: step.bytes().wrap_read(input), output, error: None };
             let backup = skiff_backup::read(&mut tee, &Identities::default(), &dir, |_| false);
             tee.error.map_or(backup, Err)
         })?;
-        file.flush().context("writing the file").map(|()| backup)
+        file.finish().context("writing the file").map(|sha256| (backup, sha256))
     })?;
-    new.finish(path)?;
+
+    step.set_message(format!("reading {} back", path.display()));
+    tokio::task::block_in_place(|| new.finish_verified(path, &sha256))?;
     drop(step);
     tell!("wrote {}", path.display());
     if args.recipient.is_empty() {
@@ -84,10 +89,29 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
             "the file holds the cluster's keys and is not encrypted; for one that leaves the server, use --recipient"
         );
     }
-    for volume in backup.summary.volumes.iter().filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
+    for volume in backup.summary.data().filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
         warn_torn(volume);
     }
+
+    coverage::print_file(&backup, path)?;
+    if let Err(error) = report_export(&api, &backup, path).await {
+        eprintln!("warning: `skiff status` will not count this backup: {error:#}");
+    }
     backup.summary.failure().map_or(Ok(()), |failure| bail!("{failure}"))
+}
+
+async fn report_export(api: &Api, Backup { manifest, summary }: &Backup, path: &Path) -> anyhow::Result<()> {
+    let good = summary.data().filter(|volume| volume.copy == VolumeCopy::Consistent);
+    let export = Export {
+        copy: GoodCopy { time: manifest.created, machine: coverage::machine_of(path)? },
+        volumes: good.map(|volume| volume.name.clone()).collect(),
+    };
+
+    match api.post(EXPORTED, &skiff_json::to_value(&export)?).await {
+        // An older server counts no such backup.
+        Err(error) if crate::commands::shared::is_missing(&error) => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 fn warn_torn(volume: impl std::fmt::Display) {
@@ -102,6 +126,9 @@ async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
     for volume in taken["torn"].as_array().into_iter().flatten().filter_map(|volume| volume.as_str()) {
         warn_torn(volume);
     }
+
+    taken["url"].as_str().inspect(|url| eprintln!("copied it to {url}, and read it back"));
+    coverage::print(taken["gaps"].as_array().into_iter().flatten().filter_map(|gap| Some(gap.as_str()?.to_owned())));
     taken["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))
 }
 

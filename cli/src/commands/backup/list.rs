@@ -1,5 +1,6 @@
 //! `skiff backup list`, and the state of scheduled backups for `skiff status` and `skiff doctor`.
 
+use super::coverage;
 use super::create::explain;
 use crate::commands::shared::backup_flags::S3Args;
 use crate::commands::shared::{ClusterArgs, JsonArgs};
@@ -33,6 +34,10 @@ pub async fn run(args: ListArgs) -> anyhow::Result<()> {
             "cannot ask the cluster; to list a folder or a bucket, name it, as in `skiff backup list /var/lib/skiff/backups`",
         )?,
     };
+    if args.place.is_some() && !backups.is_empty() {
+        eprintln!("note: a backup may lack volumes, folders and images; `skiff backup verify FILE` names them");
+    }
+
     backups.sort_by_key(|backup| backup.modified);
     args.output.print(&backups, || table(&backups))
 }
@@ -63,10 +68,12 @@ async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     }
     for backup in &backups {
         for volume in status.torn_in(backup) {
-            let volume = status.claims.get(volume).unwrap_or(volume);
+            let volume = status.name_of(volume);
             eprintln!("warning: the copy of {volume} in {} is not consistent", backup.location);
         }
     }
+
+    coverage::print(status.gaps());
     Ok(backups)
 }
 

@@ -1,13 +1,16 @@
 //! `skiff backup`: creates, lists, verifies and restores backups of a cluster.
 
+mod coverage;
 mod create;
 mod data;
+mod folders;
 mod list;
 mod live;
 mod restore;
 mod source;
 mod verify;
 
+pub use coverage::print_schedule;
 pub use list::{BackupHealth, health};
 
 /// Back up a cluster, and restore it

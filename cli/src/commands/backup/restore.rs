@@ -4,8 +4,8 @@
 //! data renamed into place.
 
 use super::data::Data;
-use super::live;
 use super::source::{SourceArgs, TemporaryDir};
+use super::{coverage, folders, live};
 use crate::commands::service::data_location;
 use crate::missing_data;
 use crate::set_aside::{self, Move};
@@ -34,13 +34,14 @@ pub struct RestoreArgs {
     /// /var/lib/skiff]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// The node that this machine replaces, whose volumes it gets [default: its own name]
+    /// The node that this machine replaces, whose volumes and Compose folders it gets [default: its own name]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Restore only that node's volumes, also those that exist here; their pods must be recreated afterwards
     #[arg(long)]
     volumes_only: bool,
-    /// Restore only this claim, NAMESPACE/CLAIM, or with --volumes-only this PersistentVolume; repeatable
+    /// Restore only this claim (NAMESPACE/CLAIM) or Compose folder (NAMESPACE:PATH), or with --volumes-only this
+    /// PersistentVolume; repeatable
     #[arg(long, value_name = "NAME")]
     volume: Vec<String>,
     #[command(flatten)]
@@ -95,9 +96,10 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
             volume_path(volume),
         ));
     }
+    let staged = folders::stage(&data, data_dir, node, &args.volume).await?;
     if args.volumes_only {
         ensure!(
-            !moves.is_empty(),
+            !moves.is_empty() || !staged.is_empty(),
             "the backup has no volume of node {node}; see `skiff backup verify`, and set --node"
         );
     } else {
@@ -106,12 +108,16 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     let aside = set_aside::replace(data_dir, "before-restore", &moves)?;
     drop(step);
     accept_restored(data_dir, &restored, !args.volumes_only)?;
-    for volume in restored.iter().filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
+    let folder_lines = staged.install()?;
+
+    let own_folders = backup.summary.folders.iter().filter(|folder| folder.node == *node);
+    for volume in restored.iter().copied().chain(own_folders).filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
         eprintln!("warning: the copy of {volume} is not consistent; check its data, or restore an older backup");
     }
     aside.iter().for_each(|aside| tell!("moved the existing data to {}", aside.display()));
     if args.volumes_only {
         restored.iter().for_each(|volume| tell!("restored the volume of {volume}"));
+        folder_lines.iter().for_each(|line| tell!("{line}"));
         tell!("pods that already use these volumes keep the old data until you delete them");
         return Ok(());
     }
@@ -119,6 +125,11 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     for volume in &backup.summary.volumes {
         tell!("volume of {volume}: {}", volume_state(volume, restored.contains(&volume), exists(volume)));
     }
+    folder_lines.iter().for_each(|line| tell!("{line}"));
+    for folder in backup.summary.folders.iter().filter(|folder| folder.node != *node) {
+        tell!("folder {folder}: {}", volume_state(folder, false, false));
+    }
+    coverage::print(backup.summary.unsupported.iter().map(|name| format!("{name}; restore it with its own tool")));
     if !has_images && !backup.summary.images.is_empty() {
         let images = backup.summary.images.join(", ");
         tell!("the backup has no images; push or import again those that this server did not have: {images}");
@@ -140,7 +151,7 @@ fn select_volumes<'b>(
     let has_name = |volume: &Volume, name: &String| {
         [Some(&volume.name), Some(&volume.directory), volume.claim.as_ref()].contains(&Some(name))
     };
-    for name in &args.volume {
+    for name in args.volume.iter().filter(|name| !folders::is_name(name)) {
         ensure!(
             !backup.summary.volumes.iter().any(|volume| volume.is_replicated() && has_name(volume, name)),
             "{name} is a replicated volume; restore it on the running cluster with --volume NAMESPACE/CLAIM alone"
@@ -260,7 +271,7 @@ fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
     tell!("  1. Start this server, with any other flags that it had: skiff install server{flags}");
     tell!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");
     tell!("  3. Join more servers (skiff token create --server), and remove lost nodes (kubectl delete node NAME)");
-    if backup.summary.volumes.iter().any(|volume| volume.is_included() && !volume.is_replicated()) {
+    if backup.summary.data().any(|volume| volume.is_included() && !volume.is_replicated()) {
         tell!("Restore a lost machine's volumes on its replacement, before that joins.");
     }
 }

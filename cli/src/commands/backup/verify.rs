@@ -1,5 +1,6 @@
 //! `skiff backup verify`: reads a whole backup and describes it.
 
+use super::coverage;
 use super::data::Data;
 use super::source::{SourceArgs, TemporaryDir};
 use crate::commands::shared::JsonArgs;
@@ -23,7 +24,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<()> {
 
     let mut json = skiff_json::to_value(&backup)?;
     (json["revision"], json["keys"]) = (store.revision.into(), store.keys.into());
-    args.output.print(&json, || describe(&backup, &store, has_images))
+    args.output.print(&json, || describe(&backup, &store, has_images))?;
+    coverage::print_file(&backup, &args.source.file)
 }
 
 /// Reads all data in repositories. Returns whether that includes the images.
@@ -33,7 +35,7 @@ fn verify_snapshots(data: &Data) -> anyhow::Result<bool> {
         data.snapshot(snapshot).and_then(|tree| Ok(tree.verify()?)).with_context(|| format!("reading {name}"))
     };
 
-    for volume in &data.backup.summary.volumes {
+    for volume in data.backup.summary.data() {
         volume.snapshot.iter().try_for_each(|snapshot| verify(snapshot, format!("the volume of {volume}")))?;
     }
 
@@ -56,14 +58,15 @@ fn describe(Backup { manifest, summary }: &Backup, store: &skiff_store::Snapshot
         format!("store     {} keys at revision {}", store.keys, store.revision),
         format!("images    {}, {images}", summary.images.len()),
     ];
-    for volume in &summary.volumes {
+    for volume in summary.data() {
         let state = match &volume.copy {
             VolumeCopy::NotRequested => "not included".into(),
             VolumeCopy::Consistent => "included".into(),
             VolumeCopy::WhileInUse => "included, but copied while it was changing".into(),
             VolumeCopy::Failed(reason) => format!("not included: {reason}"),
         };
-        lines.push(format!("volume    {volume}, {state}"));
+        let noun = if volume.folder.is_some() { "folder" } else { "volume" };
+        lines.push(format!("{noun}    {volume}, {state}"));
         if let Some(Snapshot { repository, id, .. }) = &volume.snapshot {
             lines.push(format!("          snapshot {id:.8} in {REPOSITORIES}/{repository}"));
         }

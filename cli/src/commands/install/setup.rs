@@ -75,7 +75,7 @@ struct Options {
     #[arg(long)]
     skip_preflight: bool,
     /// How long to wait until the machine is ready
-    #[arg(long, value_name = "DURATION", default_value = "2m")]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = skiff_types::duration::parse_signed)]
     timeout: jiff::SignedDuration,
     #[command(flatten)]
     progress: ProgressArgs,
@@ -125,6 +125,9 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
     tell!("the {} {name} is ready ({seconds:.2} s){unchanged}", role.name());
     if role == Role::Server {
         tell!("export KUBECONFIG={}", plan.settings.data_dir().join("server/admin.kubeconfig").display());
+        crate::commands::backup::print_schedule(&Role::server_options(&plan.config)?.backup, &name);
+    } else {
+        eprintln!("backups cover this node's volumes and Compose folders only if a server has --backup-incremental");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -22,7 +22,7 @@ pub struct ScheduleArgs {
     /// Folder for backups [default: backups in the data directory]
     #[arg(long, value_name = "DIR")]
     backup_dir: Option<PathBuf>,
-    /// Back up the local-path and replicated volumes incrementally, into restic repositories in the folder or bucket
+    /// Back up the volumes and Compose folders incrementally, into restic repositories in the folder or bucket
     #[arg(long)]
     backup_incremental: bool,
     /// Leave out the images of the cluster's registry, which are otherwise backed up incrementally
@@ -31,7 +31,7 @@ pub struct ScheduleArgs {
     /// Copy the registry's images in full into each backup file
     #[arg(long)]
     backup_images: bool,
-    /// Copy the local-path and replicated volumes in full into each backup file
+    /// Copy the volumes and Compose folders in full into each backup file
     #[arg(long)]
     backup_volumes: bool,
     /// Encrypt backups to this age public key (skiff backup keygen); repeatable

@@ -1,6 +1,7 @@
 //! The administration requests for backups and for recovery from lost quorum.
 
-use super::{create, folder, recover_check, status, worker};
+use super::folder::{self, MANUAL};
+use super::{create, recover_check, scheduled, status, upload, worker};
 use crate::ServerState;
 use axum::Json;
 use axum::body::Body;
@@ -18,8 +19,10 @@ use tokio_util::sync::CancellationToken;
 
 /// `GET` streams a new backup. The query may have `images=true` and `volumes=true`.
 pub const ARCHIVE: &str = "/skiff/admin/backup/archive";
-/// `POST` takes a backup into the server's backup folder.
+/// `POST` takes a backup into the server's backup folder and its bucket.
 pub const NOW: &str = "/skiff/admin/backup/now";
+/// `POST` notes a [`skiff_backup::Export`].
+pub const EXPORTED: &str = "/skiff/admin/backup/exported";
 /// `GET` returns a [`skiff_backup::ClusterStatus`].
 pub const STATUS: &str = "/skiff/admin/backup/status";
 /// `GET` lists the server's bucket, if it has one.
@@ -30,32 +33,35 @@ pub const RECOVER: &str = "/skiff/admin/backup/recover";
 const PIPE_BYTES: usize = 256 << 10;
 /// Several elections fit into this time.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const EXPORT_BYTES_MAX: usize = 16 << 20;
+/// The status of a slower backup folder is the last known one.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn failed(error: anyhow::Error) -> Status {
     Status::failure(500, "InternalError", format!("{error:#}"))
 }
 
 pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
-    let (request, _) = request.into_parts();
+    let (request, body) = request.into_parts();
     match (request.method, request.uri.path()) {
         (Method::GET, ARCHIVE) => {
             let Query(contents) = Query::try_from_uri(&request.uri).map_err(|e| Status::bad_request(e.body_text()))?;
             Ok(stream(shared, contents))
         }
-        (Method::POST, NOW) => {
-            let (path, summary) = folder::save(shared.clone(), "manual").await.map_err(failed)?;
-            if let Err(error) = status::publish(&shared).await {
-                tracing::warn!("other servers do not list the new backup yet: {error:#}");
-                shared.backups.send_modify(|_| ());
-            }
-            let (name, warning) = (path.file_name().unwrap_or_default().to_string_lossy(), summary.failure());
-            let torn = summary.volumes.iter().filter(|volume| volume.copy == VolumeCopy::WhileInUse);
-            let torn: Vec<_> = torn.map(ToString::to_string).collect();
-            let server = &shared.options.name;
-            Ok(Json(json!({"name": name, "server": server, "path": path, "warning": warning, "torn": torn}))
-                .into_response())
+        (Method::POST, NOW) => Ok(Json(take(&shared).await.map_err(failed)?).into_response()),
+        (Method::POST, EXPORTED) => {
+            let body = axum::body::to_bytes(body, EXPORT_BYTES_MAX).await;
+            let body = body.map_err(|error| Status::bad_request(error.to_string()))?;
+            let export = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
+            status::note_export(&shared, export).await.map_err(failed)?;
+            Ok(Json(json!({})).into_response())
         }
-        (Method::GET, STATUS) => Ok(Json(status::of_cluster(&shared).await.map_err(failed)?).into_response()),
+        (Method::GET, STATUS) => {
+            if tokio::time::timeout(REFRESH_TIMEOUT, status::refresh(&shared)).await.is_err() {
+                tracing::debug!("the backup folder is slow, so its last known content is reported");
+            }
+            Ok(Json(status::of_cluster(&shared).await.map_err(failed)?).into_response())
+        }
         (Method::GET, BUCKET) => match &shared.options.backup.bucket {
             Some(bucket) => Ok(Json(bucket.list().await.map_err(failed)?).into_response()),
             None => Ok(Json(json!([])).into_response()),
@@ -74,6 +80,37 @@ pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> 
         }
         _ => Err(Status::no_such_resource()),
     }
+}
+
+async fn take(shared: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
+    let (path, summary) = folder::save(shared.clone(), MANUAL).await?;
+    let uploaded = upload::run(shared, MANUAL).await;
+    scheduled::UPLOAD_DUE.notify_one();
+
+    status::refresh(shared).await;
+    if let Err(error) = status::publish(shared).await {
+        tracing::warn!("other servers do not list the new backup yet: {error:#}");
+    }
+
+    let schedule = &shared.options.backup;
+    let server = &shared.options.name;
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let url = schedule.bucket.as_ref().filter(|_| uploaded.is_ok()).map(|bucket| format!("{}/{name}", bucket.url()));
+
+    let rejected = uploaded.err().map(|error| format!("the bucket does not have the backup: {error:#}"));
+    let images = summary.image_error.as_ref().map(|error| format!("the backup lacks the registry's images: {error}"));
+    let warnings: Vec<_> = [summary.failure(), images, rejected].into_iter().flatten().collect();
+    let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
+
+    let torn = summary.data().filter(|volume| volume.copy == VolumeCopy::WhileInUse);
+    let torn: Vec<_> = torn.map(ToString::to_string).collect();
+    let mut gaps = summary.gaps(schedule.contents);
+    let is_local = shared.backups.borrow().scope.is_some_and(|scope| !scope.is_remote);
+    gaps.extend(is_local.then(|| skiff_backup::same_machine_gap(server)));
+
+    Ok(
+        json!({"name": name, "server": server, "path": path, "url": url, "warning": warning, "torn": torn, "gaps": gaps}),
+    )
 }
 
 fn stream(shared: Arc<ServerState>, contents: Contents) -> Response {

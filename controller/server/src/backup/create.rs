@@ -2,8 +2,8 @@
 
 use super::budget::{Budget, Stopped};
 use super::incremental::Run;
-use super::reader;
 use super::worker::{STALL_MAX, wait};
+use super::{data, folders, reader};
 use crate::ServerState;
 use crate::nodes::tunnel;
 use anyhow::{Context as _, bail, ensure};
@@ -102,6 +102,11 @@ fn write_entries(
     let (dir, store) = (shared.options.data_dir.join("server"), shared.store.clone());
     let is_current = wait(async move { tokio::time::timeout(QUORUM_TIMEOUT, store.barrier()).await })?;
     ensure!(matches!(is_current, Ok(Ok(()))), "the servers have no quorum; see `skiff status`");
+
+    // Before the snapshot, so that a restored cluster knows every folder that has existed.
+    let state = shared.clone();
+    wait(async move { folders::sync(&state).await })?.context("listing the folders of Compose projects")?;
+
     let _blobs_stay = Handle::current().block_on(shared.images.suspend_collection());
     let files = cluster_files(&dir)?;
     let store = shared.store.clone();
@@ -121,7 +126,7 @@ fn write_entries(
         let file = std::fs::File::open(&blob.location).with_context(reading)?;
         archive.add_stream(&format!("{BLOBS}/{}", blob.name()), file)?.with_context(reading)?;
     }
-    for volume in summary.volumes.iter_mut().filter(|_| contents.volumes) {
+    for volume in summary.wanted_data().filter(|_| contents.volumes) {
         ensure!(!abandoned.is_cancelled(), Stopped::Abandoned);
         let budget = Budget::start(shared.options.backup.volume_timeout, abandoned);
         volume.copy = copy_volume(shared, volume, &budget, archive)?;
@@ -167,13 +172,28 @@ fn summarize(shared: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summ
     let missing_images = missing.map(|image| image.reference.clone()).collect();
 
     let state = shared.clone();
-    let volumes = wait(async move { volumes(&state).await })??;
-    Ok(Summary {
+    let (volumes, data) = wait(async move { anyhow::Ok((volumes(&state).await?, data::list(&state).await?)) })??;
+    let mut summary = Summary {
         images: images.into_iter().map(|image| image.reference).collect(),
         missing_images,
         volumes,
         ..Summary::default()
-    })
+    };
+
+    for (item, tracked) in data {
+        match (&item.unsupported, tracked) {
+            (Some(_), _) if item.is_excluded => {}
+            (Some(reason), _) => summary.unsupported.push(format!("{item} ({reason})")),
+            (None, Some(tracked)) => {
+                summary.folders.push(Volume { is_excluded: item.is_excluded, ..Volume::of_folder(tracked.folder) });
+            }
+            (None, None) => {
+                let own = summary.volumes.iter_mut().filter(|volume| volume.name == item.id);
+                own.for_each(|volume| volume.is_excluded = item.is_excluded);
+            }
+        }
+    }
+    Ok(summary)
 }
 
 /// Lists the cluster's `local-path` and replicated volumes.
@@ -188,8 +208,7 @@ pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>>
             claim: claim.and_then(|claim| Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))),
             node: local.as_ref().map_or("", |local| local.node).into(),
             directory: local.map(|local| local.directory).or(image_of(&volume))?.into(),
-            copy: VolumeCopy::NotRequested,
-            snapshot: None,
+            ..Volume::default()
         })
     };
     Ok(shared.client()?.list(&kind, &Select::all()).await?.items.into_iter().filter_map(describe).collect())

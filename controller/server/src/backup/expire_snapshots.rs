@@ -129,14 +129,7 @@ mod tests {
     fn a_held_backup_keeps_its_snapshots_while_the_folder_is_unmounted() {
         let mut index = Index::default();
         let mut take = |name: &str, copy| {
-            let volume = Volume {
-                name: "db".into(),
-                claim: None,
-                node: "n1".into(),
-                directory: "db".into(),
-                copy,
-                snapshot: None,
-            };
+            let volume = Volume { name: "db".into(), copy, ..Volume::default() };
             let summary = Summary { volumes: vec![volume], ..Summary::default() };
             index.folder.insert(name.into(), index.protected.note(&summary, false, 9));
             Vec::from_iter(kept_backups(&index, BTreeSet::new(), 1))

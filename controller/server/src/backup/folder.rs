@@ -1,15 +1,19 @@
-//! Takes a backup into this server's backup folder, and deletes expired ones.
+//! Takes a backup into this server's backup folder, reads it back, and deletes expired ones.
 
 use super::incremental::Run;
 use super::index::{Index, TURN};
 use super::{create, expire_snapshots, worker};
 use crate::ServerState;
 use anyhow::Context as _;
-use skiff_backup::{NewFile, Schedule, Series, SparingFile, Summary, encrypt, list_folder};
-use std::io::{BufWriter, Write as _};
+use skiff_backup::{Digesting, Inventory, NewFile, Schedule, Series, SparingFile, Summary, encrypt, list_folder};
+use std::io::BufWriter;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
+
+/// The reasons for a backup.
+pub(super) const SCHEDULED: &str = "scheduled";
+pub(super) const MANUAL: &str = "manual";
 
 pub(super) fn series(shared: &ServerState, reason: &str) -> Series {
     Series::new(reason, &shared.options.name, shared.store.cluster_id())
@@ -51,16 +55,17 @@ fn write(
     let is_large = schedule.contents.images || schedule.contents.volumes;
     let threshold =
         schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&shared.options.data_dir));
-    let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold });
+    let mut output =
+        Digesting::new(BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold }));
     let run = Some(Run::new(shared, &name, abandoned));
     let summary = encrypt(&mut output, &schedule.recipients, |output| {
         create::write(shared, schedule.contents, run, abandoned, output)
-    });
-    let summary = summary.and_then(|summary| Ok(output.flush().map(|()| summary)?))?;
-    drop(output);
-    new.finish(&path)?;
+    })?;
+
+    let sha256 = output.finish()?;
+    new.finish_verified(&path, &sha256)?;
     tracing::info!(file = %path.display(), "took a backup");
-    expire(shared, series, &name, &summary)?;
+    expire(shared, series, &name, &summary, sha256)?;
     Ok((path, summary))
 }
 
@@ -76,12 +81,20 @@ fn unused_name(series: &Series, schedule: &Schedule) -> String {
 }
 
 /// Adds a new backup to the index, and deletes those that it makes unnecessary.
-fn expire(shared: &ServerState, series: &Series, latest: &str, summary: &Summary) -> anyhow::Result<()> {
+fn expire(
+    shared: &ServerState,
+    series: &Series,
+    latest: &str,
+    summary: &Summary,
+    sha256: String,
+) -> anyhow::Result<()> {
     let schedule = &shared.options.backup;
     let bytes = schedule.dir.join(latest).metadata()?.len();
     let mut index = Index::load(shared)?;
     let has_images = schedule.contents.images || schedule.incremental.images;
-    index.folder.insert(latest.to_owned(), index.protected.note(summary, has_images, bytes));
+    let inventory = Inventory { sha256: Some(sha256), ..index.protected.note(summary, has_images, bytes) };
+    index.folder.insert(latest.to_owned(), inventory);
+    index.note_failures(summary);
     index.save(shared)?;
 
     let files = list_folder(&schedule.dir)?;

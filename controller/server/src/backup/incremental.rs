@@ -3,12 +3,13 @@
 //! Each volume has a repository for each node that has read it. The node encrypts the data, and this server stores it.
 //! The passwords go into the backup file and nowhere else. See docs/decisions/0046.
 
-use super::budget::Budget;
+use super::budget::{Budget, Stopped};
 use super::index::{Index, RepositoryRecord};
 use super::reader::{self, Reader};
 use super::{node_job, status};
 use crate::ServerState;
-use skiff_backup::{BLOBS, Place, Recipient, Series, Snapshot, Summary, Volume, VolumeCopy};
+use anyhow::Context as _;
+use skiff_backup::{BLOBS, CheckedStorage, IMAGES, Place, Recipient, Series, Snapshot, Summary, Volume, VolumeCopy};
 use skiff_restic::remote::Job;
 use skiff_restic::{Password, Repository, SaveOptions, Saved, Storage};
 use skiff_tree::Pass;
@@ -21,8 +22,8 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// No node has this name.
-const IMAGES: &str = "_images";
+/// Decides the share of a repository that a server without a schedule reads back.
+const MANUAL_INTERVAL: Duration = Duration::from_secs(86_400);
 /// A backup whose connection to a node breaks continues this often, each time if the node is back in time.
 const RESUMES_MAX: u32 = 5;
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,6 +60,9 @@ pub(super) fn has_kind(error: &anyhow::Error, kind: ErrorKind) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == kind)
 }
 
+/// Writes one snapshot.
+type Save<'a> = dyn Fn(Arc<dyn Storage>, &Password, SaveOptions) -> anyhow::Result<Saved> + 'a;
+
 /// The part of one backup that goes into repositories. Its methods block.
 pub(super) struct Run<'a> {
     server: &'a Arc<ServerState>,
@@ -78,7 +82,7 @@ impl<'a> Run<'a> {
     pub fn save_all(mut self, summary: &mut Summary) -> BTreeMap<String, Password> {
         let contents = self.server.options.backup.incremental;
 
-        for volume in summary.volumes.iter_mut().filter(|_| contents.volumes) {
+        for volume in summary.wanted_data().filter(|_| contents.volumes) {
             (volume.snapshot, volume.copy) = match self.save_volume(volume) {
                 Ok((snapshot, true)) => (Some(snapshot), VolumeCopy::Consistent),
                 Ok((snapshot, false)) => (Some(snapshot), VolumeCopy::WhileInUse),
@@ -92,6 +96,7 @@ impl<'a> Run<'a> {
                 Ok(snapshot) => summary.image_snapshot = Some(snapshot),
                 Err(error) => {
                     summary.missing_images.clone_from(&summary.images);
+                    summary.image_error = Some(format!("{error:#}"));
                     let message = format!("the backup {} lacks the registry's images: {error:#}", self.backup);
                     Handle::current().block_on(status::warn(self.server, "ImageBackupFailed", &message));
                 }
@@ -104,7 +109,7 @@ impl<'a> Run<'a> {
 
     fn save_images(&mut self) -> anyhow::Result<Snapshot> {
         let blobs = self.server.options.data_dir.join("server").join(BLOBS);
-        let saved = self.save(None, IMAGES, |storage, password, options| {
+        let saved = self.save(None, IMAGES, &|storage, password, options| {
             let list = || Pass::list(&blobs, SystemTime::now(), Arc::new(|| Ok(())));
             Ok(Repository::new(storage, password.clone()).save(&list, None, &options)?)
         });
@@ -119,8 +124,8 @@ impl<'a> Run<'a> {
         let Reader { node, is_idle } = reader::choose(server, volume)?;
         let name = format!("{node}/{:.200}", volume.name);
 
-        self.save(Some(&node), &name, |storage, password, mut options| {
-            options.tags.extend(volume.claim.clone());
+        self.save(Some(&node), &name, &|storage, password, mut options| {
+            options.tags.extend(volume.folder.as_ref().map(ToString::to_string).or(volume.claim.clone()));
             let claim = volume.claim.clone().unwrap_or_default();
             let job = match volume.is_replicated() {
                 true => Job::SaveReplicated { image: volume.directory.clone(), claim, is_idle, options },
@@ -140,13 +145,48 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Adds a snapshot to the repository of `name`, and records it. Also returns whether it is of one moment.
-    fn save(
+    /// Adds a snapshot to the repository of `name`, and reads it back. Also returns whether it is of one moment.
+    fn save(&mut self, node: Option<&str>, name: &str, write: &Save) -> anyhow::Result<(Snapshot, bool)> {
+        let mut faulty = Vec::new();
+        // The second snapshot stores again what the first one found to be lost.
+        for _ in 0..2 {
+            let (snapshot, is_consistent, storage) = self.save_once(node, name, write)?;
+            faulty = self.read_back(&snapshot.repository, &storage).context("reading the repository back")?;
+            if faulty.is_empty() {
+                return Ok((snapshot, is_consistent));
+            }
+
+            let message = format!(
+                "{} files of the repository {} were lost or damaged, and earlier backups may need them; check those \
+                 with `skiff backup verify`, and check the storage of {}",
+                faulty.len(),
+                snapshot.repository,
+                self.place.location()
+            );
+            Handle::current().block_on(status::warn(self.server, "BackupDamaged", &message));
+        }
+        anyhow::bail!("{} of its repository is lost or damaged; check the backup's disk or bucket", faulty[0])
+    }
+
+    /// Returns the faulty files. The position in the rotation advances only past intact ones.
+    fn read_back(&self, repository: &str, storage: &CheckedStorage) -> anyhow::Result<Vec<String>> {
+        let interval = self.server.options.backup.interval.map_or(MANUAL_INTERVAL, |interval| interval.unsigned_abs());
+        let proceed = || if self.abandoned.is_cancelled() { Err(io::Error::other(Stopped::Abandoned)) } else { Ok(()) };
+
+        let cursor = self.update(repository, |record| record.checked_until.clone())?;
+        let result = storage.read_back(&cursor, interval, &proceed)?;
+        if result.faulty.is_empty() {
+            self.update(repository, |record| record.checked_until = result.cursor)?;
+        }
+        Ok(result.faulty)
+    }
+
+    fn save_once(
         &mut self,
         node: Option<&str>,
         name: &str,
-        write: impl FnOnce(Arc<dyn Storage>, &Password, SaveOptions) -> anyhow::Result<Saved>,
-    ) -> anyhow::Result<(Snapshot, bool)> {
+        write: &Save,
+    ) -> anyhow::Result<(Snapshot, bool, Arc<CheckedStorage>)> {
         // Other recipients get other repositories, so that a former key opens nothing new.
         let recipients: BTreeSet<_> = self.server.options.backup.recipients.iter().map(Recipient::as_str).collect();
         let name = format!("{}/{name}", owner(self.server));
@@ -156,6 +196,7 @@ impl<'a> Run<'a> {
         let repository = format!("{name}-{}", password.fingerprint());
         let storage = self.place.repository(&repository)?;
         storage.remove_unfinished()?;
+        let storage = CheckedStorage::new(storage);
 
         let parent = self.update(&repository, |record| {
             record.node = node.map(Into::into);
@@ -164,7 +205,7 @@ impl<'a> Run<'a> {
             record.snapshots.last().map(|(id, _)| id.clone())
         })?;
         let host = node.unwrap_or(&self.server.options.name).into();
-        let result = write(storage, &password, SaveOptions { parent, host, tags: vec![self.backup.into()] });
+        let result = write(storage.clone(), &password, SaveOptions { parent, host, tags: vec![self.backup.into()] });
 
         let is_full = result.as_ref().is_err_and(|error| has_kind(error, ErrorKind::StorageFull));
         self.update(&repository, |record| {
@@ -175,7 +216,7 @@ impl<'a> Run<'a> {
 
         let Saved { id, is_consistent, bytes, files } = result?;
         self.passwords.insert(repository.clone(), password);
-        Ok((Snapshot { repository, id, bytes, files }, is_consistent))
+        Ok((Snapshot { repository, id, bytes, files }, is_consistent, storage))
     }
 
     fn update<T>(&self, repository: &str, change: impl FnOnce(&mut RepositoryRecord) -> T) -> anyhow::Result<T> {

@@ -3,7 +3,7 @@
 use crate::ServerState;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
-use skiff_backup::{Inventories, Protected, Series, Stored};
+use skiff_backup::{Failure, IMAGES, Inventories, Protected, Series, Stored, Summary, VolumeCopy};
 use skiff_runtime::durable;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,6 +17,8 @@ pub(super) struct Index {
     pub protected: Protected,
     pub folder: Inventories,
     pub bucket: Inventories,
+    /// The volumes and folders whose last attempted copy is not a good one, and the images.
+    pub failed_copies: BTreeMap<String, Failure>,
     /// By the location of their folder or bucket, and their path.
     pub repositories: BTreeMap<String, BTreeMap<String, RepositoryRecord>>,
 }
@@ -34,6 +36,8 @@ pub(super) struct RepositoryRecord {
     /// The backup that failed to complete a snapshot. Its packs are kept for the next one.
     pub interrupted: Option<String>,
     pub needs_prune: bool,
+    /// The last pack that was read back.
+    pub checked_until: String,
 }
 
 /// The file is hidden, so that no release copies it into a backup.
@@ -55,6 +59,24 @@ impl Index {
     pub fn save(&self, shared: &ServerState) -> anyhow::Result<()> {
         let path = path(shared);
         durable::write(&path, &skiff_json::to_vec(self)?).with_context(|| format!("writing {}", path.display()))
+    }
+
+    /// Replaces the failures with those of a new backup.
+    pub fn note_failures(&mut self, summary: &Summary) {
+        let failed = summary.data().filter_map(|volume| match &volume.copy {
+            VolumeCopy::Failed(reason) => Some((volume.name.as_str(), reason.as_str())),
+            VolumeCopy::WhileInUse => {
+                Some((&volume.name, "its copy is not consistent; see the event BackupInconsistent"))
+            }
+            _ => None,
+        });
+
+        let now = jiff::Timestamp::now();
+        let failure = |(name, reason): (&str, &str)| {
+            (name.into(), Failure::after(self.failed_copies.get(name), now, reason.into()))
+        };
+        self.failed_copies =
+            failed.chain(summary.image_error.as_deref().map(|error| (IMAGES, error))).map(failure).collect();
     }
 
     /// Returns the backups to delete from the folder or the bucket, and notes the held ones in the server's status.

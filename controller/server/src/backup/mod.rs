@@ -3,8 +3,10 @@
 mod api;
 mod budget;
 mod create;
+mod data;
 mod expire_snapshots;
 mod folder;
+mod folders;
 mod incremental;
 mod index;
 mod node_job;
@@ -13,9 +15,11 @@ mod recover_check;
 pub mod restored;
 mod scheduled;
 mod status;
+mod upload;
 mod worker;
 
 pub(crate) use api::handle;
-pub use api::{ARCHIVE, BUCKET, NOW, RECOVER, STATUS};
+pub use api::{ARCHIVE, BUCKET, EXPORTED, NOW, RECOVER, STATUS};
+pub(crate) use folders::run as track_folders;
 pub(crate) use scheduled::run;
-pub(crate) use status::{metrics, publish_status};
+pub(crate) use status::{metrics, of_cluster as cluster_status, publish_status};

@@ -1,22 +1,31 @@
-//! Takes this server's scheduled backups, and copies them to the bucket.
+//! Takes this server's scheduled backups, and repeats what has failed.
 //!
 //! The next backup is due one interval after the newest file in the folder, so restarts do not change the schedule.
 
-use super::index::{Index, TURN};
-use super::{folder, status};
+use super::folder::{self, MANUAL, SCHEDULED};
+use super::{data, status, upload};
 use crate::ServerState;
 use jiff::{SignedDuration, Timestamp};
-use skiff_backup::{Bucket, list_folder};
+use skiff_backup::{Failure, Summary, VolumeCopy};
 use skiff_daemon::clock::ClockSteps;
 use skiff_daemon::tasks::{self, TaskResult};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
 
-const REASON: &str = "scheduled";
 /// The longest time from a new server's start to its first backup.
 const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
-/// The longest time until a failure is retried.
-const POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// The shortest and the longest time until a failure is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(300);
+/// A retry waits for this multiple of the attempt's duration. A backup pauses pods, and an upload only uses the link.
+const BACKUP_BACKOFF: u32 = 20;
+const UPLOAD_BACKOFF: u32 = 2;
+/// Each additional backup expires an older one, so a flapping fault gets only a few.
+const CATCH_UPS_MAX: u32 = 2;
+
+/// Notified after a manual backup, whose upload shows a change of the bucket's state.
+pub(super) static UPLOAD_DUE: Notify = Notify::const_new();
 
 pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
     if let Some(interval) = server.options.backup.interval {
@@ -25,60 +34,154 @@ pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
     Ok(())
 }
 
-async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
-    let schedule = &shared.options.backup;
-    let mut clock = ClockSteps::subscribe();
-    let mut started = Timestamp::now();
-    // The volumes that the newest backup lacks, and whether the bucket has it.
-    let (mut incomplete, mut is_uploaded) = (None, false);
-    let mut next = update_status(shared, started, interval, None).await;
-    loop {
-        let mut error = None;
-        if next <= Timestamp::now() {
-            match folder::save(shared.clone(), REASON).await {
-                Ok((_, summary)) => (incomplete, is_uploaded) = (summary.failure(), false),
-                Err(failure) => error = Some(format!("{failure:#}")),
+/// What the latest attempts have left undone.
+#[derive(Default)]
+struct Attempts {
+    /// Why no backup was written, and why the bucket lacks one.
+    save_error: Option<String>,
+    upload_error: Option<String>,
+    is_uploaded: bool,
+    /// What the newest backup lacks, and the part of that which is no tenant's.
+    incomplete: Option<String>,
+    missing_images: Option<String>,
+    /// The nodes that were down, and whose data it therefore lacks.
+    awaited_nodes: Vec<String>,
+    /// The cause of a gap has gone, so another backup is worth taking early.
+    is_repaired: bool,
+    catch_ups: u32,
+    retry_delay: Duration,
+}
+
+impl Attempts {
+    async fn save(&mut self, shared: &Arc<ServerState>) {
+        let begun = Instant::now();
+        let saved = folder::save(shared.clone(), SCHEDULED).await;
+        self.is_repaired = false;
+        self.awaited_nodes.clear();
+
+        match saved {
+            Ok((_, summary)) => self.note(shared, &summary),
+            Err(error) => {
+                self.save_error = Some(format!("{error:#}"));
+                self.retry_delay = begun.elapsed() * BACKUP_BACKOFF;
             }
         }
-        if let Some(bucket) = schedule.bucket.as_ref().filter(|_| !is_uploaded) {
-            let uploaded = upload(shared, bucket).await;
-            is_uploaded = uploaded.is_ok();
-            error = error.or(uploaded.err().map(|failure| format!("{failure:#}")));
-        }
-        tasks::report(error.as_ref().map_or(Ok(()), Err));
+    }
 
-        let error = error.or(incomplete.clone());
-        next = update_status(shared, started, interval, error).await;
-        let longest = interval.min(POLL_INTERVAL);
-        let left = next.duration_since(Timestamp::now());
-        let has_failed = left.is_negative() && shared.backups.borrow().error.is_some();
-        let wait = if has_failed { longest } else { left.clamp(SignedDuration::ZERO, longest) };
-        if tokio::time::timeout(wait.unsigned_abs(), clock.stepped()).await.is_ok() {
-            started = Timestamp::now();
+    fn note(&mut self, shared: &ServerState, summary: &Summary) {
+        let failed = summary.data().filter(|volume| matches!(volume.copy, VolumeCopy::Failed(_)));
+        let nodes = failed.filter(|volume| !volume.is_replicated()).map(|volume| volume.node.clone());
+
+        self.awaited_nodes = nodes.filter(|node| !data::is_node_up(shared, node)).collect();
+        self.incomplete = summary.failure();
+        self.missing_images = Summary { volumes: Vec::new(), folders: Vec::new(), ..summary.clone() }.failure();
+        self.save_error = None;
+        self.is_uploaded = false;
+    }
+
+    async fn upload(&mut self, shared: &Arc<ServerState>) {
+        let begun = Instant::now();
+        let uploaded = async { upload::run(shared, SCHEDULED).await.and(upload::run(shared, MANUAL).await) }.await;
+
+        let had_failed = self.upload_error.is_some();
+        self.upload_error = uploaded.err().map(|error| format!("{error:#}"));
+        self.is_uploaded = self.upload_error.is_none();
+        self.is_repaired |= had_failed && self.is_uploaded && !shared.backups.borrow().failed_copies.is_empty();
+        self.retry_delay = self.retry_delay.max(begun.elapsed() * UPLOAD_BACKOFF);
+    }
+
+    fn error(&self) -> Option<String> {
+        self.save_error.clone().or_else(|| self.upload_error.clone())
+    }
+
+    fn wants_catch_up(&self) -> bool {
+        self.is_repaired && self.catch_ups < CATCH_UPS_MAX
+    }
+
+    /// The time until the next round. `left` is that until the next backup is due.
+    fn delay(&self, left: SignedDuration) -> Duration {
+        let left = Duration::try_from(left).unwrap_or_default();
+        let retry = self.retry_delay.clamp(RETRY_DELAY, POLL_INTERVAL);
+        match () {
+            () if self.wants_catch_up() => Duration::ZERO,
+            () if self.save_error.is_some() => retry,
+            () if self.upload_error.is_some() => retry.min(left),
+            () if !self.awaited_nodes.is_empty() => RETRY_DELAY.min(left),
+            () => POLL_INTERVAL.min(left),
+        }
+    }
+}
+
+async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
+    let mut clock = ClockSteps::subscribe();
+    let mut started = Timestamp::now();
+    let mut attempts = Attempts::default();
+    let mut next = update_status(shared, started, interval, &attempts).await;
+
+    loop {
+        attempts.retry_delay = Duration::ZERO;
+        let returned = attempts.awaited_nodes.extract_if(.., |node| data::is_node_up(shared, node)).count();
+        attempts.is_repaired |= returned > 0;
+
+        let is_due = next <= Timestamp::now();
+        if is_due || attempts.wants_catch_up() || attempts.save_error.is_some() {
+            attempts.catch_ups = if is_due { 0 } else { attempts.catch_ups + 1 };
+            attempts.save(shared).await;
+        }
+        if !attempts.is_uploaded {
+            attempts.upload(shared).await;
+        }
+
+        tasks::report(attempts.error().map_or(Ok(()), Err));
+        next = update_status(shared, started, interval, &attempts).await;
+
+        let delay = attempts.delay(next.duration_since(Timestamp::now())).min(interval.unsigned_abs());
+        tokio::select! {
+            () = tokio::time::sleep(delay) => {}
+            () = UPLOAD_DUE.notified() => attempts.is_uploaded = false,
+            _ = clock.stepped() => started = Timestamp::now(),
         }
     }
 }
 
 /// Publishes the status if it has changed, and returns when the next backup is due.
 async fn update_status(
-    shared: &ServerState,
+    shared: &Arc<ServerState>,
     started: Timestamp,
     interval: SignedDuration,
-    error: Option<String>,
+    attempts: &Attempts,
 ) -> Timestamp {
-    let (files, now) = (list_folder(&shared.options.backup.dir).unwrap_or_default(), Timestamp::now());
-    let times = folder::series(shared, REASON).select(&files).into_iter().map(|(created, _)| created);
+    status::refresh(shared).await;
+    let old = shared.backups.borrow().clone();
+    let now = Timestamp::now();
+    let started = started.min(now);
+
+    let times = folder::series(shared, SCHEDULED).select(&old.files).into_iter().map(|(created, _)| created);
     // A backup from the future means that the clock was set back.
     let last = times.filter(|created| *created <= now).max();
-    let next = last.map_or(started.min(now) + interval.min(FIRST_DELAY), |last| last + interval);
-    let deadline = Some(next + interval.clamp(SignedDuration::from_secs(10), SignedDuration::from_hours(1)));
-    let old = shared.backups.borrow().clone();
-    let new = skiff_backup::ServerStatus { last, deadline, error, ..old.clone() };
-    if new != old {
-        shared.backups.send_replace(new.clone());
-    }
-    if let Some(problem) = new.problem(now).filter(|_| new.error.is_some() && (old.error.is_none() || old.last != last))
-    {
+    let next = last.map_or(started + interval.min(FIRST_DELAY), |last| last + interval);
+    // The time for which the server was off does not count.
+    let deadline = next.max(started) + interval.clamp(SignedDuration::from_secs(10), SignedDuration::from_hours(1));
+
+    let error = attempts.error().or_else(|| attempts.incomplete.clone());
+    let failure = attempts.error().or_else(|| attempts.missing_images.clone());
+    // An error's text has the time that its request took, and each change is a write to the store.
+    let is_same_fault = old.last == last && old.failure.is_some() == failure.is_some();
+    let is_recent =
+        old.failure.as_ref().is_some_and(|old| now.duration_since(old.latest).unsigned_abs() < POLL_INTERVAL);
+    let is_news = old.error.is_none() || old.last != last;
+
+    status::modify(shared, |status| {
+        status.last = last;
+        status.deadline = Some(deadline);
+        if !(is_same_fault && is_recent) {
+            status.failure = failure.map(|message| Failure::after(old.failure.as_ref(), now, message));
+            status.error = error;
+        }
+    });
+
+    let new = shared.backups.borrow().clone();
+    if let Some(problem) = new.problem(now).filter(|_| new.error.is_some() && is_news) {
         status::warn(shared, "BackupFailed", &problem).await;
     }
     next
@@ -95,31 +198,4 @@ async fn report_overdue(shared: &ServerState) {
             status::warn(shared, "BackupOverdue", &message).await;
         }
     }
-}
-
-/// Uploads the newest backup unless the bucket has it, and deletes the expired ones there.
-async fn upload(shared: &ServerState, bucket: &Bucket) -> anyhow::Result<()> {
-    let (schedule, series) = (&shared.options.backup, folder::series(shared, REASON));
-    let (local, remote) = (list_folder(&schedule.dir)?, bucket.list().await?);
-    // Files from before the bucket was configured may not be encrypted.
-    let newest = series.select(&local).into_iter().map(|(_, file)| file).find(|file| file.name().ends_with(".age"));
-    let Some(newest) = newest else { return Ok(()) };
-    if !remote.iter().any(|object| object.name() == newest.name()) {
-        bucket.upload(newest).await?;
-    }
-
-    let remote = bucket.list().await?;
-    let _turn = TURN.lock().await;
-    let mut index = Index::load(shared)?;
-    if let Some(inventory) = index.folder.get(newest.name()) {
-        index.bucket.insert(newest.name().to_owned(), inventory.clone());
-        index.save(shared)?;
-    }
-
-    for old in index.expired(shared, &series, &remote, &index.bucket, newest.name()) {
-        bucket.delete(old.name()).await?;
-        tracing::info!(backup = old.location, "deleted an expired backup");
-        index.bucket.remove(old.name());
-    }
-    index.save(shared)
 }

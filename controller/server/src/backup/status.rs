@@ -1,93 +1,171 @@
 //! Publishes this server's backup status in the store, as events and as metrics, and reads that of all servers.
 
+use super::data;
 use super::index::Index;
+use super::worker::on_disk;
 use crate::ServerState;
 use anyhow::Context as _;
 use jiff::Timestamp;
-use skiff_backup::{ClusterStatus, ServerStatus, Stored};
+use skiff_backup::{ClusterStatus, Copies, DataItem, Export, GoodCopy, OBJECTS, ServerStatus, Stored};
 use skiff_daemon::metrics::single;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
-use skiff_types::local_volumes::LocalVolume;
-use skiff_types::replicated::image_of;
-use skiff_view::claims::volume_name;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 /// Followed by the member ID.
 const KEYS: &str = "/skiff/backup/status/";
+const EXPORTS_KEY: &str = "/skiff/backup/exports";
+/// After a power cut of the whole cluster, the other servers have this long to replace their old deadlines.
+const START_GRACE: Duration = Duration::from_secs(600);
 
-/// This server's status, with the current content of its folder.
-fn own(shared: &ServerState) -> ServerStatus {
+static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// A hung disk then holds one thread.
+static REFRESHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// Changes this server's status. It is published only if it differs.
+pub(super) fn modify(shared: &ServerState, change: impl FnOnce(&mut ServerStatus)) {
+    shared.backups.send_if_modified(|status| {
+        let before = status.clone();
+        change(status);
+        *status != before
+    });
+}
+
+/// Brings the status up to date with the backup folder and the index.
+pub(super) async fn refresh(shared: &Arc<ServerState>) {
+    let turn = REFRESHING.lock().await;
+    let refreshed = on_disk(shared, move |shared| {
+        let _turn = turn;
+        read_folder(shared)
+    });
+    if let Err(error) = refreshed.await {
+        tracing::warn!("cannot read the state of backups: {error:#}");
+    }
+}
+
+fn read_folder(shared: &ServerState) -> anyhow::Result<()> {
+    let schedule = &shared.options.backup;
+    let is_dir_remote = skiff_backup::is_on_file_server(&schedule.dir);
+    let machine = (!is_dir_remote).then(|| shared.options.name.clone());
+
+    // The next backup reports a folder that cannot be listed.
+    let mut files = skiff_backup::list_folder(&schedule.dir).unwrap_or_default();
+    files.sort_by(|a, b| a.location.cmp(&b.location));
     let on_this_server = |file| Stored { server: Some(shared.options.name.clone()), ..file };
-    let files = skiff_backup::list_folder(&shared.options.backup.dir).unwrap_or_default();
-    let mut status =
-        ServerStatus { files: files.into_iter().map(on_this_server).collect(), ..shared.backups.borrow().clone() };
+    modify(shared, |status| {
+        status.scope = Some(schedule.scope(is_dir_remote));
+        status.files = files.iter().cloned().map(on_this_server).collect();
+    });
 
-    let index = Index::load(shared).inspect_err(|error| tracing::warn!("{error:#}")).unwrap_or_default();
-    for file in &status.files {
-        let Some(inventory) = index.folder.get(file.name()).filter(|inventory| inventory.bytes == file.bytes) else {
-            continue;
-        };
-        for (volume, _) in inventory.volumes().filter(|(_, is_consistent)| *is_consistent) {
-            let newest = status.good_copies.entry(volume.into()).or_default();
-            *newest = file.modified.max(*newest);
-        }
+    let index = Index::load(shared)?;
+    let in_folder = files.iter().filter_map(|file| {
+        let inventory = index.folder.get(file.name()).filter(|inventory| inventory.bytes == file.bytes)?;
+        Some((inventory, GoodCopy { time: file.modified, machine: machine.clone() }))
+    });
+    let in_bucket = index.bucket.values().filter(|_| schedule.bucket.is_some());
+    let in_bucket =
+        in_bucket.filter_map(|inventory| Some((inventory, GoodCopy { time: inventory.proven?, machine: None })));
+
+    let mut copies = Copies::default();
+    for (inventory, copy) in in_folder.chain(in_bucket) {
+        let good = inventory.volumes().filter(|(_, is_consistent)| *is_consistent);
+        good.for_each(|(volume, _)| copies.add(volume, copy.clone()));
     }
 
-    for (name, inventory) in index.folder.iter().chain(&index.bucket) {
-        let torn: Vec<_> = inventory
-            .volumes()
-            .filter(|(_, is_consistent)| !is_consistent)
-            .map(|(volume, _)| volume.to_owned())
-            .collect();
-        if !torn.is_empty() {
-            status.torn.insert(name.clone(), torn);
-        }
-    }
-    status
+    let torn = index.folder.iter().chain(&index.bucket).filter_map(|(name, inventory)| {
+        let torn = inventory.volumes().filter(|(_, is_consistent)| !is_consistent);
+        let torn: Vec<_> = torn.map(|(volume, _)| volume.to_owned()).collect();
+        (!torn.is_empty()).then(|| (name.clone(), torn))
+    });
+    modify(shared, |status| {
+        status.torn = torn.collect();
+        status.good_copies = copies.newest().map(|(volume, time)| (volume.clone(), time)).collect();
+        status.copies = copies;
+        status.failed_copies = index.failed_copies.clone();
+    });
+    Ok(())
 }
 
 /// Shares each change of this server's status with the others. Without a quorum they keep the old one, which becomes
 /// overdue.
 pub(crate) async fn publish_status(server: Arc<ServerState>) -> TaskResult {
+    LazyLock::force(&STARTED);
     let mut changes = server.backups.subscribe();
-    if server.options.backup.interval.is_some() {
-        // Keep the status of the last run until the schedule has read the folder.
-        changes.wait_for(|status| status.deadline.is_some()).await?;
-    }
+    refresh(&server).await;
 
     loop {
+        changes.mark_unchanged();
         publish(&server).await?;
         changes.changed().await?;
     }
 }
 
 pub(super) async fn publish(server: &ServerState) -> anyhow::Result<()> {
-    let put = Op::put(format!("{KEYS}{:x}", server.store.id()), skiff_json::to_vec(&own(server))?);
+    let status = skiff_json::to_vec(&*server.backups.borrow())?;
+    let put = Op::put(format!("{KEYS}{:x}", server.store.id()), status);
     server.store.txn(Txn::of(put)).await.context("publishing the backup status")?;
     Ok(())
 }
 
-/// Reads local state, so that it works without a quorum.
-pub(super) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterStatus> {
+async fn read_exports(shared: &ServerState) -> anyhow::Result<Copies> {
+    let request = RangeRequest { range: KeyRange::key(EXPORTS_KEY), serializable: true, ..Default::default() };
+    let found = shared.store.range(request).await?;
+    Ok(found.kvs.first().map(|record| skiff_json::from_slice(&record.value)).transpose()?.unwrap_or_default())
+}
+
+/// Notes the copies in a file that a client has written, and forgets those of data that is gone.
+pub(super) async fn note_export(shared: &ServerState, export: Export) -> anyhow::Result<()> {
+    let mut exports = read_exports(shared).await?;
+    for volume in export.volumes.iter().map(String::as_str).chain([OBJECTS]) {
+        exports.add(volume, export.copy.clone());
+    }
+
+    let data = data::list(shared).await?;
+    exports.0.retain(|volume, _| volume == OBJECTS || data.iter().any(|(item, _)| item.id == *volume));
+    shared.store.txn(Txn::of(Op::put(EXPORTS_KEY, skiff_json::to_vec(&exports)?))).await?;
+    Ok(())
+}
+
+/// Reads only this server's memory, so that it is cheap, and works without a quorum and with a hung backup folder.
+pub(crate) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterStatus> {
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
     let found = shared.store.range(request).await?;
+    let exports = read_exports(shared).await?;
+    let data: Vec<DataItem> = data::list(shared).await?.into_iter().map(|(item, _)| item).collect();
+    let now = Timestamp::now();
+
+    let grace = START_GRACE.checked_sub(STARTED.elapsed());
     let published = |id: u64| {
         let record = found.kvs.iter().find(|record| record.key == format!("{KEYS}{id:x}"))?;
-        skiff_json::from_slice(&record.value).ok()
+        let status: ServerStatus = skiff_json::from_slice(&record.value).ok()?;
+        let deadline = status.deadline.map(|deadline| grace.map_or(deadline, |grace| deadline.max(now + grace)));
+        Some(ServerStatus { deadline, ..status })
     };
-    let status = |id| if id == shared.store.id() { Some(own(shared)) } else { published(id) };
-    let mut servers: Vec<_> = shared.store.members().iter().filter_map(|member| status(member.id)).collect();
+
+    let mut own = shared.backups.borrow().clone();
+    own.scope.get_or_insert_with(|| shared.options.backup.scope(false));
+    for (volume, time) in exports.newest().filter(|(volume, _)| *volume != OBJECTS) {
+        let newest = own.good_copies.entry(volume.clone()).or_insert(time);
+        *newest = time.max(*newest);
+    }
+
+    let members = shared.store.members();
+    let others = members.iter().filter(|member| member.id != shared.store.id());
+    let mut servers: Vec<_> = others.filter_map(|member| published(member.id)).chain([own]).collect();
     servers.sort_by(|a, b| a.server.cmp(&b.server));
 
-    let view = shared.view.read();
-    let claims = view.persistent_volume_claims.iter().filter_map(|(key, claim)| {
-        let volume = volume_name(claim)?;
-        let stored = view.volume_of(key)?;
-        (LocalVolume::of(stored).is_some() || image_of(stored).is_some()).then(|| (volume.to_owned(), key.to_string()))
-    });
-    Ok(ClusterStatus { now: Timestamp::now(), servers, claims: claims.collect() })
+    let claims = data.iter().filter(|item| !item.is_folder && item.unsupported.is_none());
+    Ok(ClusterStatus {
+        now,
+        servers,
+        server_count: members.len(),
+        claims: claims.map(|item| (item.id.clone(), item.to_string())).collect(),
+        data,
+        exports,
+        are_objects_excluded: data::is_namespace_excluded(&shared.view.read(), "kube-system"),
+    })
 }
 
 pub(crate) fn metrics(shared: &ServerState) -> String {

@@ -1,6 +1,8 @@
 //! The thread on which a server takes a backup.
 
+use crate::ServerState;
 use anyhow::Context as _;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -19,6 +21,17 @@ pub(super) fn in_background<T: Send + 'static>(
         let _ = done.send(work());
     });
     async { result.await.context("the backup was interrupted")? }
+}
+
+/// Runs brief work with files outside the runtime's threads, which a hung disk would hold.
+pub(super) fn on_disk<T: Send + 'static>(
+    shared: &Arc<ServerState>,
+    work: impl FnOnce(&ServerState) -> anyhow::Result<T> + Send + 'static,
+) -> impl Future<Output = anyhow::Result<T>> {
+    let shared = shared.clone();
+    let (done, result) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || done.send(work(&shared)).is_ok());
+    async { result.await.context("reading the backups panicked; see the log")? }
 }
 
 /// Runs a future as a task and waits for it. Threads that it starts then do not inherit this one's priority.

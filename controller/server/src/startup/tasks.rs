@@ -24,6 +24,8 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("quorum", |server| join::report_missing_quorum(server.store.clone(), server.options.data_dir.clone()));
     tasks.spawn("elections", |server| server.elections.clone().run(server.store.clone()));
 
+    tasks.spawn("alerts", crate::alerts::run);
+
     tasks.spawn("encryption-keys", encryption::run);
     tasks.spawn("certificate", renew::run);
     tasks.spawn("ca", ca::follow);
@@ -31,6 +33,10 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
 
     tasks.spawn("virtual-ip", virtual_ip::holder::run);
     tasks.spawn("virtual-ip-peers", virtual_ip::peers::run);
+
+    tasks.spawn("health", crate::health::run);
+    tasks.spawn("health-disk", crate::health::own::monitor_disk);
+    tasks.spawn("health-peers", crate::health::peers::run);
 
     tasks.spawn("fleet", publish_node_state);
     tasks.spawn("welcome", welcome::publish_changes);
@@ -60,6 +66,7 @@ fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
     tasks.spawn("timeline", timeline::run);
     tasks.spawn("rollouts", |leader| crate::rollouts::run(leader.leading));
+    tasks.spawn("folders", backup::track_folders);
     tasks.spawn("volume-moves", volumes::run);
     tasks.spawn("storage", crate::storage::run);
     tasks.spawn("storage-failover", crate::storage::fail_over);

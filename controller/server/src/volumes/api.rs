@@ -1,5 +1,5 @@
 //! Serves `POST` below [`PATH`]: `move` and `cancel`, and a node's `survey/NODE`, `undelete/NODE`, `restore/NODE`,
-//! `replicated/NODE` and `upload/NODE/COPY`.
+//! `replicated/NODE`, `folder/NODE` and `upload/NODE/COPY`.
 
 use super::{mover, node, stored};
 use crate::ServerState;
@@ -53,7 +53,7 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resu
     let body: Value = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
 
     let response = match path.split('/').collect::<Vec<_>>()[..] {
-        ["", action @ ("survey" | "undelete" | "restore" | "replicated"), node] => {
+        ["", action @ ("survey" | "undelete" | "restore" | "replicated" | "folder"), node] => {
             node::call(server, node, &format!("/volumes/{action}"), &body).await
         }
         ["", "move"] => start(server, body).await,

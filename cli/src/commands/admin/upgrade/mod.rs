@@ -47,10 +47,10 @@ pub struct Options {
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     skip: Vec<String>,
     /// Seconds after which a machine that is not healthy returns to its previous binary
-    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = skiff_types::duration::parse_whole_seconds::<u32>)]
     timeout: u32,
     /// Seconds for which a machine must stay healthy before the new binary is installed on it
-    #[arg(long, value_name = "SECONDS", default_value_t = 5)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = skiff_types::duration::parse_whole_seconds::<u32>)]
     min_ready: u32,
     #[command(flatten)]
     progress: ProgressArgs,
@@ -207,7 +207,7 @@ impl Rollout<'_> {
             },
         };
         self.clean().await;
-        Ok(format!("upgraded {count} of {} machines to {version}\n", self.targets.len()))
+        Ok(format!("upgraded {count} of {} to {version}\n", skiff_types::plural::count(self.targets.len(), "machine")))
     }
 
     /// Stages the binaries and takes a backup.
@@ -227,6 +227,7 @@ impl Rollout<'_> {
         let step = self.progress.step("taking a backup");
         let backup = api.call("POST", skiff_server::backup::NOW, "", bytes::Bytes::new()).await;
         let backup = backup.context("taking a backup")?;
+        backup["warning"].as_str().inspect(|warning| eprintln!("warning: {warning}"));
         step.set_message(format!(
             "backup: {} on {}",
             meta::str_at(&backup, &["path"]),

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// List the claims of all namespaces, or of one, with their node, use and last backup
+/// List the claims and Compose folders of all namespaces, or of one, with their node, use and last backup
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// List the deleted and moved volumes that nodes still keep
@@ -37,6 +37,7 @@ pub struct Options {
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Row<'a> {
+    /// For a folder, `NAMESPACE:PATH`.
     claim: String,
     volume: Option<&'a str>,
     replicated: bool,
@@ -90,6 +91,19 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             last_backup: volume.and_then(|name| backups.last_good_copy(name)),
             size: claim.status.as_ref().and_then(|status| Some(&*status.capacity.as_ref()?.get("storage")?.0)),
             status: moving.and_then(describe).or(restoring).or(phase).unwrap_or_default(),
+        });
+    }
+
+    for folder in backups.data.iter().filter(|item| item.is_folder && is_shown(&item.namespace)) {
+        rows.push(Row {
+            claim: folder.to_string(),
+            volume: Some(&folder.id),
+            replicated: false,
+            node: Some(&folder.node),
+            used_bytes: None,
+            last_backup: backups.last_good_copy(&folder.id),
+            size: None,
+            status: folder.unsupported.as_ref().map_or("Folder".into(), |reason| format!("in no backup: {reason}")),
         });
     }
 

@@ -6,18 +6,21 @@
 mod claims;
 mod create;
 mod fill;
+mod folders;
 mod plan;
 mod restore;
 mod saved;
 mod transfer;
 
 use super::data::Data;
+use super::folders::is_name as is_folder_name;
 use super::source::{SourceArgs, TemporaryDir};
 use crate::commands::shared::replicated::Pool;
 use crate::commands::shared::volumes::claim_key;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, interrupted};
 use anyhow::{Context as _, ensure};
+use folders::FolderPlan;
 use plan::{Plan, Planner};
 use saved::Saved;
 use skiff_backup::{Backup, SNAPSHOT};
@@ -52,9 +55,14 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     let api = args.cluster.api()?;
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
     let backup = source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
+    let (folder_names, claims): (Vec<_>, Vec<_>) = volumes.iter().cloned().partition(|name| is_folder_name(name));
+    ensure!(
+        folder_names.is_empty() || args.name.is_none() && args.to.is_none(),
+        "a folder returns to its own path and node, so --name and --to do not apply"
+    );
     let objects = match volumes {
         [] => select_namespace(&dir.0, &api.namespace, args.name.as_deref())?,
-        _ => select_claims(&dir.0, &backup, volumes, args.name.as_deref(), &api)?,
+        _ => select_claims(&dir.0, &backup, &claims, args.name.as_deref(), &api)?,
     };
 
     // A kill would leave the folder behind, so the cluster's keys do not stay in it for the transfer.
@@ -74,24 +82,54 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
         replaces: !volumes.is_empty(),
     };
     let plan = planner.plan(&objects).await.context("nothing was changed")?;
+    let folders = match volumes {
+        [] if args.name.is_some() => Ok(Vec::new()),
+        [] => folders::plan_namespace(&api, &view, &backup).await,
+        _ => folders::plan_named(&api, &view, &backup, &folder_names).await,
+    };
+    let folders = folders.context("nothing was changed")?;
 
-    tell!("from the backup of {:.0}:\n{}", backup.manifest.created, plan.to_string().trim_end());
+    let steps = folders.iter().fold(plan.to_string(), |steps, folder| format!("{steps}  {folder}\n"));
+    tell!("from the backup of {:.0}:\n{}", backup.manifest.created, steps.trim_end());
+    if volumes.is_empty() {
+        warn_of_other_data(&backup, &api.namespace, args.name.is_some());
+    }
     plan.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     if args.dry_run {
         return Ok(());
     }
 
     let result = tokio::select! {
-        result = carry_out(&planner, &plan) => result,
+        result = carry_out(&planner, &plan, &folders) => result,
         () = interrupted()? => Err(anyhow::anyhow!("interrupted")),
     };
     result.context("the restore is not complete, and can be repeated")?;
-    ensure!(plan.without_data.is_empty(), "the backup has no data for {}", plan.without_data.join(", "));
+
+    let mut without_data = plan.without_data.clone();
+    without_data.extend(folders.iter().filter_map(FolderPlan::without_data));
+    ensure!(without_data.is_empty(), "the backup has no data for {}", without_data.join(", "));
     tell!("the restore is complete");
     Ok(())
 }
 
-async fn carry_out(Planner { api, view, pool, data, .. }: &Planner<'_>, plan: &Plan<'_>) -> anyhow::Result<()> {
+/// Names the data of a namespace that its restore leaves alone.
+fn warn_of_other_data(backup: &Backup, namespace: &str, is_renamed: bool) {
+    let own = backup.summary.unsupported.iter().filter(|name| name.split([':', '/']).next() == Some(namespace));
+    super::coverage::print(own.map(|name| format!("{name}; restore it with its own tool")));
+
+    for (folder, _) in super::folders::of(backup).filter(|(folder, _)| is_renamed && folder.namespace == namespace) {
+        eprintln!("warning: the folder {folder} is not copied, so the pods of both namespaces will write to it");
+    }
+}
+
+async fn carry_out(
+    Planner { api, view, pool, data, .. }: &Planner<'_>,
+    plan: &Plan<'_>,
+    folders: &[FolderPlan<'_>],
+) -> anyhow::Result<()> {
+    for folder in folders {
+        folder.prepare(api).await?;
+    }
     for object in plan.missing.iter().filter(|object| object.is_namespace_setup()) {
         create::create(api, object, object.to_create()).await?;
     }
@@ -100,6 +138,9 @@ async fn carry_out(Planner { api, view, pool, data, .. }: &Planner<'_>, plan: &P
     }
 
     transfer::run(api, pool, data, &plan.restores().collect::<Vec<_>>()).await?;
+    for folder in folders {
+        folder.restore(api, data).await?;
+    }
     create::create_rest(api, plan).await
 }
 

@@ -73,7 +73,7 @@ impl std::fmt::Display for Restore {
         };
         write!(f, "restore the data of {} {place} node {}", self.volume, self.node)?;
         if let Some(snapshot) = &self.copy.snapshot {
-            write!(f, ": {} in {} files", HumanBytes(snapshot.bytes), snapshot.files)?;
+            write!(f, ": {} in {}", HumanBytes(snapshot.bytes), skiff_types::plural::count(snapshot.files, "file"))?;
         }
         match &self.lost_node {
             Some(lost) => write!(f, "; its pods on node {lost} are deleted, and the data there is no longer used"),

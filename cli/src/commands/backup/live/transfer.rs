@@ -70,7 +70,7 @@ pub async fn run(api: &Api, pool: &Pool, data: &Data<'_>, restores: &[&Restore])
     }
 }
 
-async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Result<()> {
+pub async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Result<()> {
     let Restore { id, node, volume, .. } = restore;
     if call(api, node, Action::Inspect, &[restore]).await?.uploaded.contains(id) {
         return Ok(());

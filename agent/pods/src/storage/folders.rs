@@ -1,0 +1,361 @@
+//! The node's records of the folders in which Compose services keep data, and the restore of such a folder.
+//!
+//! A backup reads only a recorded folder, and only where it was when a pod mounted it, so a link that a tenant has
+//! planted since leads nowhere. As in Docker, a folder that a user deletes is created again. But one that has existed
+//! in the cluster and never on this machine is awaited, because the machine replaces a lost one.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use skiff_folders::{Folder, State, is_id};
+use skiff_runtime::{durable, private};
+
+/// A folder with only these has no data: they come with a new file system, or with a checkout of the project.
+const PLACEHOLDERS: [&str; 5] = ["lost+found", ".gitkeep", ".gitignore", ".keep", STAGING];
+/// The name, or its end, of a copy that is not yet in place.
+const STAGING: &str = ".skiff-restoring";
+static RECORDING: Mutex<()> = Mutex::new(());
+
+#[derive(Debug, thiserror::Error)]
+pub enum FolderError {
+    #[error(
+        "the folder {} had data, which is missing from this machine; copy it there, or run `skiff backup restore FILE \
+         --volume {folder}`. To go on without the data, run `skiff start-empty volume {}` on the node",
+        folder.path, folder.id()
+    )]
+    Awaited { folder: Folder },
+    #[error("{0} is missing from the node; mount its disk, or restore it")]
+    Missing(String),
+    #[error("{path} leads to {real_path}, where no pod has mounted it; remove the link, or restart the service")]
+    Redirected { path: String, real_path: PathBuf },
+    #[error("{0} is a mount point and has data; move that away first")]
+    MountPoint(String),
+    #[error("{0}")]
+    Unsupported(&'static str),
+    #[error("no pod on this machine has mounted it")]
+    NotRecorded,
+    #[error("cannot access the folder or its record: {0}")]
+    Io(#[from] io::Error),
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    folder: Folder,
+    is_awaited: bool,
+}
+
+/// All methods block.
+#[derive(Clone, Debug)]
+pub struct LocalFolders {
+    records: PathBuf,
+}
+
+impl LocalFolders {
+    /// `volumes_dir` is `agent/volumes` in the data directory.
+    pub fn new(volumes_dir: &Path) -> LocalFolders {
+        LocalFolders { records: volumes_dir.with_file_name("folder-records") }
+    }
+
+    /// A private directory on the agent's disk, which exists once a folder is recorded.
+    pub fn scratch(&self) -> &Path {
+        &self.records
+    }
+
+    /// Fails if a pod must wait for a folder's data. `was_used` is the cluster's knowledge.
+    pub(crate) fn prepare(&self, folder: &Folder, was_used: bool) -> Result<(), FolderError> {
+        let records = self.all()?;
+        let is_known = records.iter().any(|record| record.folder.contains(folder));
+        if was_used && !is_known && !has_data(&folder.path)? {
+            self.write(folder.clone(), true)?;
+            return Err(FolderError::Awaited { folder: folder.clone() });
+        }
+
+        // Creating a folder inside an awaited one would pass for the return of its data.
+        for record in records.into_iter().filter(|record| record.is_awaited && record.folder.contains(folder)) {
+            if !has_data(&record.folder.path)? {
+                return Err(FolderError::Awaited { folder: record.folder });
+            }
+            self.accept(&record.folder)?;
+        }
+
+        // A full system disk must not keep a pod from a folder that is present.
+        if let Err(error) = self.accept(folder) {
+            tracing::warn!(%folder, "cannot record that the folder exists: {error}");
+        }
+        Ok(())
+    }
+
+    /// Takes whatever is at the path as the folder, also nothing.
+    pub fn accept(&self, folder: &Folder) -> io::Result<()> {
+        let real_path = resolve(Path::new(&folder.path))?.display().to_string();
+        self.write(Folder { real_path, ..folder.clone() }, false)
+    }
+
+    /// Makes pods wait for a folder, unless it has data. Returns whether it has.
+    pub fn await_data(&self, folder: &Folder) -> io::Result<bool> {
+        let has_data = has_data(&folder.path)?;
+        if !has_data {
+            self.write(folder.clone(), true)?;
+        }
+        Ok(has_data)
+    }
+
+    /// The folder with this ID, if its pods wait for it.
+    pub fn awaited(&self, id: &str) -> io::Result<Option<Folder>> {
+        Ok(self.read(id)?.filter(|record| record.is_awaited).map(|record| record.folder))
+    }
+
+    /// `is_mounted` is whether a running pod writes to it. An older release may have started that without a record.
+    pub fn state(&self, folder: &Folder, is_mounted: bool) -> io::Result<State> {
+        if is_mounted && self.read(&folder.id())?.is_none() {
+            self.accept(folder)?;
+        }
+        let Some(record) = self.read(&folder.id())?.filter(|record| !record.is_awaited) else {
+            return Ok(State::Unknown);
+        };
+
+        let real_path = Path::new(&record.folder.real_path);
+        let found = match real_path.metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(State::Deleted),
+            found => found?,
+        };
+        Ok(match self.check_outside_data_dir(real_path) {
+            _ if found.is_file() => State::Unsupported("it is a single file; mount the folder that has it".into()),
+            _ if !found.is_dir() => State::NoData,
+            Err(error) => State::Unsupported(error.to_string()),
+            Ok(()) => State::Present(record.folder.real_path),
+        })
+    }
+
+    /// The recorded folder with this ID, if a backup may read its `real_path`.
+    pub fn readable(&self, id: &str) -> Result<Folder, FolderError> {
+        let Record { folder, is_awaited } = self.read(id)?.ok_or(FolderError::NotRecorded)?;
+        if is_awaited {
+            return Err(FolderError::Missing(folder.path));
+        }
+
+        let real_path = resolve(Path::new(&folder.path))?;
+        if real_path != Path::new(&folder.real_path) {
+            return Err(FolderError::Redirected { path: folder.path, real_path });
+        }
+        if !real_path.is_dir() {
+            return Err(FolderError::Missing(folder.path));
+        }
+        self.check_outside_data_dir(&real_path).map(|()| folder)
+    }
+
+    /// Returns the new path at which a copy is built for [`install`](Self::install), on the folder's file system.
+    pub fn stage(&self, folder: &Folder) -> Result<PathBuf, FolderError> {
+        let target = self.target(folder)?;
+        let staging = match is_mount_point(&target)? {
+            true if has_data(&folder.path)? => return Err(FolderError::MountPoint(folder.path.clone())),
+            true => target.join(STAGING),
+            false => sibling(&target, STAGING),
+        };
+
+        DirBuilder::new().recursive(true).mode(0o755).create(staging.parent().unwrap_or(&staging))?;
+        if staging.symlink_metadata().is_ok() {
+            skiff_tree::remove_dir_all(&staging)?;
+        }
+        Ok(staging)
+    }
+
+    /// Puts a staged copy in place. Returns where the data that was there has moved.
+    pub fn install(&self, folder: &Folder, staging: &Path) -> Result<Option<PathBuf>, FolderError> {
+        let target = self.target(folder)?;
+        // After a crash between the renames, pods wait.
+        self.write(folder.clone(), true)?;
+
+        let mut aside = None;
+        if staging.parent() == Some(&target) {
+            fill_mount_point(staging, &target)?;
+        } else {
+            let is_empty = target.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+            if !is_empty && target.try_exists()? {
+                let mut names = (1..).map(|number| sibling(&target, &format!(".before-restore-{number}")));
+                aside = names.find(|name| name.symlink_metadata().is_err());
+            }
+            aside.iter().try_for_each(|aside| fs::rename(&target, aside))?;
+            fs::rename(staging, &target)?;
+        }
+
+        nix::unistd::syncfs(File::open(&target)?).map_err(io::Error::from)?;
+        self.accept(folder)?;
+        Ok(aside)
+    }
+
+    /// Where a restore writes: at the folder's path, through no links but those that its pods followed.
+    fn target(&self, folder: &Folder) -> Result<PathBuf, FolderError> {
+        let real_path = resolve(Path::new(&folder.path))?;
+        let recorded = self.read(&folder.id())?.map(|record| record.folder.real_path);
+        let mut known = [&folder.path, &folder.real_path].into_iter().chain(&recorded);
+        if !real_path.is_absolute() || !known.any(|path| real_path == Path::new(path)) {
+            return Err(FolderError::Redirected { path: folder.path.clone(), real_path });
+        }
+        self.check_outside_data_dir(&real_path).map(|()| real_path)
+    }
+
+    fn check_outside_data_dir(&self, real_path: &Path) -> Result<(), FolderError> {
+        let data_dir = resolve(self.records.ancestors().nth(2).unwrap_or(&self.records))?;
+        if data_dir.starts_with(real_path) || real_path.starts_with(&data_dir) {
+            return Err(FolderError::Unsupported("it overlaps Skiff's data directory; mount another folder"));
+        }
+        Ok(())
+    }
+
+    fn read(&self, id: &str) -> io::Result<Option<Record>> {
+        let text = if is_id(id) { durable::read(&self.records.join(id))? } else { None };
+        let damaged = |error| io::Error::other(format!("{id} in {} is damaged ({error})", self.records.display()));
+        text.map(|text| skiff_json::from_str(&text).map_err(damaged)).transpose()
+    }
+
+    fn all(&self) -> io::Result<Vec<Record>> {
+        if !self.records.try_exists()? {
+            return Ok(Vec::new());
+        }
+
+        let mut records = Vec::new();
+        for entry in fs::read_dir(&self.records)? {
+            records.extend(self.read(&entry?.file_name().to_string_lossy())?);
+        }
+        Ok(records)
+    }
+
+    fn write(&self, folder: Folder, is_awaited: bool) -> io::Result<()> {
+        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
+        let id = folder.id();
+        let record = Record { folder, is_awaited };
+        if self.read(&id)?.as_ref() == Some(&record) {
+            return Ok(());
+        }
+
+        private::dir(&self.records)?;
+        durable::write(&self.records.join(id), &skiff_json::to_vec(&record)?)
+    }
+}
+
+/// Whether a path is a file, or a folder with more than placeholders.
+pub fn has_data(path: &str) -> io::Result<bool> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(Path::new(path).exists()),
+        entries => entries?,
+    };
+
+    for entry in entries {
+        if !PLACEHOLDERS.contains(&&*entry?.file_name().to_string_lossy()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Resolves the links in the part of a path that exists. A link that leads nowhere is an error.
+fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let existing = path.ancestors().find(|above| above.symlink_metadata().is_ok()).unwrap_or(&path);
+    let below = path.strip_prefix(existing).map_err(io::Error::other)?;
+    Ok(existing.canonicalize()?.components().chain(below.components()).collect())
+}
+
+fn is_mount_point(path: &Path) -> io::Result<bool> {
+    Ok(path.try_exists()? && durable::mount_point(path)? == path)
+}
+
+fn sibling(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// A mount point cannot be renamed, so it takes the entries, owner and mode of the copy inside it.
+fn fill_mount_point(staging: &Path, target: &Path) -> io::Result<()> {
+    let root = staging.symlink_metadata()?;
+    for entry in fs::read_dir(staging)?.collect::<io::Result<Vec<_>>>()? {
+        fs::rename(entry.path(), target.join(entry.file_name()))?;
+    }
+
+    fs::remove_dir(staging)?;
+    chown(target, Some(root.uid()), Some(root.gid()))?;
+    fs::set_permissions(target, root.permissions())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(root: &Path) -> (LocalFolders, impl Fn(&str) -> Folder) {
+        let root = root.canonicalize().unwrap();
+        let folders = LocalFolders::new(&root.join("skiff/agent/volumes"));
+        (folders, move |name: &str| Folder::new("app", "n1", root.join(name).to_str().unwrap()))
+    }
+
+    fn create(folder: &Folder, file: &str) {
+        fs::create_dir_all(&folder.path).unwrap();
+        fs::write(Path::new(&folder.path).join(file), "").unwrap();
+    }
+
+    #[test]
+    fn pods_wait_only_for_data_that_this_machine_never_had() {
+        let temp = skiff_test_support::temp_dir("folders");
+        let (folders, folder) = machine(temp.path());
+        let waits =
+            |name, was_used| matches!(folders.prepare(&folder(name), was_used), Err(FolderError::Awaited { .. }));
+
+        assert!(!waits("reset", false));
+        assert!(!waits("reset", true), "a user may delete a folder to start again");
+
+        create(&folder("lost"), ".gitkeep");
+        assert!(waits("lost", true));
+        assert!(waits("lost", false), "the wait outlives `compose down`");
+        assert!(waits("lost/inner", false));
+        assert_eq!(folders.state(&folder("lost"), false).unwrap(), State::Unknown);
+
+        create(&folder("lost"), "rows");
+        assert!(!waits("lost", true));
+        assert!(!waits("lost/inner", true), "it came back with the folder above it");
+    }
+
+    #[test]
+    fn neither_a_backup_nor_a_restore_follows_a_new_link() {
+        let temp = skiff_test_support::temp_dir("folders");
+        let (folders, folder) = machine(temp.path());
+        let data = folder("shared/data");
+        create(&data, "rows");
+        create(&folder("secret/data"), "key");
+
+        assert!(matches!(folders.readable(&data.id()), Err(FolderError::NotRecorded)));
+        folders.prepare(&data, false).unwrap();
+        assert_eq!(folders.readable(&data.id()).unwrap().real_path, data.path);
+
+        fs::rename(folder("shared").path, folder("moved").path).unwrap();
+        std::os::unix::fs::symlink("secret", folder("shared").path).unwrap();
+        assert!(matches!(folders.readable(&data.id()), Err(FolderError::Redirected { .. })));
+        assert!(matches!(folders.stage(&data), Err(FolderError::Redirected { .. })));
+        assert!(matches!(folders.stage(&folder("skiff/server")), Err(FolderError::Unsupported(_))));
+    }
+
+    #[test]
+    fn a_restore_moves_existing_data_aside() {
+        let temp = skiff_test_support::temp_dir("folders");
+        let (folders, folder) = machine(temp.path());
+        let data = folder("new/project/data");
+        let restore = |file: &str| {
+            let staging = folders.stage(&data).unwrap();
+            fs::create_dir(&staging).unwrap();
+            fs::write(staging.join(file), "").unwrap();
+            folders.install(&data, &staging).unwrap()
+        };
+
+        assert!(!folders.await_data(&data).unwrap());
+        assert_eq!(restore("first"), None);
+        assert_eq!(folders.awaited(&data.id()).unwrap(), None);
+        assert!(restore("second").unwrap().join("first").exists());
+        assert!(Path::new(&data.path).join("second").exists());
+    }
+}

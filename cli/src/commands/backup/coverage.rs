@@ -1,0 +1,35 @@
+//! Prints what a backup or a schedule does not cover. It goes to standard error, because scripts read the output.
+
+use crate::commands::service::data_location;
+use skiff_backup::{Backup, Schedule};
+use std::path::Path;
+
+pub(super) fn print(gaps: impl IntoIterator<Item = String>) {
+    gaps.into_iter().for_each(|gap| eprintln!("not covered: {gap}"));
+}
+
+/// For `skiff install`.
+pub fn print_schedule(schedule: &Schedule, server: &str) {
+    let gaps = schedule.scope(skiff_backup::is_on_file_server(&schedule.dir)).gaps(server);
+    gaps.iter().for_each(|gap| eprintln!("not covered by this server's backups: {gap}"));
+}
+
+/// The machine that keeps a file, or `None` for a bucket or a file server.
+pub(super) fn machine_of(file: &Path) -> anyhow::Result<Option<String>> {
+    if file.starts_with("s3://") || skiff_backup::is_on_file_server(&std::path::absolute(file)?) {
+        return Ok(None);
+    }
+    crate::machine_name::resolve(&data_location::or_installed(None), None, true).map(Some)
+}
+
+/// Also notes a file that would be lost together with the cluster or with a volume in it.
+pub(super) fn print_file(Backup { manifest, summary }: &Backup, file: &Path) -> anyhow::Result<()> {
+    print(summary.gaps(manifest.contents));
+
+    let has_original = |machine: &String| {
+        manifest.servers == [machine.clone()]
+            || summary.data().any(|volume| volume.is_included() && volume.node == *machine)
+    };
+    print(machine_of(file)?.filter(has_original).map(|machine| skiff_backup::same_machine_gap(&machine)));
+    Ok(())
+}

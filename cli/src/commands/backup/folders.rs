@@ -1,0 +1,106 @@
+//! Restores the folders of Compose projects on this machine, without a running cluster.
+
+use super::data::Data;
+use anyhow::{Context as _, ensure};
+use skiff_backup::{Backup, Volume};
+use skiff_folders::Folder;
+use skiff_pods::{LocalFolders, folder_has_data};
+use std::path::{Path, PathBuf};
+
+/// Each folder of a backup, with the state of its copy.
+pub fn of(backup: &Backup) -> impl Iterator<Item = (&Folder, &Volume)> {
+    backup.summary.folders.iter().filter_map(|copy| Some((copy.folder.as_ref()?, copy)))
+}
+
+/// Whether a value of `--volume` means a folder.
+pub fn is_name(name: &str) -> bool {
+    name.contains(':') || skiff_folders::is_id(name)
+}
+
+/// The copies that are unpacked beside their folders. Those that are not installed are removed.
+pub struct Staged<'b> {
+    local: LocalFolders,
+    copies: Vec<(&'b Folder, PathBuf)>,
+    /// The other folders of this node.
+    skipped: Vec<(&'b Folder, &'b Volume)>,
+}
+
+/// Unpacks the folders of `node` that have no data here. If there are `names`, it unpacks those, whatever they have.
+pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[String]) -> anyhow::Result<Staged<'b>> {
+    let own: Vec<_> = of(data.backup).filter(|(folder, _)| folder.node == node).collect();
+    for name in names.iter().filter(|name| is_name(name)) {
+        ensure!(
+            own.iter().any(|(folder, copy)| folder.has_name(name) && copy.is_included()),
+            "the backup has no copy of the folder {name} of node {node}; see `skiff backup verify`, and try another"
+        );
+    }
+
+    let local = LocalFolders::new(&data_dir.join("agent/volumes"));
+    let mut staged = Staged { local, copies: Vec::new(), skipped: Vec::new() };
+    for (folder, copy) in own {
+        let is_named = names.iter().any(|name| folder.has_name(name));
+        if !names.is_empty() && !is_named {
+            continue;
+        }
+
+        let has_data = folder_has_data(&folder.path).with_context(|| format!("reading {folder}"))?;
+        if copy.is_included() && (is_named || !has_data) {
+            staged.unpack(data, folder, copy).await.with_context(|| format!("unpacking {copy}"))?;
+        } else {
+            staged.skipped.push((folder, copy));
+        }
+    }
+    Ok(staged)
+}
+
+impl<'b> Staged<'b> {
+    async fn unpack(&mut self, data: &Data<'_>, folder: &'b Folder, copy: &Volume) -> anyhow::Result<()> {
+        ensure!(nix::unistd::geteuid().is_root(), "restoring the owners of its files needs root");
+        let staging = self.local.stage(folder)?;
+        self.copies.push((folder, staging.clone()));
+        Ok(data.volume(copy).await?.unpack(&staging)?)
+    }
+
+    /// Whether the backup has no copy of any folder of this node.
+    pub fn is_empty(&self) -> bool {
+        self.copies.is_empty() && !self.skipped.iter().any(|(_, copy)| copy.is_included())
+    }
+
+    /// Puts the copies in place, and makes the pods of the other folders wait if those have no data. Returns a line
+    /// for each folder.
+    pub fn install(self) -> anyhow::Result<Vec<String>> {
+        let mut lines = Vec::new();
+        for (folder, staging) in &self.copies {
+            let aside = self.local.install(folder, staging).with_context(|| format!("restoring {folder}"))?;
+            let aside = aside.map(|aside| format!("; what was there is in {}", aside.display()));
+            lines.push(format!("folder {folder}: restored{}", aside.unwrap_or_default()));
+        }
+
+        for (folder, copy) in self.skipped.iter().filter(|(_, copy)| !copy.is_excluded) {
+            let state = match self.local.await_data(folder).with_context(|| format!("recording {folder}"))? {
+                false => format!(
+                    "not in the backup; its pods wait until you copy its data here, or run `skiff start-empty volume {}`",
+                    folder.id()
+                ),
+                true if copy.is_included() => {
+                    format!(
+                        "kept as it is on this machine; --volumes-only --volume {folder} replaces it with the backup's"
+                    )
+                }
+                true => "kept as it is on this machine".into(),
+            };
+            lines.push(format!("folder {folder}: {state}"));
+        }
+        Ok(lines)
+    }
+}
+
+impl Drop for Staged<'_> {
+    fn drop(&mut self) {
+        for (_, staging) in self.copies.iter().filter(|(_, staging)| staging.exists()) {
+            if let Err(error) = skiff_tree::remove_dir_all(staging) {
+                eprintln!("warning: cannot remove {}: {error}", staging.display());
+            }
+        }
+    }
+}

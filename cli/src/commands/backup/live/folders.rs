@@ -1,0 +1,195 @@
+//! Restores the folders of Compose projects on the nodes of a running cluster.
+//!
+//! A folder returns to the path and the node that the backup has for it, because its pods name both.
+
+use super::restore::{EXIT_MARGIN, Restore};
+use super::transfer::{self, is_up};
+use crate::commands::backup::data::Data;
+use crate::commands::backup::folders;
+use crate::commands::shared::whatif::WhatIf;
+use crate::commands::shared::{is_missing, volumes};
+use anyhow::{Context as _, ensure};
+use skiff_backup::{Backup, Volume, VolumeCopy};
+use skiff_client::Api;
+use skiff_folders::{Action, Folder, Request, Response};
+use skiff_json::json;
+use skiff_types::volume_moves::MovedVolume;
+use skiff_view::{Key, View};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub struct FolderPlan<'b> {
+    folder: &'b Folder,
+    copy: &'b Volume,
+    step: Step,
+}
+
+#[derive(PartialEq)]
+enum Step {
+    Keep,
+    Restore,
+    Replace,
+    /// The backup has no copy.
+    Wait,
+    NodeDown,
+}
+
+async fn call(api: &Api, folder: &Folder, action: Action) -> anyhow::Result<Response> {
+    volumes::call(api, &format!("folder/{}", folder.node), json!(Request { folder: folder.clone(), action })).await
+}
+
+/// Plans the folders that `--volume` names.
+pub async fn plan_named<'b>(
+    api: &Api,
+    view: &View,
+    backup: &'b Backup,
+    names: &[String],
+) -> anyhow::Result<Vec<FolderPlan<'b>>> {
+    for name in names {
+        let known: Vec<_> =
+            folders::of(backup).filter(|(_, copy)| copy.is_included()).map(|(folder, _)| folder).collect();
+        ensure!(
+            known.iter().any(|folder| folder.has_name(name)),
+            "the backup has no copy of the folder {name}; its folders are [{}]",
+            Vec::from_iter(known.iter().map(ToString::to_string)).join(", ")
+        );
+    }
+
+    let mut plans = Vec::new();
+    for (folder, copy) in folders::of(backup).filter(|(folder, _)| names.iter().any(|name| folder.has_name(name))) {
+        let node = &folder.node;
+        ensure!(copy.is_included(), "the backup has no copy of {copy}; name the others by their IDs");
+        ensure!(
+            is_up(view, node),
+            "{folder} belongs to node {node}, which is not ready; give its replacement that name"
+        );
+
+        let found = call(api, folder, Action::Inspect).await?;
+        check_restartable(view, folder, &found.writers)?;
+        plans.push(FolderPlan { folder, copy, step: if found.has_data { Step::Replace } else { Step::Restore } });
+    }
+    Ok(plans)
+}
+
+/// Plans the folders of a namespace. Those that have data stay.
+pub async fn plan_namespace<'b>(api: &Api, view: &View, backup: &'b Backup) -> anyhow::Result<Vec<FolderPlan<'b>>> {
+    let mut plans = Vec::new();
+    for (folder, copy) in
+        folders::of(backup).filter(|(folder, copy)| folder.namespace == api.namespace && !copy.is_excluded)
+    {
+        if !is_up(view, &folder.node) {
+            plans.push(FolderPlan { folder, copy, step: Step::NodeDown });
+            continue;
+        }
+
+        let found = call(api, folder, Action::Inspect).await?;
+        let step = match copy.is_included() {
+            _ if found.has_data => Step::Keep,
+            true => check_restartable(view, folder, &found.writers).map(|()| Step::Restore)?,
+            false if found.writers.is_empty() => Step::Wait,
+            false => Step::Keep,
+        };
+        plans.push(FolderPlan { folder, copy, step });
+    }
+    Ok(plans)
+}
+
+fn check_restartable(view: &View, folder: &Folder, writers: &[(String, String)]) -> anyhow::Result<()> {
+    for (namespace, name) in writers {
+        let key = Key::new(namespace, name);
+        let Some(pod) = view.pods.get(&key).filter(|pod| !pod.is_deleting()) else { continue };
+        ensure!(*namespace == folder.namespace, "the pod {key} of another namespace writes to {folder}; stop it first");
+        ensure!(
+            pod.identity.controller().is_some(),
+            "the pod {key} has no controller that would start it again; delete it first"
+        );
+    }
+    Ok(())
+}
+
+impl FolderPlan<'_> {
+    /// The folder's name, if the restore leaves it without data.
+    pub fn without_data(&self) -> Option<String> {
+        matches!(self.step, Step::Wait | Step::NodeDown).then(|| self.folder.to_string())
+    }
+
+    /// Makes its pods wait, also if the restore is interrupted.
+    pub async fn prepare(&self, api: &Api) -> anyhow::Result<()> {
+        if matches!(self.step, Step::Wait | Step::Restore) {
+            call(api, self.folder, Action::Await).await?;
+        }
+        Ok(())
+    }
+
+    pub async fn restore(&self, api: &Api, data: &Data<'_>) -> anyhow::Result<()> {
+        let FolderPlan { folder, copy, step: Step::Restore | Step::Replace } = self else { return Ok(()) };
+
+        let name = MovedVolume {
+            name: copy.name.clone(),
+            directory: copy.name.clone(),
+            namespace: folder.namespace.clone(),
+            claim: folder.path.trim_start_matches('/').escape_debug().to_string(),
+            size: String::new(),
+            access_modes: Vec::new(),
+            class: String::new(),
+        };
+        let upload = Restore::new(data.backup, copy, name, &folder.node);
+        transfer::upload(api, data, &upload).await.with_context(|| format!("sending the data of {folder}"))?;
+
+        let _step = data.source.progress.step(format!("putting {folder} in place on node {}", folder.node));
+        let mut deadline = None;
+        loop {
+            let response = call(api, folder, Action::Install(upload.id.clone())).await?;
+            if response.writers.is_empty() {
+                response
+                    .set_aside
+                    .inspect(|aside| tell!("moved the former data of {folder} to {}", aside.escape_debug()));
+                return Ok(());
+            }
+
+            // Only once: the pods that replace these wait for the folder.
+            if deadline.is_none() {
+                deadline = Some(Instant::now() + delete_pods(api, folder, &response.writers).await? + EXIT_MARGIN);
+            }
+            ensure!(Some(Instant::now()) < deadline, "a pod on node {} is still using {folder}", folder.node);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the longest grace period.
+async fn delete_pods(api: &Api, folder: &Folder, writers: &[(String, String)]) -> anyhow::Result<Duration> {
+    let view = WhatIf::load(api).await?.view;
+    check_restartable(&view, folder, writers)?;
+
+    let mut longest = 0;
+    for (namespace, name) in
+        writers.iter().filter(|(namespace, name)| view.pods.get(&Key::new(namespace, name)).is_some())
+    {
+        match api.delete(&format!("/api/v1/namespaces/{namespace}/pods/{name}"), &json!({})).await {
+            Ok(pod) => longest = longest.max(pod["metadata"]["deletionGracePeriodSeconds"].as_u64().unwrap_or(0)),
+            Err(error) if is_missing(&error) => {}
+            Err(error) => return Err(error.context(format!("deleting the pod {namespace}/{name}"))),
+        }
+    }
+    Ok(Duration::from_secs(longest.min(u32::MAX.into())))
+}
+
+impl std::fmt::Display for FolderPlan<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let copy = self.copy;
+        let torn = if copy.copy == VolumeCopy::WhileInUse { ", from a copy that is not consistent" } else { "" };
+        match self.step {
+            Step::Keep => write!(f, "keep the folder {copy}; --volume replaces a folder's data"),
+            Step::Restore => write!(f, "restore the folder {copy}{torn}"),
+            Step::Replace => {
+                write!(f, "restore the folder {copy}{torn}; its pods restart, and its present data moves aside")
+            }
+            Step::Wait => write!(f, "leave the folder {copy} without data; its pods wait until it has some"),
+            Step::NodeDown => {
+                write!(f, "skip the folder {copy}; repeat this command when a node of that name is ready")
+            }
+        }
+    }
+}

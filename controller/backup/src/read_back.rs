@@ -1,0 +1,220 @@
+//! Reads a backup back from where it is kept, and compares it with what was written.
+//!
+//! A server lacks the key of its encrypted files and the passwords of other nodes' repositories, so it compares
+//! digests of the stored bytes. That of a backup file is taken while it is written. A repository's files are named by
+//! theirs.
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use skiff_restic::{INDEX, KEYS, PACKS, SNAPSHOTS, Storage, WHOLE_FILE};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The backups of this period together read every pack of a repository.
+const ROTATION: Duration = Duration::from_secs(7 * 86_400);
+/// A smaller repository is read in full each time.
+const SHARE_BYTES_MIN: u64 = 32 << 20;
+/// The directory of a repository that keeps damaged files, whose other blobs may still be of use.
+const DAMAGED: &str = "damaged";
+
+/// Passes its input on, and takes its SHA-256.
+pub struct Digesting<W> {
+    output: W,
+    hash: Sha256,
+}
+
+impl<W: Write> Digesting<W> {
+    pub fn new(output: W) -> Self {
+        Digesting { output, hash: Sha256::new() }
+    }
+
+    /// Flushes the output, and returns the digest in hexadecimal.
+    pub fn finish(mut self) -> io::Result<String> {
+        self.output.flush()?;
+        Ok(hex::encode(self.hash.finalize()))
+    }
+}
+
+impl<W: Write> Write for Digesting<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.output.write(bytes)?;
+        self.hash.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+/// The SHA-256 of a stream, in hexadecimal.
+pub fn digest_of(input: impl Read) -> io::Result<String> {
+    let mut digesting = Digesting::new(io::sink());
+    io::copy(&mut io::BufReader::with_capacity(256 << 10, input), &mut digesting)?;
+    digesting.finish()
+}
+
+/// A repository's storage that remembers what one backup writes, to check it afterwards.
+pub struct CheckedStorage {
+    storage: Arc<dyn Storage>,
+    /// The size of each file, by its path.
+    written: Mutex<BTreeMap<String, u64>>,
+}
+
+/// The result of [`CheckedStorage::read_back`].
+#[derive(Debug, Default, PartialEq)]
+pub struct ReadBack {
+    /// The paths of the files that are missing or damaged. The next backup stores their content again.
+    pub faulty: Vec<String>,
+    /// The pack after which the next share begins.
+    pub cursor: String,
+}
+
+impl CheckedStorage {
+    pub fn new(storage: Arc<dyn Storage>) -> Arc<CheckedStorage> {
+        Arc::new(CheckedStorage { storage, written: Mutex::default() })
+    }
+
+    /// Checks the size of every new file. Reads the new files other than packs, and the share of all packs that follows
+    /// `cursor` and is due after `interval`. `proceed` is called before each read.
+    pub fn read_back(
+        &self,
+        cursor: &str,
+        interval: Duration,
+        proceed: &dyn Fn() -> io::Result<()>,
+    ) -> io::Result<ReadBack> {
+        let mut stored = BTreeMap::new();
+        for dir in [INDEX, KEYS, PACKS, SNAPSHOTS] {
+            stored.extend(self.storage.list(dir)?.into_iter().filter_map(|(id, bytes)| Some((path(dir, &id)?, bytes))));
+        }
+
+        let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_due = |(path, bytes): &(&String, &u64)| !path.starts_with(PACKS) || stored.get(*path) != Some(*bytes);
+        let new = written.iter().filter(|(path, _)| path.contains('/')).filter(is_due).map(|(path, _)| path);
+        let share = share(&stored, cursor, interval);
+
+        let mut result = ReadBack { faulty: Vec::new(), cursor: share.last().map_or(cursor, |last| last).into() };
+        for path in BTreeSet::from_iter(new.chain(share)) {
+            proceed()?;
+            if !self.check(path)? {
+                result.faulty.push(path.clone());
+            }
+        }
+        Ok(result)
+    }
+
+    /// Returns whether a file is intact. A damaged one is moved away, or later backups would rely on it.
+    fn check(&self, path: &str) -> io::Result<bool> {
+        let Some(content) = self.storage.read(path, WHOLE_FILE)? else { return Ok(false) };
+        let id = path.rsplit('/').next().unwrap_or_default();
+        if hex::encode(Sha256::digest(&content)) == id {
+            return Ok(true);
+        }
+
+        // If reading is what fails, the file may be intact, and its copy would not be.
+        let aside = format!("{DAMAGED}/{id}");
+        let is_repeatable = self.storage.read(path, WHOLE_FILE)?.as_ref() == Some(&content);
+        self.storage.write(&aside, vec![content.clone()])?;
+        if !is_repeatable || self.storage.read(&aside, WHOLE_FILE)? != Some(content) {
+            self.storage.remove(&aside)?;
+            return Err(io::Error::other(format!("the storage returns other data than it was given, for {path}")));
+        }
+
+        self.storage.remove(path).map(|()| false)
+    }
+}
+
+/// `None` for a file that is not restic's.
+fn path(dir: &str, id: &str) -> Option<String> {
+    skiff_restic::is_id(id)
+        .then(|| if dir == PACKS { format!("{dir}/{}/{id}", &id[..2]) } else { format!("{dir}/{id}") })
+}
+
+/// Selects the packs after `cursor`, and continues with the first.
+fn share<'s>(stored: &'s BTreeMap<String, u64>, cursor: &str, interval: Duration) -> Vec<&'s String> {
+    let mut packs: Vec<_> = stored.iter().filter(|(path, _)| path.starts_with(PACKS)).collect();
+    packs.sort_by_key(|(path, _)| path.as_str() <= cursor);
+
+    let total: u64 = packs.iter().map(|(_, bytes)| **bytes).sum();
+    let due = SHARE_BYTES_MIN.max((total as f64 * interval.div_duration_f64(ROTATION)).ceil() as u64);
+    let mut taken = 0;
+    let is_due = |(_, bytes): &(&String, &u64)| {
+        let is_due = taken < due;
+        taken += **bytes;
+        is_due
+    };
+    packs.into_iter().take_while(is_due).map(|(path, _)| path).collect()
+}
+
+impl Storage for CheckedStorage {
+    fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
+        self.storage.list(dir)
+    }
+
+    fn read(&self, path: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
+        self.storage.read(path, range)
+    }
+
+    fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()> {
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
+        self.storage.write(path, parts)?;
+        self.written.lock().unwrap_or_else(PoisonError::into_inner).insert(path.into(), bytes);
+        Ok(())
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner).remove(path);
+        self.storage.remove(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::folder_storage::FolderStorage;
+
+    #[test]
+    fn the_shares_of_a_week_cover_every_pack() {
+        let stored: BTreeMap<_, _> = (0..1000).map(|number| (format!("data/{number:03}"), 4 << 20)).collect();
+        let mut cursor = String::new();
+        let mut read = BTreeSet::new();
+
+        for _ in 0..28 {
+            let packs = share(&stored, &cursor, Duration::from_secs(6 * 3600));
+            assert_eq!(packs.len(), 36);
+            cursor.clone_from(packs[35]);
+            read.extend(packs);
+        }
+        assert_eq!(read.len(), stored.len());
+    }
+
+    #[test]
+    fn lost_and_damaged_files_are_found_and_nothing_is_deleted() {
+        let temp = skiff_test_support::temp_dir("read-back");
+        let dir = temp.path();
+        let storage =
+            CheckedStorage::new(Arc::new(FolderStorage { folder: dir.into(), dir: dir.into(), threshold: None }));
+        let write = |kind, content: &'static str| {
+            let path = path(kind, &hex::encode(Sha256::digest(content))).unwrap();
+            storage.write(&path, vec![content.into()]).map(|()| path).unwrap()
+        };
+        let faulty = || storage.read_back("", Duration::ZERO, &|| Ok(())).unwrap().faulty;
+
+        let old = write(PACKS, "old");
+        write(INDEX, "index");
+        assert_eq!(faulty(), [""; 0]);
+
+        let lost = write(PACKS, "lost");
+        let snapshot = write(SNAPSHOTS, "snapshot");
+        std::fs::write(dir.join(&old), "odd").unwrap();
+        std::fs::write(dir.join(&snapshot), "snap").unwrap();
+        std::fs::remove_file(dir.join(&lost)).unwrap();
+
+        assert_eq!(BTreeSet::from_iter(faulty()), BTreeSet::from([old, lost, snapshot]));
+        assert_eq!(storage.list(DAMAGED).unwrap().len(), 2);
+        assert_eq!(faulty(), [""; 0]);
+    }
+}

@@ -1,0 +1,67 @@
+//! Copies this server's newest backups to its bucket, reads them back, and deletes the expired ones there.
+
+use super::folder;
+use super::index::{Index, TURN};
+use super::worker::on_disk;
+use crate::ServerState;
+use anyhow::Context as _;
+use skiff_backup::{Bucket, Inventory, Stored, digest_of, list_folder};
+use std::sync::Arc;
+
+/// The schedule and a manual backup would send the same file.
+static UPLOADING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// Does nothing without a bucket. It transfers no file that the bucket is known to have.
+pub(super) async fn run(shared: &Arc<ServerState>, reason: &str) -> anyhow::Result<()> {
+    let Some(bucket) = &shared.options.backup.bucket else { return Ok(()) };
+    let _uploading = UPLOADING.lock().await;
+    let series = folder::series(shared, reason);
+
+    let remote = bucket.list().await?;
+    let (local, index) =
+        on_disk(shared, |shared| Ok((list_folder(&shared.options.backup.dir)?, Index::load(shared)?))).await?;
+    // Files from before the bucket was configured may not be encrypted.
+    let newest = series.select(&local).into_iter().map(|(_, file)| file).find(|file| file.name().ends_with(".age"));
+    let Some(newest) = newest else { return Ok(()) };
+
+    let is_listed = remote.iter().any(|object| object.name() == newest.name() && object.bytes == newest.bytes);
+    if !is_listed || index.bucket.get(newest.name()).is_none_or(|inventory| inventory.proven.is_none()) {
+        let sha256 = digest(shared, &index, newest).await?;
+        bucket.upload_verified(newest, &sha256, is_listed).await?;
+    }
+
+    expire(shared, bucket, reason, newest).await
+}
+
+/// An older release stored none.
+async fn digest(shared: &Arc<ServerState>, index: &Index, file: &Stored) -> anyhow::Result<String> {
+    if let Some(sha256) = index.folder.get(file.name()).and_then(|inventory| inventory.sha256.clone()) {
+        return Ok(sha256);
+    }
+
+    let path = file.location.clone();
+    on_disk(shared, move |_| std::fs::File::open(&path).and_then(digest_of).with_context(|| format!("reading {path}")))
+        .await
+}
+
+/// Adds a backup that was read back to the index, and deletes those that it makes unnecessary.
+async fn expire(shared: &Arc<ServerState>, bucket: &Bucket, reason: &str, newest: &Stored) -> anyhow::Result<()> {
+    let remote = bucket.list().await?;
+    let _turn = TURN.lock().await;
+    let mut index = on_disk(shared, Index::load).await?;
+
+    for (name, inventory) in &mut index.bucket {
+        inventory.proven.take_if(|_| !remote.iter().any(|object| object.name() == name));
+    }
+    if let Some(inventory) = index.folder.get(newest.name()) {
+        index.bucket.insert(newest.name().to_owned(), Inventory { proven: Some(newest.modified), ..inventory.clone() });
+    }
+    let mut index = on_disk(shared, move |shared| index.save(shared).map(|()| index)).await?;
+
+    for old in index.expired(shared, &folder::series(shared, reason), &remote, &index.bucket, newest.name()) {
+        bucket.delete(old.name()).await?;
+        tracing::info!(backup = old.location, "deleted an expired backup");
+        index.bucket.remove(old.name());
+    }
+    on_disk(shared, move |shared| index.save(shared)).await
+}

@@ -1,0 +1,12 @@
+//! The folders of nodes in which Compose projects keep data, and the messages about them.
+//!
+//! A folder is known only from a pod that passed admission and mounts it for writing. The project's record is never
+//! read, because a tenant can write it without the right to mount what it names.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+mod folder;
+mod mounts;
+
+pub use folder::{Action, Folder, Request, Response, State, is_id, overlaps};
+pub use mounts::{Mount, NO_BACKUP, USED_FOLDERS, is_excluded, is_system_path, service_of, written_by};

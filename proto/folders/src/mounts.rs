@@ -1,0 +1,114 @@
+//! Finds the paths of its node in which a pod keeps data.
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_types::compose::SERVICE_LABEL;
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+/// Annotation of a PVC, a namespace or a pod that, if `true`, leaves its data out of backups and of their problems. On
+/// a pod it concerns only paths of the node, and may instead list their mount points, separated by commas.
+pub const NO_BACKUP: &str = "skiff.dev/no-backup";
+/// Annotation of a Compose service's Service, with the comma-separated IDs of the folders that have existed. It
+/// outlives their machine, and can only make the pods of its own namespace wait.
+pub const USED_FOLDERS: &str = "skiff.dev/used-folders";
+
+/// Paths that every node has, and that hold no data of the service.
+const SYSTEM_PATHS: &str = "/dev /proc /sys /run /var/run /lib/modules /usr/bin /usr/lib /usr/share/zoneinfo \
+    /etc/localtime /etc/timezone /etc/machine-id /etc/os-release /etc/passwd /etc/group /etc/ssl/certs";
+/// Folders that belong to the machine, though one below them may hold data.
+const MACHINE_FOLDERS: &str = "/bin /boot /etc /lib /sbin /tmp /usr /var /var/lib /var/log /var/tmp";
+/// The agent serves these from its data directory.
+const KUBELET_PATHS: &str = "/var/lib/kubelet /var/log/pods /var/log/containers";
+
+pub fn is_system_path(path: &Path) -> bool {
+    let is_listed = SYSTEM_PATHS.split(' ').any(|system| path.starts_with(system));
+    (is_listed && !path.starts_with("/run/media")) || path.parent().is_none()
+}
+
+fn may_hold_data(path: &Path) -> bool {
+    path.is_absolute()
+        && !path.components().any(|part| part == Component::ParentDir)
+        && !is_system_path(path)
+        && !MACHINE_FOLDERS.split(' ').any(|folder| path == Path::new(folder))
+        && !KUBELET_PATHS.split(' ').any(|folder| path.starts_with(folder))
+}
+
+fn no_backup(metadata: &ObjectMeta) -> &str {
+    metadata.annotations.as_ref().and_then(|all| all.get(NO_BACKUP)).map_or("", |value| value.trim())
+}
+
+/// Whether an object has [`NO_BACKUP`] for all of its data.
+pub fn is_excluded(metadata: &ObjectMeta) -> bool {
+    no_backup(metadata) == "true"
+}
+
+/// The Compose service that a pod belongs to.
+pub fn service_of(pod: &Pod) -> Option<&str> {
+    pod.metadata.labels.as_ref()?.get(SERVICE_LABEL).map(String::as_str)
+}
+
+/// A `hostPath` that a container mounts for writing.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Mount {
+    pub path: String,
+    /// The pod's annotation specifies that it needs no backup.
+    pub is_excluded: bool,
+}
+
+/// Each path once, without those of the system.
+pub fn written_by(pod: &Pod) -> Vec<Mount> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
+
+    let mut paths = BTreeMap::new();
+    for mount in mounts.filter(|mount| mount.read_only != Some(true)) {
+        let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
+        let Some(source) = volume.and_then(|volume| volume.host_path.as_ref()) else { continue };
+        let path: PathBuf = Path::new(&source.path).components().collect();
+        let is_special = matches!(source.type_.as_deref(), Some("Socket" | "CharDevice" | "BlockDevice"));
+        if is_special || !may_hold_data(&path) {
+            continue;
+        }
+
+        let mut listed = no_backup(&pod.metadata).split(',');
+        let is_listed = listed.any(|target| Path::new(target.trim()) == Path::new(&mount.mount_path));
+        *paths.entry(path.display().to_string()).or_insert(true) &= is_listed || is_excluded(&pod.metadata);
+    }
+    paths.into_iter().map(|(path, is_excluded)| Mount { path, is_excluded }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn only_a_written_path_outside_the_system_holds_data() {
+        for (path, is_read_only, annotation, expected) in [
+            ("/srv/app/data", false, "", Some(("/srv/app/data", false))),
+            ("/srv//app/./data/", false, "", Some(("/srv/app/data", false))),
+            ("/var/lib/app", false, "false", Some(("/var/lib/app", false))),
+            ("/srv/cache", false, "true", Some(("/srv/cache", true))),
+            ("/srv/cache", false, "/other, /d/", Some(("/srv/cache", true))),
+            ("/srv/data", false, "/other,/etc/shadow", Some(("/srv/data", false))),
+            ("/srv/conf", true, "", None),
+            ("/", false, "", None),
+            ("/etc/", false, "", None),
+            ("/run/app", false, "", None),
+            ("/srv/../etc", false, "", None),
+            ("/var/lib/kubelet/plugins", false, "", None),
+        ] {
+            let mount = json!({"name": "v", "mountPath": "/d", "readOnly": is_read_only});
+            let spec = json!({
+                "containers": [{"name": "c", "volumeMounts": [mount]}],
+                "volumes": [{"name": "v", "hostPath": {"path": path}}, {"name": "unused", "hostPath": {"path": "/x"}}],
+            });
+            let pod = json!({"metadata": {"annotations": {NO_BACKUP: annotation}}, "spec": spec});
+
+            let expected = expected.map(|(path, is_excluded)| Mount { path: path.into(), is_excluded });
+            assert_eq!(written_by(&skiff_json::from_value(pod).unwrap()), Vec::from_iter(expected), "{path}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+"""A backup counts only once it was read back, and covers the folders of Compose projects."""
+
+import json
+import re
+
+from backups import mock_bucket
+from backups.test_backup import replace
+from deploys.test_compose_lifecycle import IDLE, Project, service
+from harness.bench import BINARY, Cluster, wait_until
+
+DATA = "/var/lib/shop/data"
+CACHE = "/var/lib/shop/cache"
+FOLDER = f"shop:{DATA}"
+
+
+def deploy_database(cluster, node):
+    """A service that writes `fresh` if it starts without its rows. Its cache needs no backup."""
+    script = f"[ -e /d/rows ] || echo fresh >/d/rows; {IDLE}"
+    keys = {"volumes": [f"{DATA}:/d", f"{CACHE}:/cache"], "annotations": {"skiff.dev/no-backup": "/cache"}}
+    project = Project(cluster, "shop", {"db": service(script, restart="always", **keys)})
+
+    project("up", "--node", node)
+    project.sh("db", "echo precious >/d/rows")
+    return project
+
+
+def wait_for_rows(project, rows):
+    wait_until(f"the database reads {rows}", lambda: project.sh("db", "cat /d/rows") == rows)
+
+
+def take(server):
+    return re.search(r"copied it to (\S+),", server.skiff("backup", "create").stderr)[1]
+
+
+def problems(cluster):
+    found = cluster.get("/skiff/health")["problems"]
+    return {(one["kind"], one["subject"]["kind"]) for one in found if "Back" in one["kind"]}
+
+
+def check_failures_are_reported(cluster, bucket):
+    s1 = cluster["s1"]
+    bucket.is_rejecting = True
+    rejected = s1.skiff("backup", "create", check=False)
+    assert rejected.returncode == 1 and "the bucket does not have the backup" in rejected.stderr
+    expected = {("BackupFailing", "Backups"), ("BackupFailing", "Folder")}
+    wait_until("the server and the folder have problems", lambda: problems(cluster) == expected)
+
+    bucket.is_rejecting = False
+    bucket.truncated_suffix = ".age"
+    truncated = s1.skiff("backup", "create", check=False)
+    assert truncated.returncode == 1 and "differs from the backup that was written" in truncated.stderr
+
+    bucket.truncated_suffix = None
+    take(s1)
+    wait_until("the problems clear", lambda: problems(cluster) == set())
+
+
+def damage_packs(bucket):
+    for key in [key for key in bucket.objects if "/folder_" in key and "/data/" in key]:
+        content = bucket.objects[key]
+        bucket.objects[key] = bytes([content[0] ^ 1]) + content[1:]
+
+
+def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
+    key = bench.dir / "key"
+    recipient = bench.run(BINARY, "backup", "keygen", key).stdout.strip()
+    flags = ["--backup-incremental", "--backup-no-images", "--backup-s3=s3://backups/site", *mock_bucket.FLAGS]
+    source = ["-i", key, *mock_bucket.FLAGS]
+
+    with mock_bucket.serving(bench) as bucket:
+        cluster = Cluster(bench, agents=1, server_flags=[*flags, "--backup-recipient", recipient])
+        s1, a1 = cluster.machines
+        project = deploy_database(cluster, "a1")
+
+        # The record is the tenant's to write, and names nothing that a backup reads.
+        path = "/api/v1/namespaces/shop/configmaps/compose.shop"
+        record = json.loads(cluster.get(path)["data"]["record.json"])
+        record["binds"]["stolen"] = {"source": "/var/lib/other", "place": {"node": "a1"}}
+        cluster.patch(path, {"data": {"record.json": json.dumps(record)}})
+
+        lacking = s1.skiff("backup", "create", bench.dir / "objects").stderr
+        assert f"({FOLDER} on node a1); pass --volumes" in lacking and f"{CACHE} on node a1, as the annot" in lacking
+        check_failures_are_reported(cluster, bucket)
+
+        damage_packs(bucket)
+        backup = take(s1)
+        assert cluster.events("BackupDamaged")
+        described = json.loads(s1.skiff("backup", "verify", backup, "-o", "json", *source).stdout)
+        copies = {folder["folder"]["path"]: folder["copy"] for folder in described["folders"]}
+        assert copies == {DATA: "consistent", CACHE: "notRequested"}
+        assert re.search(rf"{FOLDER} +a1 .*Z +Folder", s1.skiff("volume", "ls").stdout)
+
+        project.sh("db", "echo mistake >/d/rows")
+        s1.skiff("backup", "restore", backup, "--volume", FOLDER, *source)
+        wait_for_rows(project, "precious")
+        assert a1.sh(f"cat {DATA}.before-restore-1/rows").stdout == "mistake\n"
+
+        # The replacement knows nothing of the folder, and the database still waits for it.
+        a1.power_off()
+        cluster.kubectl("delete", "node", "a1")
+        new = replace(cluster, a1)
+        new.start("agent", "--server", s1.address, "--token", cluster.token())
+        wait_until("the pod waits", lambda: "had data, which is missing" in str(cluster.events("FailedMount")))
+        new.sh(f"test ! -e {DATA}")
+
+        s1.skiff("backup", "restore", backup, "--namespace", "shop", *source)
+        wait_for_rows(project, "precious")
