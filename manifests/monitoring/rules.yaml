@@ -1,14 +1,61 @@
 # Prometheus alert rules for Skiff's own metrics. See docs/tasks/monitoring.md.
 groups:
-  - name: skiff-store
+  # The list of problems decides these, and their severity.
+  - name: skiff-problems
     rules:
       - alert: SkiffNoLeader
-        expr: skiff_store_has_leader == 0
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="QuorumLost"})
         for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: Server {{ $labels.instance }} has no Raft leader.
-          description: Its API is unavailable until a majority of the servers is reachable. Run `skiff status` on each server.
+        annotations: &problem
+          summary: "{{ $labels.subject }}: {{ $labels.kind }}."
+          description: "`skiff status` shows the evidence and the next step."
+      - alert: SkiffMemberBehind
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="ServerDown"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffBackupFailed
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="BackupFailing"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffBackupOverdue
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="BackupOverdue"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffCertificateExpiring
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="CertificateExpiring"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffTaskFailing
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="TaskFailing"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffNodeSilent
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="MachineLost"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffIngressErrors
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind=~"SiteDown|SiteDegraded"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffStorageUnavailable
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="StorageUnavailable"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffStorageDegraded
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="StorageDegraded"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffStorageAlmostFull
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="VolumeFull", subject="Storage"})
+        for: 1m
+        annotations: *problem
+      - alert: SkiffProblem
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning", subject!="Storage", kind!~"QuorumLost|ServerDown|BackupFailing|BackupOverdue|CertificateExpiring|TaskFailing|MachineLost|SiteDown|SiteDegraded"})
+        for: 1m
+        annotations: *problem
+  # These watch trends and events that the list does not have.
+  - name: skiff-store
+    rules:
       - alert: SkiffFrequentElections
         expr: sum without (instance) (increase(skiff_store_elections_won_total[15m])) > 3
         labels: {severity: warning}
@@ -22,50 +69,14 @@ groups:
         annotations:
           summary: The store on {{ $labels.instance }} has raised an alarm.
           description: Writes may be rejected. `kubectl get --raw '/readyz?verbose'` names the cause.
-      - alert: SkiffMemberBehind
-        expr: max without (instance) (skiff_store_revision offset 5m) > min without (instance) (skiff_store_revision)
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: A server is more than 5 minutes behind the others.
-          description: Compare skiff_store_revision between the servers, and read the log of the one that lags.
   - name: skiff-servers
     rules:
-      - alert: SkiffBackupFailed
-        expr: skiff_backup_failed > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: The last scheduled backup on {{ $labels.instance }} failed.
-          description: "`skiff status` on that server shows the error."
-      - alert: SkiffBackupOverdue
-        expr: skiff_backup_overdue > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: The scheduled backup on {{ $labels.instance }} is overdue.
-          description: "`skiff status` on that server shows the last backup."
-      - alert: SkiffCertificateExpiring
-        # Lower the threshold for a CA whose certificates live less than 45 days.
-        expr: skiff_acme_certificate_expiry_timestamp_seconds - time() < 7 * 86400
-        for: 1h
-        labels: {severity: warning}
-        annotations:
-          summary: The ACME certificate in {{ $labels.namespace }}/{{ $labels.secret }} expires within a week.
-          description: The event CertificateFailed in that namespace gives the reason.
       - alert: SkiffControllerBacklog
         expr: min_over_time(workqueue_depth[10m]) > 100 and skiff_controller_acting
         labels: {severity: warning}
         annotations:
           summary: The controller {{ $labels.name }} has had more than 100 keys queued for 10 minutes.
           description: Look for slow admission webhooks, and for errors in the leader's log.
-      - alert: SkiffTaskFailing
-        expr: skiff_task_failing > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: The task {{ $labels.task }} keeps failing on {{ $labels.instance }}.
-          description: "`skiff doctor` shows its last error."
       - alert: SkiffTaskPanicked
         expr: increase(skiff_panics_total[15m]) > 0 or skiff_panics_total > 0 unless skiff_panics_total offset 15m
         labels: {severity: warning}
@@ -78,41 +89,9 @@ groups:
         annotations:
           summary: Server {{ $labels.instance }} lost audit events.
           description: Check the disk of the audit log and the audit webhook.
-  - name: skiff-nodes
-    rules:
-      - alert: SkiffNodeSilent
-        expr: min without (instance) (skiff_node_silence_seconds) > 30
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: No server receives heartbeats from node {{ $labels.node }}.
-          description: Run `skiff status` on the node.
-      - alert: SkiffIngressErrors
-        expr: |
-          sum without (status) (rate(skiff_ingress_answers_total{status="5xx"}[5m]))
-            / sum without (status) (rate(skiff_ingress_answers_total[5m])) > 0.05
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: More than 5% of the Ingress responses on {{ $labels.instance }} are server errors.
-          description: Look for Services without ready endpoints.
   # Only the leader reports these metrics. Without the instance label, an election does not restart `for`.
   - name: skiff-storage
     rules:
-      - alert: SkiffStorageUnavailable
-        expr: min without (instance) (skiff_storage_copies) < 2
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: Replicated volumes have fewer than the two copies that they need to work.
-          description: Bring a storage machine back. `skiff storage status` names those that are down.
-      - alert: SkiffStorageDegraded
-        expr: min without (instance) (skiff_storage_copies) == 2
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: Replicated volumes have two of three copies, and stop if another machine fails.
-          description: "`skiff storage status` shows the rebuild, or the machine to bring back or replace."
       - alert: SkiffStorageRebuildStalled
         expr: min without (instance) (skiff_storage_rebuilt_percent < 100 and changes(skiff_storage_rebuilt_percent[30m]) == 0)
         for: 30m
@@ -127,17 +106,3 @@ groups:
         annotations:
           summary: Claims and snapshots reserve {{ $value | humanizePercentage }} of replicated storage.
           description: A claim that does not fit stays Pending. Delete claims or snapshots, or run `skiff storage add`.
-      - alert: SkiffStorageAlmostFull
-        expr: max without (instance) (skiff_storage_used_bytes / (skiff_storage_capacity_bytes > 0)) > 0.85
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: Replicated storage is {{ $value | humanizePercentage }} full.
-          description: Delete claims or snapshots, or run `skiff storage add`.
-      - alert: SkiffStorageProblem
-        expr: max without (instance) (skiff_storage_problems > 0 and skiff_storage_copies >= 3)
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: Replicated storage has all its copies, but reports a problem.
-          description: "`skiff storage status` shows the cause and the next step."

@@ -27,7 +27,7 @@ async fn doctor(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure
         let (api, mut report) = (upstream.api(), DoctorReport::default());
         check_tasks(&api, &mut report).await;
         let summary = cluster(&api, &node_names(&api).await?, &mut report).await;
-        let DoctorReport { passed, faults, warnings, untested } = report;
+        let DoctorReport { passed, faults, warnings, untested, .. } = report;
         Ok(Json(json!({
             "summary": summary, "passed": passed, "faults": faults, "warnings": warnings, "untested": untested,
         })))

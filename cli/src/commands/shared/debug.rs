@@ -6,15 +6,13 @@ use serde::Serialize;
 use skiff_client::{Api, ApiError};
 use skiff_daemon::debug::{DebugRequest, MachineReport, PATH, ProcessReport};
 use skiff_daemon::escape::Escape as _;
-use skiff_daemon::tasks::TaskState;
+use skiff_health::{Problem, observed};
 use skiff_json::json;
 use std::time::Duration;
 
 /// A server waits 2 s for the other machines.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const LOG_TIMEOUT: Duration = Duration::from_secs(60);
-/// Shorter failures are routine during a leader change or a restart.
-const PERSISTENT_AFTER_SECONDS: u64 = 30;
 
 pub async fn within<T>(limit: Duration, request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let response = tokio::time::timeout(limit, request).await;
@@ -52,44 +50,36 @@ pub fn errors(machine: &MachineReport) -> Vec<String> {
 }
 
 #[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
 pub struct FailingTask {
     machine: String,
-    process: String,
-    task: String,
-    subject: String,
-    seconds: u64,
-    last_error: String,
+    #[serde(flatten)]
+    task: observed::FailingTask,
     /// Whether the task has failed for long enough to count as a fault.
     pub persistent: bool,
 }
 
+impl FailingTask {
+    pub fn problem(&self) -> Problem {
+        skiff_health_controller::tasks::problem(&self.machine, &self.task, jiff::Timestamp::now())
+    }
+}
+
 impl std::fmt::Display for FailingTask {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let FailingTask { machine, process, task, subject, seconds, last_error, .. } = self;
-        let subject = if subject.is_empty() { String::new() } else { format!(" ({subject})") };
-        let line = format!("{machine}: {process} task {task}{subject} has been failing for {seconds} s: {last_error}");
-
         // Text from another machine must not control the terminal.
-        f.write_str(&line.one_line())
+        f.write_str(&format!("{}: {}", self.problem().summary, self.task.last_error).one_line())
     }
 }
 
 pub fn failing_tasks(machines: &[MachineReport]) -> Vec<FailingTask> {
     let mut failing = Vec::new();
     for machine in machines {
-        for process in &machine.processes {
-            let tasks = process.tasks.iter().filter(|task| task.state == TaskState::Failing);
-            failing.extend(tasks.map(|task| FailingTask {
-                machine: machine.name.clone(),
-                process: process.process.clone(),
-                task: task.name.clone(),
-                subject: task.subject.clone(),
-                seconds: task.seconds_in_state,
-                last_error: task.last_error.clone().unwrap_or_default(),
-                persistent: task.seconds_in_state >= PERSISTENT_AFTER_SECONDS,
-            }));
-        }
+        let tasks = machine.processes.iter().flat_map(|one| observed::FailingTask::among(&one.process, &one.tasks));
+        failing.extend(tasks.map(|task| FailingTask {
+            machine: machine.name.clone(),
+            persistent: task.is_persistent(),
+            task,
+        }));
     }
     failing
 }

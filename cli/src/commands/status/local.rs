@@ -4,6 +4,7 @@ use crate::commands::backup::{self, BackupHealth};
 use crate::commands::cluster::{LocalCluster, is_ready, items};
 use crate::commands::service::health::in_time;
 use crate::commands::shared::debug::{self, FailingTask};
+use crate::commands::shared::health::{self, Health, Part};
 use serde::Serialize;
 use skiff_local::{Folder, NodeStatus};
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ pub struct LocalStatus {
     /// As for `skiff up --publish`.
     published: Vec<String>,
     kubeconfig: PathBuf,
+    pub health: Health,
 }
 
 #[derive(Serialize)]
@@ -58,7 +60,10 @@ pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
         ..LocalStatus::default()
     };
 
-    let (nodes, machines) = tokio::join!(cluster.api.get("/api/v1/nodes"), debug::machines(&cluster.api));
+    let api = &cluster.api;
+    let (nodes, machines, report) =
+        tokio::join!(api.get("/api/v1/nodes"), debug::machines(api), health::read(api, Part::All));
+    status.health = Health(report);
     // An older server reports no tasks, and one that is down shows in `api_error`.
     status.failing_tasks = debug::failing_tasks(&machines.unwrap_or_default());
 
@@ -76,7 +81,8 @@ pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
 
 impl LocalStatus {
     pub fn text(&self) -> String {
-        let mut lines = vec![format!("{:<6} {:<16} {:<9} {:<24} LOG", "NAME", "ADDRESS", "PID", "STATE")];
+        let mut lines = vec![health::screen(&self.health.0, &[], true), String::new()];
+        lines.push(format!("{:<6} {:<16} {:<9} {:<24} LOG", "NAME", "ADDRESS", "PID", "STATE"));
         for Process { name, address, pid, state, log } in &self.processes {
             let pid = pid.map_or("-".into(), |pid| pid.to_string());
             lines.push(format!("{name:<6} {address:<16} {pid:<9} {state:<24} {}", log.display()));

@@ -6,6 +6,7 @@ use crate::commands::service::health::{self, in_time};
 use crate::commands::service::settings::{Role, Settings};
 use crate::commands::service::{self, data_location};
 use crate::commands::shared::debug::{self, FailingTask};
+use crate::commands::shared::health::{self as problem_list, Health, Part};
 use anyhow::ensure;
 use serde::Serialize;
 use skiff_client::{Api, ApiError};
@@ -36,7 +37,9 @@ pub struct MachineStatus {
     backup: Option<BackupHealth>,
     /// A server lists those of all machines. The persistent ones are also in `problems`.
     failing_tasks: Vec<FailingTask>,
+    /// What this command has found by itself. They decide the exit code.
     pub problems: Vec<String>,
+    pub health: Health,
 }
 
 /// The pods of this node that have not finished.
@@ -72,6 +75,7 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
         backup: None,
         failing_tasks: Vec::new(),
         problems: Vec::new(),
+        health: Health::default(),
     };
     if let Some(notice) = crate::machine_name::duplicate_notice(&status.data_dir) {
         status.problems.push(notice);
@@ -91,13 +95,26 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
         status.problems.push(format!("the agent is not running: see `journalctl -u {service}`"));
     }
 
-    let (queried, tasks) = tokio::join!(status.query(&settings), failing_tasks(&settings));
+    let (queried, tasks, report) = tokio::join!(status.query(&settings), failing_tasks(&settings), report(&settings));
+    status.health = Health(report);
     if let Err(error) = queried {
         status.problems.push(format!("{error:#}"));
     }
     status.problems.extend(tasks.iter().filter(|task| task.persistent).map(ToString::to_string));
     status.failing_tasks = tasks;
     Ok(Some(status))
+}
+
+/// An agent may read only the problems of its own machine.
+async fn report(settings: &Settings) -> anyhow::Result<skiff_health::Report> {
+    if settings.role == Role::Server {
+        return problem_list::read(&health::server_api(settings)?, Part::All).await;
+    }
+
+    let name = settings.name();
+    let apis = health::agent_apis(settings)?;
+    let requests = apis.iter().map(|api| Box::pin(problem_list::read(api, Part::Machine(&name))));
+    Ok(futures_util::future::select_ok(requests).await?.0)
 }
 
 /// An older release reports no tasks, and the other checks report a process that does not respond.
@@ -210,10 +227,13 @@ impl MachineStatus {
         rows.extend(self.quorum.map(|has| ("Quorum", if has { "yes" } else { "lost" }.into())));
         rows.extend(self.backup.as_ref().map(|backup| ("Backup", backup.summary.clone())));
         rows.extend(self.backup.iter().flat_map(|backup| &backup.volumes).map(|line| ("Volume", line.clone())));
-        let recent = self.failing_tasks.iter().filter(|task| !task.persistent);
-        rows.extend(recent.map(|task| ("Warning", task.to_string())));
-        rows.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));
+
+        let recent =
+            self.failing_tasks.iter().filter(|task| !task.persistent).map(|task| ("Warning", task.to_string()));
+        let own: Vec<_> = self.problems.iter().map(|problem| ("Problem", problem.clone())).chain(recent).collect();
+
         let line = |(label, value): &(&str, String)| format!("{:<9}{}", format!("{label}:"), value.one_line());
-        rows.iter().map(line).collect::<Vec<_>>().join("\n")
+        let machine = rows.iter().map(line).collect::<Vec<_>>().join("\n");
+        format!("{}\n\n{machine}", problem_list::screen(&self.health.0, &own, true))
     }
 }

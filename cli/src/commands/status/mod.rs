@@ -1,48 +1,99 @@
-//! `skiff status`: the state of the local cluster, or of this machine's server or agent.
+//! `skiff status`: the cluster's problems and sites, with the state of the local cluster or of this machine.
 
 mod local;
 mod machine;
 
 use crate::commands::cluster::LocalCluster;
 use crate::commands::default_dir;
+use crate::commands::shared::ClusterArgs;
+use crate::commands::shared::health::{self, FailOnArgs, Part};
+use anyhow::Context as _;
+use skiff_health::Kind;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Show the local cluster if one is running, or else this machine's server or agent
+/// Show the cluster's problems and sites, and the local cluster or this machine's server or agent if there is one
 #[derive(clap::Args, Debug)]
 pub struct StatusArgs {
     /// Folder of the local cluster [default: /var/lib/skiff/local]
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = CONNECTION)]
     dir: Option<PathBuf>,
     /// Restart a server or agent of the local cluster
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = CONNECTION)]
     restart: Option<String>,
     /// Show the server or agent with this data directory [default: that of the installed service]
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["dir", "restart"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["dir", "restart", "kubeconfig", "context", "namespace"])]
     data_dir: Option<PathBuf>,
     /// Output format
     #[arg(short, long, value_parser = ["json"], conflicts_with = "restart")]
     output: Option<String>,
+    #[command(flatten)]
+    fail_on: FailOnArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+const CONNECTION: [&str; 3] = ["kubeconfig", "context", "namespace"];
+
+fn exit_code(has_failed: bool) -> ExitCode {
+    if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
-    let is_json = args.output.is_some();
-    let local = LocalCluster::open(&args.dir.clone().unwrap_or_else(default_dir));
-    if args.data_dir.is_some() || local.is_err() && args.dir.is_none() && args.restart.is_none() {
-        if let Some(status) = machine::read(args.data_dir.as_deref()).await? {
-            tell!("{}", if is_json { skiff_json::to_string_pretty(&status)? } else { status.text() });
-            return Ok(if status.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
-        }
-        if let Some(dir) = &args.data_dir {
-            anyhow::bail!("{} has no data of a server or an agent", dir.display());
-        }
+    if args.cluster.has_flags() || args.cluster.namespace.is_some() {
+        return of_cluster(&args, args.cluster.api()?).await;
     }
-    let cluster = local?;
+
+    let local = LocalCluster::open(&args.dir.clone().unwrap_or_else(default_dir));
+    let is_local_meant = args.dir.is_some() || args.restart.is_some();
+    if args.data_dir.is_none() && (local.is_ok() || is_local_meant) {
+        return of_local_cluster(&args, &local?).await;
+    }
+
+    match (machine::read(args.data_dir.as_deref()).await, &args.data_dir) {
+        (Ok(Some(status)), _) => {
+            tell!("{}", if args.output.is_some() { skiff_json::to_string_pretty(&status)? } else { status.text() });
+            Ok(exit_code(!status.problems.is_empty() || args.fail_on.is_met(status.health.0.as_ref().ok())))
+        }
+        (Ok(None), Some(dir)) => anyhow::bail!("{} has no data of a server or an agent", dir.display()),
+        (Err(error), Some(_)) => Err(error),
+        (Ok(None), None) => match args.cluster.api() {
+            Ok(api) => of_cluster(&args, api).await,
+            Err(error) if args.cluster.is_named() => Err(error),
+            Err(_) => {
+                of_local_cluster(&args, &local.context("there is no kubeconfig, and this machine is in no cluster")?)
+                    .await
+            }
+        },
+        // Only root can read the machine's files.
+        (Err(error), None) if nix::unistd::geteuid().is_root() => Err(error),
+        (Err(error), None) => of_cluster(&args, args.cluster.api().map_err(|_| error)?).await,
+    }
+}
+
+async fn of_cluster(args: &StatusArgs, api: skiff_client::Api) -> anyhow::Result<ExitCode> {
+    let part = args.cluster.namespace.as_deref().map_or(Part::All, Part::Namespace);
+    let report = health::read(&api, part).await;
+    let report = report.with_context(|| format!("the state of the cluster at {} is unknown", api.host()))?;
+    let has_failed =
+        report.problems.iter().any(|problem| problem.kind == Kind::QuorumLost) || args.fail_on.is_met(Some(&report));
+
+    match args.output {
+        Some(_) => tell!("{}", skiff_json::to_string_pretty(&skiff_json::json!({"health": report}))?),
+        None => tell!("{}", health::screen(&Ok(report), &[], false)),
+    }
+    Ok(exit_code(has_failed))
+}
+
+async fn of_local_cluster(args: &StatusArgs, cluster: &LocalCluster) -> anyhow::Result<ExitCode> {
     if let Some(name) = &args.restart {
         tell!("restarted {name} (pid {} in the cluster)", cluster.host.restart(name)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let status = local::read(&cluster).await?;
-    tell!("{}", if is_json { skiff_json::to_string_pretty(&status)? } else { status.text() });
-    Ok(if status.failing_tasks.iter().any(|task| task.persistent) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+
+    let status = local::read(cluster).await?;
+    tell!("{}", if args.output.is_some() { skiff_json::to_string_pretty(&status)? } else { status.text() });
+
+    let has_failing_task = status.failing_tasks.iter().any(|task| task.persistent);
+    Ok(exit_code(has_failing_task || args.fail_on.is_met(status.health.0.as_ref().ok())))
 }

@@ -9,7 +9,7 @@ mod order;
 mod problems;
 mod rate_limit;
 mod renewal_info;
-mod retry_after;
+pub(crate) mod retry_after;
 mod secrets;
 mod stored;
 
@@ -78,6 +78,7 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
         let wishes = acme::certificate_requests(&controller.leading.view.read());
         let is_complete = controller.reconcile_all(&wishes).await;
         server.certificate_expiries.send_replace(controller.pace.expiries());
+        server.health_inputs.own.failed_orders.send_replace(controller.pace.failed_orders());
         if !is_complete {
             continue;
         }
@@ -95,6 +96,15 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
             return Ok(());
         }
     }
+}
+
+/// The validity of the first certificate of a chain.
+pub fn validity(pem: &[u8]) -> Option<std::ops::Range<Timestamp>> {
+    let (_, first) = x509_parser::pem::parse_x509_pem(pem).ok()?;
+    let validity = first.parse_x509().ok()?.validity().clone();
+
+    let start = Timestamp::from_second(validity.not_before.timestamp()).ok()?;
+    Some(start..Timestamp::from_second(validity.not_after.timestamp()).ok()?)
 }
 
 pub fn metrics(server: &ServerState) -> String {

@@ -2,6 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use skiff_health::observed::FailedOrder;
 use skiff_view::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +76,14 @@ impl OrderLimiter {
 
     pub fn expiries(&self) -> BTreeMap<Key, Timestamp> {
         self.waiting.iter().filter_map(|(key, wait)| Some((key.clone(), wait.expiry?))).collect()
+    }
+
+    pub fn failed_orders(&self) -> Vec<FailedOrder> {
+        let describe = |(key, wait): (&Key, &Wait)| {
+            let reason = wait.reason.clone()?;
+            Some(FailedOrder { namespace: key.namespace.clone(), secret: key.name.clone(), reason, retry: wait.until })
+        };
+        self.waiting.iter().filter_map(describe).collect()
     }
 
     pub fn rest(&mut self, key: &Key, Attempt { situation, expiry, .. }: Attempt, until: Timestamp) {

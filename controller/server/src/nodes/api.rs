@@ -476,6 +476,9 @@ impl NodeApi for NodeClients {
     fn progress(&self) -> pb::Progress {
         members::progress(&self.shared)
     }
+    fn health(&self) -> skiff_health::observed::ServerHealth {
+        crate::health::own::health(&self.shared)
+    }
     fn rotate_authority(&self, step: String) -> ApiFuture<pb::Rotation> {
         self.run(|u| async move { u.rotation.handle(&step, &u.shared.authority).await })
     }

@@ -161,9 +161,11 @@ async fn refresh(shared: &ServerState, seen: &mut Option<Record>) -> anyhow::Res
 
     let settings = &shared.options.settings;
     let copy = synchronize(shared).await?;
-    for difference in decide::differences(&copy.record, &settings.running, &settings.flags) {
-        crate::events::warn(shared, "ServerSettingsDiffer", &difference).await;
+    let differences = decide::differences(&copy.record, &settings.running, &settings.flags);
+    for difference in &differences {
+        crate::events::warn(shared, "ServerSettingsDiffer", difference).await;
     }
+    shared.health_inputs.own.settings.send_replace(differences);
     *seen = stored;
     Ok(())
 }

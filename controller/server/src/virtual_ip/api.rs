@@ -43,7 +43,7 @@ impl ExtraService for AddressService {
     }
 }
 
-fn status(server: &ServerState, ip: IpAddr) -> VirtualIpStatus {
+pub fn status(server: &ServerState, ip: IpAddr) -> VirtualIpStatus {
     let mut claims = server.virtual_ip.others(ip);
     claims.insert(server.store.id(), server.virtual_ip.own.borrow().clone());
     let mut members = server.store.members();

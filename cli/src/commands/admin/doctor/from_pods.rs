@@ -57,7 +57,11 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
         }
     }
     (tested > 0 && report.faults.len() == faults).then(|| {
-        format!("from a pod on each of {tested} nodes: cluster DNS, the Service kubernetes, {paths} paths to pods on other nodes")
+        format!(
+            "from a pod on each of {}: cluster DNS, the Service kubernetes, {} to pods on other nodes",
+            skiff_types::plural::count(tested, "node"),
+            skiff_types::plural::count(paths, "path")
+        )
     })
 }
 

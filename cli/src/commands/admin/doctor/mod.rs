@@ -9,6 +9,7 @@ mod virtual_ip;
 
 use crate::commands::backup::BackupHealth;
 use crate::commands::service::settings::DEFAULT_DATA_DIR;
+use crate::commands::shared::health::{self, FailOnArgs, Part};
 use crate::commands::shared::storage;
 use crate::commands::shared::{ClusterArgs, debug, print_text};
 use futures_util::StreamExt as _;
@@ -40,6 +41,8 @@ pub struct Options {
     #[arg(long, value_name = "FILE", conflicts_with = "preflight")]
     bundle: Option<PathBuf>,
     #[command(flatten)]
+    fail_on: FailOnArgs,
+    #[command(flatten)]
     host: preflight::Options,
 }
 
@@ -54,13 +57,18 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
 
     print_text(&checks.await?)?;
-    Ok(if report.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let is_requested = !options.preflight && options.fail_on.is_met(report.listed.as_ref());
+    Ok(if report.faults.is_empty() && !is_requested { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs the checks, and returns the text of the report.
 async fn check(options: &Options, report: &mut DoctorReport) -> anyhow::Result<String> {
     let summary = match connect(options, report).await? {
-        Some((api, nodes)) => cluster(&api, &nodes, report).await,
+        Some((api, nodes)) => {
+            let summary = cluster(&api, &nodes, report).await;
+            add_listed(&api, report).await;
+            summary
+        }
         None => preflight::run(&options.host, report),
     };
     Ok(report.text(&summary))
@@ -91,6 +99,7 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
                 "cannot list the nodes at {host} ({error:#}): check that a majority of servers are running"
             ));
             report.untested.push("the cluster's nodes and network".into());
+            add_listed(&api, report).await;
             Ok(None)
         }
     }
@@ -135,7 +144,22 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
         Err(error) => report.untested.push(format!("backups: {error:#}")),
     }
     check_storage(api, report).await;
-    format!("{} nodes, {paths} paths between them tested with ICMP, TCP, UDP and large packets", nodes.len())
+    format!(
+        "{}, {} between them tested with ICMP, TCP, UDP and large packets",
+        skiff_types::plural::count(nodes.len(), "node"),
+        skiff_types::plural::count(paths, "path")
+    )
+}
+
+/// Adds the cluster's list of problems, without those that the tests have found too.
+async fn add_listed(api: &Api, report: &mut DoctorReport) {
+    let mut listed = match health::read(api, Part::All).await {
+        Ok(listed) => listed,
+        Err(error) => return report.untested.push(format!("the cluster's list of problems: {error:#}")),
+    };
+
+    listed.problems.retain(|problem| !report.tested.contains(&(problem.kind, problem.subject.clone())));
+    report.listed = Some(listed);
 }
 
 async fn check_storage(api: &Api, report: &mut DoctorReport) {
@@ -145,14 +169,14 @@ async fn check_storage(api: &Api, report: &mut DoctorReport) {
         Err(error) => return report.untested.push(format!("replicated storage: {error:#}")),
     };
 
-    let free = size(status.capacity_bytes.saturating_sub(status.reserved_bytes));
-    let summary = format!("replicated storage: {}", status.summary);
-    match status.health {
-        Health::Healthy => report.passed.push(format!("{summary} {free} is free.")),
-        Health::Degraded | Health::Unavailable => report.faults.push(summary),
-        _ => report.warnings.push(summary),
+    match skiff_health_controller::storage::problem(&status, jiff::Timestamp::now()) {
+        Some(problem) => report.add_tested(&problem),
+        None if status.health == Health::Disabled => report.warnings.push(status.summary),
+        None => {
+            let free = size(status.capacity_bytes.saturating_sub(status.reserved_bytes));
+            report.passed.push(format!("replicated storage: {} {free} is free.", status.summary));
+        }
     }
-    report.faults.extend(status.problems.iter().map(|problem| format!("replicated storage: {problem}")));
 }
 
 pub(crate) async fn check_tasks(api: &Api, report: &mut DoctorReport) {
@@ -162,8 +186,7 @@ pub(crate) async fn check_tasks(api: &Api, report: &mut DoctorReport) {
     };
 
     for task in debug::failing_tasks(&machines) {
-        let findings = if task.persistent { &mut report.faults } else { &mut report.warnings };
-        findings.push(task.to_string());
+        report.add_tested(&task.problem());
     }
 
     let errors = machines.iter().flat_map(debug::errors);

@@ -1,9 +1,11 @@
 //! The findings of `skiff doctor`, and the requests that collect them from nodes.
 
+use crate::commands::shared::health;
 use anyhow::Context as _;
 use serde::de::DeserializeOwned;
 use skiff_client::Api;
 use skiff_daemon::escape::Escape as _;
+use skiff_health::{Kind, Problem, Report, Severity, Subject};
 use skiff_json::Value;
 use std::time::Duration;
 
@@ -19,21 +21,45 @@ pub struct DoctorReport {
     pub warnings: Vec<String>,
     /// Skipped checks, each with the reason.
     pub untested: Vec<String>,
+    /// The problems among the faults and warnings.
+    pub tested: Vec<(Kind, Subject)>,
+    /// The rest of the cluster's list of problems. It changes the exit code on request.
+    pub listed: Option<Report>,
 }
 
 impl DoctorReport {
+    /// Adds a problem that this command has just observed.
+    pub fn add_tested(&mut self, problem: &Problem) {
+        let is_fault = problem.severity.needs_a_person() && problem.kind != Kind::VolumeFull;
+        let findings = if is_fault { &mut self.faults } else { &mut self.warnings };
+        findings.push(health::line(problem));
+        self.tested.push((problem.kind, problem.subject.clone()));
+    }
+
+    fn listed(&self, severity: Severity) -> impl Iterator<Item = String> {
+        let problems = self.listed.iter().flat_map(|report| &report.problems);
+        problems.filter(move |problem| problem.severity == severity).map(health::line)
+    }
+
     /// Formats one line per finding, then `summary` and the verdict.
     pub fn text(&self, summary: &str) -> String {
-        let verdict = match (self.faults.len(), self.untested.len()) {
-            (0, 0) if self.warnings.is_empty() => "nothing is wrong".into(),
-            (0, 0) => format!("no faults found, warnings: {}", self.warnings.len()),
+        let critical: Vec<_> = self.listed(Severity::Critical).collect();
+        let warnings: Vec<_> = self.warnings.iter().cloned().chain(self.listed(Severity::Warning)).collect();
+        let untested: Vec<_> = self.untested.iter().cloned().chain(self.listed(Severity::Unknown)).collect();
+
+        let verdict = match (self.faults.len(), untested.len()) {
+            (0, _) if !critical.is_empty() => format!("critical problems: {}", critical.len()),
+            (0, 0) if warnings.is_empty() => "nothing is wrong".into(),
+            (0, 0) => format!("no faults found, warnings: {}", warnings.len()),
             (0, untested) => format!("no faults found, not tested: {untested}"),
             (faults, _) => format!("faults: {faults}"),
         };
         let lines = (self.passed.iter().map(|line| format!("ok: {line}")))
             .chain(self.faults.iter().cloned())
-            .chain(self.warnings.iter().map(|line| format!("warning: {line}")))
-            .chain(self.untested.iter().map(|line| format!("not tested: {line}")))
+            .chain(critical.iter().map(|line| format!("critical: {line}")))
+            .chain(warnings.iter().map(|line| format!("warning: {line}")))
+            .chain(self.listed(Severity::Notice).map(|line| format!("notice: {line}")))
+            .chain(untested.iter().map(|line| format!("not tested: {line}")))
             .chain([format!("{summary}; {verdict}")]);
         // Strip control characters so that text from a node cannot control the terminal.
         lines.map(|line| line.one_line() + "\n").collect()

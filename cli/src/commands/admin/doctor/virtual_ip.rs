@@ -3,6 +3,7 @@
 use super::report::DoctorReport;
 use skiff_client::Api;
 use skiff_client::addresses::{ClusterAddresses, VirtualIpStatus};
+use skiff_health_controller::network;
 use std::time::{Duration, Instant};
 
 const MOVE_TIME: Duration = Duration::from_secs(3);
@@ -21,27 +22,14 @@ pub async fn settled(api: &Api) -> anyhow::Result<ClusterAddresses> {
 }
 
 pub fn check(cluster: ClusterAddresses, report: &mut DoctorReport) {
-    let Some(VirtualIpStatus { address, holders, mut candidates, problems, .. }) = cluster.virtual_ip else { return };
-    let subject = format!("the virtual IP {address}");
-    for problem in problems {
-        report.faults.push(format!("{subject} on {problem}: correct that, or choose another --virtual-ip"));
+    let Some(status) = cluster.virtual_ip else { return };
+    if let Some(problem) = network::virtual_ip(&status, cluster.servers.len(), jiff::Timestamp::now()) {
+        return report.add_tested(&problem);
     }
 
+    let VirtualIpStatus { address, holders, mut candidates, .. } = status;
     candidates.retain(|name| !holders.contains(name));
-    match &holders[..] {
-        [] => report.faults.push(format!("no running server holds {subject}: start a server of its subnet")),
-        [holder] if !candidates.is_empty() => {
-            report.passed.push(format!("{subject} is on {holder}, and can move to {}", candidates.join(", ")));
-        }
-        [holder] if cluster.servers.len() == 1 => report.passed.push(format!("{subject} is on {holder}")),
-        [holder] => {
-            report
-                .warnings
-                .push(format!("{subject} is on {holder} and cannot move: start or upgrade the other servers"));
-        }
-        _ => report.faults.push(format!(
-            "{subject} is on {} at once: check that the servers reach each other's API port",
-            holders.join(" and ")
-        )),
-    }
+    let moves =
+        if candidates.is_empty() { String::new() } else { format!(", and can move to {}", candidates.join(", ")) };
+    report.passed.push(format!("the virtual IP {address} is on {}{moves}", holders.concat()));
 }

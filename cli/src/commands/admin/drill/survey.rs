@@ -2,12 +2,14 @@
 
 use super::predict::{POLICY_RESOURCES, PodOutcome, plan};
 use crate::commands::cluster::items;
+use crate::commands::shared::health::{self, Part};
 use crate::commands::shared::storage;
 use crate::commands::shared::whatif::WhatIf;
 use skiff_api::fencing::only_node;
 use skiff_api::meta;
 use skiff_client::Api;
 use skiff_client::addresses::VirtualIpStatus;
+use skiff_health::{Problem, SubjectKind};
 use skiff_proto::fleet::Member;
 use skiff_storage::status::{MachineState, Status};
 use skiff_types::local_volumes::LocalVolume;
@@ -64,10 +66,29 @@ pub async fn report(api: &Api) -> anyhow::Result<String> {
         needed.push(machine);
     }
 
+    let problems = current_problems(api).await;
     Ok(match needed.is_empty() {
+        true if !problems.is_empty() => format!("{text}\nThat holds only once these problems are solved:\n{problems}"),
         true => text + "\nEverything survives the loss of any one machine.\n",
-        false => format!("{text}\nYou cannot afford to lose: {}\n", needed.join(", ")),
+        false => format!("{text}{problems}\nYou cannot afford to lose: {}\n", needed.join(", ")),
     })
+}
+
+/// A failover relies on the other machines, the quorum and the storage.
+async fn current_problems(api: &Api) -> String {
+    let bears_on_failover = |problem: &Problem| {
+        let is_shared =
+            matches!(problem.subject.kind, SubjectKind::Cluster | SubjectKind::Machine | SubjectKind::Storage);
+        is_shared && problem.severity.needs_a_person()
+    };
+    let lines = match health::read(api, Part::All).await {
+        Ok(report) => health::problem_lines(&report, bears_on_failover),
+        Err(error) => {
+            eprintln!("warning: cannot read the cluster's current problems: {error:#}");
+            Vec::new()
+        }
+    };
+    lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
 impl Facts {

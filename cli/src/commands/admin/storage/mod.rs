@@ -5,6 +5,7 @@ mod image;
 mod report;
 mod wait;
 
+use crate::commands::shared::health::{self, Part};
 use crate::commands::shared::{JsonArgs, KubeconfigArgs, print_text, storage};
 use crate::confirm::ConfirmArgs;
 use anyhow::{Context as _, ensure};
@@ -114,8 +115,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.command {
         Command::Enable(options) => enable(options).await,
         Command::Status { output, cluster } => {
-            let status = storage::status(&Api::load(&cluster.source())?).await?;
-            output.print(&status, || report::text(&status))
+            let api = Api::load(&cluster.source())?;
+            let status = storage::status(&api).await?;
+            let problems = health::read(&api, Part::All).await;
+            output.print(&status, || report::text(&status) + &report::machine_problems(&status, &problems))
         }
         Command::Add(Add { node, disk, size, replace, wait }) => {
             change(Request::Add { machine: Machine { node, disk }, size_bytes: size, replace }, &wait).await

@@ -1,7 +1,9 @@
 //! The text of `skiff storage status`.
 
+use crate::commands::shared::health;
 use skiff_daemon::escape::Escape as _;
-use skiff_storage::status::{Health, MachineStatus, Status, size};
+use skiff_health::{Problem, Report};
+use skiff_storage::status::{Health, MachineState, MachineStatus, Status, size};
 
 pub fn text(status: &Status) -> String {
     let mut lines = vec![format!("{:?}: {}", status.health, status.summary)];
@@ -18,8 +20,9 @@ pub fn text(status: &Status) -> String {
         lines.extend([format!("Image: {}", status.image), String::new()]);
 
         let width = status.machines.iter().map(|machine| machine.node.len()).fold(4, usize::max);
+        let rows = status.machines.iter().map(|machine| cells(machine, status.is_unobserved));
         let header = ["NODE", "STATE", "MONITOR", "USED", "SIZE", "DISK"].map(String::from);
-        for [node, state, monitor, used, size, disk] in [header].into_iter().chain(status.machines.iter().map(cells)) {
+        for [node, state, monitor, used, size, disk] in [header].into_iter().chain(rows) {
             lines.push(format!("{node:width$}   {state:7}   {monitor:7}   {used:10}   {size:10}   {disk}"));
         }
     }
@@ -29,11 +32,25 @@ pub fn text(status: &Status) -> String {
     lines.iter().map(|line| line.one_line() + "\n").collect()
 }
 
-fn cells(machine: &MachineStatus) -> [String; 6] {
+/// The problems of the storage machines, which are the usual causes of the storage's own.
+pub fn machine_problems(status: &Status, report: &anyhow::Result<Report>) -> String {
+    let is_of_storage = |problem: &Problem| {
+        problem.subject.is_machine() && status.machines.iter().any(|machine| machine.node == problem.subject.name)
+    };
+    let lines = match report {
+        Ok(report) => health::problem_lines(report, is_of_storage),
+        Err(_) if status.machines.is_empty() => Vec::new(),
+        Err(error) => vec![format!("Unknown: cannot read the machines' problems: {error:#}").one_line()],
+    };
+    lines.iter().map(|line| format!("{line}\n")).collect()
+}
+
+fn cells(machine: &MachineStatus, is_unobserved: bool) -> [String; 6] {
+    let up = if is_unobserved { "Unknown" } else { "Up" };
     [
         machine.node.clone(),
-        format!("{:?}", machine.state),
-        machine.monitor.map_or("-", |is_up| if is_up { "Up" } else { "Down" }).into(),
+        if machine.state == MachineState::Up { up.into() } else { format!("{:?}", machine.state) },
+        machine.monitor.map_or("-", |is_up| if is_up { up } else { "Down" }).into(),
         if machine.used_bytes == 0 { "-".into() } else { size(machine.used_bytes) },
         size(machine.size_bytes),
         machine.disk.clone().unwrap_or("file".into()),

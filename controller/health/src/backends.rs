@@ -1,0 +1,112 @@
+//! Resolves the backends of sites to pods, with what the nodes have observed at each pod's port.
+
+use crate::observations::Observations;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use skiff_routing::{Port, Target};
+use skiff_view::{Key, Pod};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+pub(crate) enum Backend<'o> {
+    /// The Service or its port does not exist.
+    Missing,
+    /// Skiff does not manage the Service's endpoints.
+    External,
+    Pods {
+        service: &'o Service,
+        pods: Vec<(&'o Pod, Option<PortFault>)>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum PortFault {
+    Undeclared,
+    Closed(u16),
+    LoopbackOnly(u16),
+    AllRequestsFail,
+    /// The pod still counts as serving.
+    ManyRequestsFail,
+}
+
+impl PortFault {
+    pub fn is_total(self) -> bool {
+        self != PortFault::ManyRequestsFail
+    }
+
+    /// The end of a sentence about the pod.
+    pub fn describe(self) -> String {
+        match self {
+            PortFault::Undeclared => "has no container port with the name of the Service's targetPort".into(),
+            PortFault::Closed(port) => format!("does not listen on port {port}"),
+            PortFault::LoopbackOnly(port) => format!("listens on port {port} only at its loopback address"),
+            PortFault::AllRequestsFail => "fails all requests, with a 5xx status or without a response".into(),
+            PortFault::ManyRequestsFail => "fails at least half of its requests".into(),
+        }
+    }
+}
+
+pub(crate) type Backends<'o> = BTreeMap<&'o Target, Backend<'o>>;
+
+pub(crate) fn resolve(seen: &Observations) -> Backends<'_> {
+    let mut failing = BTreeMap::<SocketAddr, bool>::new();
+    for backend in seen.node_reports().flat_map(|(_, report)| &report.failing_backends) {
+        *failing.entry(backend.address).or_default() |= backend.all_fail;
+    }
+
+    let targets = seen.sites.values().flat_map(|site| &site.backends);
+    targets.map(|target| (target, backend(seen, target, &failing))).collect()
+}
+
+fn backend<'o>(seen: &'o Observations, target: &Target, failing: &BTreeMap<SocketAddr, bool>) -> Backend<'o> {
+    let service = seen.view.services.get(&Key::new(&target.namespace, &target.service));
+    let Some((service, spec)) = service.and_then(|service| Some((service, service.spec.as_ref()?))) else {
+        return Backend::Missing;
+    };
+    let Some(selector) = spec.selector.as_ref().filter(|selector| !selector.is_empty()) else {
+        return Backend::External;
+    };
+
+    let is_udp = matches!(target.port, Port::Udp(_));
+    let is_meant = |port: &&ServicePort| match &target.port {
+        _ if is_udp != (port.protocol.as_deref() == Some("UDP")) => false,
+        Port::Number(number) | Port::Udp(number) => port.port == i32::from(*number),
+        Port::Name(name) => port.name.as_ref() == Some(name),
+    };
+    let Some(port) = spec.ports.iter().flatten().find(is_meant) else { return Backend::Missing };
+
+    let selected = seen.view.pods_labelled(&target.namespace, selector).filter(|(_, pod)| !pod.is_finished());
+    let pods = selected.map(|(_, pod)| (&**pod, fault(seen, pod, port, failing).filter(|_| !is_udp)));
+    Backend::Pods { service, pods: pods.collect() }
+}
+
+fn fault(
+    seen: &Observations,
+    pod: &Pod,
+    port: &ServicePort,
+    failing: &BTreeMap<SocketAddr, bool>,
+) -> Option<PortFault> {
+    let number = match &port.target_port {
+        None => port.port,
+        Some(IntOrString::Int(number)) => *number,
+        Some(IntOrString::String(name)) => {
+            let mut declared = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|one| &one.ports);
+            let Some(named) = declared.find(|port| port.name.as_ref() == Some(name)) else {
+                return Some(PortFault::Undeclared);
+            };
+            named.container_port
+        }
+    };
+    let number = u16::try_from(number).ok()?;
+
+    let key = &pod.identity.key;
+    let report = seen.nodes.get(pod.node.as_deref()?).and_then(|node| node.health.as_deref());
+    let mut closed = report.iter().flat_map(|report| &report.closed_ports);
+    if let Some(closed) = closed.find(|one| one.port == number && one.pod == key.name && one.namespace == key.namespace)
+    {
+        return Some(if closed.is_loopback_only { PortFault::LoopbackOnly(number) } else { PortFault::Closed(number) });
+    }
+
+    let all_fail = pod.ips().find_map(|ip| failing.get(&SocketAddr::new(ip.parse().ok()?, number)))?;
+    Some(if *all_fail { PortFault::AllRequestsFail } else { PortFault::ManyRequestsFail })
+}

@@ -1,0 +1,81 @@
+//! Links each problem to the one that explains it, so that a fault is one incident, and sorts the list.
+
+use crate::findings::Findings;
+use jiff::SignedDuration;
+use skiff_health::{Kind, Problem, Subject, SubjectKind};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Problems that begin within this time of each other may have one cause, because each is noticed after its own delay.
+const TOGETHER: SignedDuration = SignedDuration::from_secs(30);
+
+pub(crate) fn link(findings: &Findings<'_>) -> Vec<Problem> {
+    let mut problems = findings.problems.clone();
+    let subjects: BTreeSet<_> = findings.problems.iter().map(|problem| &problem.subject).collect();
+
+    for problem in &mut problems {
+        // Only storage names a cause that may have no problem. Backups name a reason that many volumes share.
+        if problem.subject.kind == SubjectKind::Storage {
+            problem.cause.take_if(|cause| !subjects.contains(cause));
+        }
+        if problem.cause.is_none() {
+            problem.cause = likely_cause(problem, findings).filter(|cause| *cause != problem.subject);
+        }
+    }
+
+    // The cluster and a machine have unrelated problems, so a chain ends there.
+    let links = problems.iter().filter(|one| !one.subject.is_machine() && one.subject != Subject::cluster());
+    let links = links.filter(|one| one.kind != Kind::NotBackedUp && one.kind != Kind::BackupOnSameMachine);
+    let links: BTreeMap<_, _> = links.filter_map(|one| Some((one.subject.clone(), one.cause.clone()?))).collect();
+    let lost_with_quorum: BTreeSet<_> = problems
+        .iter()
+        .filter(|one| one.subject.is_machine() && one.cause.is_some())
+        .map(|one| one.subject.clone())
+        .collect();
+
+    for cause in problems.iter_mut().filter_map(|problem| problem.cause.as_mut()) {
+        let root = std::iter::successors(Some(&*cause), |subject| links.get(*subject)).take(4).last().cloned();
+        *cause = root.filter(|root| !lost_with_quorum.contains(root)).unwrap_or_else(Subject::cluster);
+    }
+
+    sort(&mut problems);
+    problems
+}
+
+fn likely_cause(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
+    let quorum = findings.problems.iter().find(|one| one.kind == Kind::QuorumLost);
+    let soon_after = problem.since.checked_add(TOGETHER).ok()?;
+    let broken_machine = |name: &str| Some(Subject::machine(name)).filter(|machine| findings.is_broken(machine));
+
+    match problem.subject.kind {
+        SubjectKind::Machine if matches!(problem.kind, Kind::MachineLost | Kind::ServerDown) => {
+            quorum.filter(|quorum| quorum.since <= soon_after).map(|quorum| quorum.subject.clone())
+        }
+        SubjectKind::Task => {
+            let machine = problem.subject.name.split('/').next()?;
+            let backups = Subject::new(SubjectKind::Backups, "", machine);
+            let of_backups = problem.subject.name.ends_with("/backups") && findings.is_troubled(&backups);
+
+            let own = broken_machine(machine).or(of_backups.then_some(backups));
+            own.or(quorum.map(|quorum| quorum.subject.clone())).or_else(|| findings.machine_broken_before(soon_after))
+        }
+        SubjectKind::Backups => broken_machine(&problem.subject.name),
+        SubjectKind::Storage | SubjectKind::VirtualIp => findings.machine_broken_before(soon_after),
+        _ => None,
+    }
+}
+
+/// The worst incident first, and in each the cause before its consequences.
+fn sort(problems: &mut [Problem]) {
+    let mut worst = BTreeMap::new();
+    for problem in problems.iter() {
+        let known = worst.entry(problem.incident().clone()).or_insert(0);
+        *known = problem.severity.rank().max(*known);
+    }
+
+    problems.sort_by_cached_key(|problem| {
+        let incident = problem.incident().clone();
+        let within = (problem.cause.is_some(), Reverse(problem.severity.rank()), problem.subject.clone(), problem.kind);
+        (Reverse(worst[&incident]), incident, within)
+    });
+}

@@ -1,0 +1,123 @@
+//! Problems of disks and volumes: full, filling, or not completing writes.
+
+use crate::findings::Findings;
+use crate::machines::condition;
+use crate::observations::Observations;
+use skiff_health::disk::{DiskFault, DiskHealth, Space};
+use skiff_health::text::duration;
+use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
+use skiff_storage::status::size;
+use skiff_view::Key;
+
+const WARNING_PERCENT: u64 = 90;
+const CRITICAL_PERCENT: u64 = 98;
+
+struct Shortage {
+    /// Otherwise it will be.
+    is_full: bool,
+    severity: Severity,
+    /// The end of a sentence, such as "is 95 % full".
+    state: String,
+}
+
+fn shortage(space: &Space) -> Option<Shortage> {
+    let percent = space.used_percent();
+    let full = if space.is_short_of_inodes() {
+        format!("has used {percent} % of its inodes")
+    } else {
+        format!("is {percent} % full")
+    };
+
+    let is_full = percent >= WARNING_PERCENT;
+    let state = if is_full { full } else { format!("will be full in about {}", duration(space.full_in_seconds?)) };
+    let severity = if percent >= CRITICAL_PERCENT { Severity::Critical } else { Severity::Warning };
+    Some(Shortage { is_full, severity, state })
+}
+
+fn usage(space: &Space) -> String {
+    format!("{} are used, and {} are free", size(space.used_bytes), size(space.free_bytes))
+}
+
+pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
+    let of_servers = seen.server_reports().map(|(name, health)| (name, &health.disks));
+    for (name, disks) in seen.node_reports().map(|(name, health)| (name, &health.disks)).chain(of_servers) {
+        for disk in disks {
+            let problems = [of_fault(seen, name, disk), of_space(seen, name, disk)];
+            problems.into_iter().flatten().for_each(|problem| findings.add(problem));
+        }
+    }
+
+    for (key, _) in seen.view.nodes.iter() {
+        of_pressure(seen, &key.name).into_iter().for_each(|problem| findings.add(problem));
+    }
+    of_volumes(seen, findings);
+}
+
+fn of_fault(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
+    let state = match disk.fault? {
+        DiskFault::Stalled => "completes no writes",
+        DiskFault::Slow => "takes seconds for each write",
+        DiskFault::ReadOnly => "has become read-only",
+        DiskFault::Failing => "returns errors",
+    };
+    let summary = format!("the disk of {} on {name} {state}", disk.path.display());
+    let next_step = format!("read `dmesg` on {name}, and check the disk and what else uses it");
+    Some(Problem::new(Kind::DiskStalled, Subject::machine(name), Severity::Critical, seen.now, summary, next_step))
+}
+
+fn has_pressure(seen: &Observations, name: &str) -> bool {
+    let node = seen.view.nodes.get(&Key::new("", name));
+    node.and_then(|node| condition(node, "DiskPressure")).is_some_and(|pressure| pressure.status == "True")
+}
+
+fn of_space(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
+    let Shortage { is_full, severity, state } = shortage(&disk.space)?;
+    let kind = if is_full { Kind::DiskFull } else { Kind::DiskFilling };
+    let summary = format!("the disk of {} on {name} {state}", disk.path.display());
+    let next_step =
+        format!("free space on {name}, or enlarge the disk; `skiff volume ls` shows the size of each volume");
+    let mut problem = Problem::new(kind, Subject::machine(name), severity, seen.now, summary, next_step);
+
+    if is_full && has_pressure(seen, name) {
+        problem.severity = Severity::Critical;
+        problem.action = Some("removes unused images, evicts pods, and starts no new ones there".into());
+    }
+    Some(problem.with_evidence([usage(&disk.space)]))
+}
+
+/// The condition outlasts the shortage by some minutes, and an agent may have stricter thresholds or be too old to
+/// report its disk.
+fn of_pressure(seen: &Observations, name: &str) -> Option<Problem> {
+    if !has_pressure(seen, name) {
+        return None;
+    }
+
+    let subject = Subject::machine(name);
+    let summary = format!("node {name} has had too little disk space, and takes no new pods");
+    let next_step = "it takes pods again 5 minutes after its free space has passed the eviction threshold";
+    let is_observed = seen.nodes.get(name).is_some_and(|node| node.health.is_some());
+    let began = seen.view.nodes.get(&Key::new("", name)).and_then(|node| condition(node, "DiskPressure"));
+    let began = began.and_then(|pressure| pressure.last_transition_time.as_ref()).map_or(seen.now, |time| time.0);
+
+    let severity = if is_observed { Severity::Notice } else { Severity::Critical };
+    Some(Problem::new(Kind::DiskFull, subject, severity, began, summary, next_step))
+}
+
+fn of_volumes(seen: &Observations, findings: &mut Findings<'_>) {
+    for (node, report) in seen.node_reports() {
+        for volume in &report.volumes {
+            let Some(Shortage { is_full, severity, state }) = shortage(&volume.space) else { continue };
+            let claim = Key::new(&volume.namespace, &volume.claim);
+            // A node speaks only for its own volumes.
+            if !seen.view.pods_with_claim(&claim).any(|(_, pod)| pod.node.as_deref() == Some(node)) {
+                continue;
+            }
+
+            let kind = if is_full { Kind::VolumeFull } else { Kind::VolumeFilling };
+            let subject = Subject::new(SubjectKind::Volume, &claim.namespace, &claim.name);
+            let next_step = "delete files in it, or raise spec.resources.requests.storage of the claim";
+            let problem = Problem::new(kind, subject, severity, seen.now, format!("volume {claim} {state}"), next_step);
+            findings.add(problem.with_evidence([usage(&volume.space)]));
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Problems of nodes: lost, not Ready, under pressure, or with a fault of the host.
+
+use crate::findings::{Findings, ago};
+use crate::observations::{Contact, Observations};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use skiff_health::text::count;
+use skiff_health::{Kind, Problem, Severity, Subject};
+use skiff_types::suspicion;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A node that no server hears for this long is lost, also if no leader can suspect it.
+pub const SILENCE: Duration = Duration::from_secs(5);
+/// The time for the maintenance of a machine that was drained first.
+const MAINTENANCE: SignedDuration = SignedDuration::from_mins(15);
+/// The time for a new node to become Ready.
+const JOIN: SignedDuration = SignedDuration::from_mins(2);
+
+/// The nodes without heartbeats.
+pub(crate) type Absent<'o> = BTreeMap<&'o str, Absence>;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Absence {
+    Lost,
+    /// Other nodes reach it, so its pods probably serve.
+    Disconnected,
+    /// It was drained, and has not been away for long.
+    Maintenance,
+}
+
+pub(crate) fn condition<'n>(node: &'n Node, kind: &str) -> Option<&'n NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
+}
+
+fn since(condition: &NodeCondition, now: Timestamp) -> Timestamp {
+    condition.last_transition_time.as_ref().map_or(now, |time| time.0)
+}
+
+pub(crate) fn evaluate<'o>(seen: &'o Observations, findings: &mut Findings<'_>) -> Absent<'o> {
+    let mut absent = Absent::new();
+
+    for (key, node) in seen.view.nodes.iter() {
+        let name = key.name.as_str();
+        match absence(seen, name, node) {
+            Some((absence, since)) => {
+                absent.insert(name, absence);
+                findings.add(of_absent(seen, name, absence, since));
+            }
+            None => of_present(seen, name, node).into_iter().for_each(|problem| findings.add(problem)),
+        }
+    }
+    absent
+}
+
+fn absence(seen: &Observations, name: &str, node: &Node) -> Option<(Absence, Timestamp)> {
+    let missed = seen.nodes.get(name).map_or(Duration::ZERO, |node| node.absence);
+    let limit = suspicion::timeout_of(node).and_then(Result::ok).unwrap_or_default().max(SILENCE);
+    let is_heard_by_none = seen.server_reports().all(|(_, server)| server.silent_nodes.iter().any(|node| node == name));
+
+    // Without a quorum, the condition may be outdated.
+    let suspected = suspicion::condition(node).filter(|one| one.status != "False" && seen.has_quorum());
+    if suspected.is_none() && !(missed >= limit && is_heard_by_none) {
+        return None;
+    }
+
+    let began = suspected.map_or(seen.now, |condition| since(condition, seen.now)).min(ago(seen.now, missed));
+    let absence = match suspected {
+        _ if is_drained(seen, name, node) && seen.now.duration_since(began) < MAINTENANCE => Absence::Maintenance,
+        Some(condition) if condition.status == "Unknown" => Absence::Disconnected,
+        _ => Absence::Lost,
+    };
+    Some((absence, began))
+}
+
+fn is_drained(seen: &Observations, name: &str, node: &Node) -> bool {
+    let stays = |pod: &skiff_view::Pod| {
+        pod.is_finished()
+            || pod.identity.controller().is_some_and(|owner| ["DaemonSet", "Node"].contains(&&*owner.kind))
+    };
+    let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+    is_cordoned && seen.view.pods_on(name).all(|(_, pod)| stays(pod))
+}
+
+fn of_absent(seen: &Observations, name: &str, absence: Absence, since: Timestamp) -> Problem {
+    let subject = Subject::machine(name);
+    let server = seen.servers.get(name);
+    let is_server_up = server.is_some_and(|server| !matches!(server.contact, Contact::Silent(_)));
+    let unit = if server.is_some() { "skiff-server" } else { "skiff-agent" };
+
+    match absence {
+        Absence::Maintenance => {
+            let summary = format!("machine {name} was drained, and is off");
+            let next_step = format!("when it is back, run `kubectl uncordon {name}`");
+            Problem::new(Kind::MachineLost, subject, Severity::Notice, since, summary, next_step)
+        }
+        _ if absence == Absence::Disconnected || is_server_up => {
+            let summary = format!("node {name} sends no heartbeats, so the state of its pods is unknown");
+            let next_step =
+                format!("run `skiff status` and `journalctl -u {unit}` on it, and check its disk and network");
+            let problem = Problem::new(Kind::NodeNotReady, subject, Severity::Critical, since, summary, next_step);
+            Problem { action: failover(seen, name), ..problem }
+        }
+        _ => {
+            let summary = format!("machine {name} is lost");
+            let next_step =
+                format!("check its power and its network, then run `skiff status` and `journalctl -u {unit}` on it");
+            let problem = Problem::new(Kind::MachineLost, subject, Severity::Critical, since, summary, next_step);
+            Problem { action: failover(seen, name), ..problem }.with_evidence(["it sends no heartbeats".into()])
+        }
+    }
+}
+
+/// What the leader has done for the pods of a lost node.
+fn failover(seen: &Observations, name: &str) -> Option<String> {
+    let withdrawn = seen.view.pods_on(name).filter(|(_, pod)| pod.is_suspected && !pod.is_finished());
+    let replicas: BTreeSet<_> = withdrawn.map(|(_, pod)| pod.replica_id()).collect();
+    if replicas.is_empty() {
+        return None;
+    }
+
+    let spares = seen.view.pods.values().filter(|pod| pod.spare_for.is_some() && replicas.contains(pod.replica_id()));
+    let ready = spares.filter(|pod| pod.is_ready() && !pod.is_suspected).count();
+    Some(format!(
+        "took its {} out of service, and has {} ready elsewhere",
+        count(replicas.len(), "pod"),
+        count(ready, "replacement")
+    ))
+}
+
+fn of_present(seen: &Observations, name: &str, node: &Node) -> Vec<Problem> {
+    let new = |kind, severity, since, summary: String, next_step: &str| {
+        Problem::new(kind, Subject::machine(name), severity, since, summary, next_step)
+    };
+    let report = seen.nodes.get(name).and_then(|node| node.health.as_deref());
+    let ready = condition(node, "Ready");
+    let mut problems = Vec::new();
+
+    if ready.is_none_or(|ready| ready.status != "True") {
+        let created = node.metadata.creation_timestamp.as_ref().map_or(seen.now, |time| time.0);
+        let severity = if seen.now.duration_since(created) < JOIN { Severity::Notice } else { Severity::Critical };
+        let began = ready.map_or(created, |ready| since(ready, seen.now));
+        let problem =
+            new(Kind::NodeNotReady, severity, began, format!("node {name} is not Ready"), "run `skiff status` on it");
+        problems.push(problem.with_evidence(ready.and_then(|ready| ready.message.clone())));
+    } else if report.is_none() {
+        let summary = format!("node {name} does not report its disks, ports and paths");
+        let next_step = "wait if its agent has just started; if it runs an older release, run `skiff upgrade`";
+        problems.push(new(Kind::NotObserved, Severity::Unknown, seen.now, summary, next_step));
+    }
+
+    for (kind, what) in [("MemoryPressure", "memory"), ("PIDPressure", "process IDs")] {
+        let Some(pressure) = condition(node, kind).filter(|pressure| pressure.status == "True") else { continue };
+        let summary = format!("node {name} is short of {what}");
+        let next_step = "find the largest pods with `kubectl top pods -A`, and give them limits or add a machine";
+        let problem = new(Kind::NodePressure, Severity::Warning, since(pressure, seen.now), summary, next_step);
+        problems.push(Problem { action: Some("evicts pods while the shortage lasts".into()), ..problem });
+    }
+
+    if let Some(faults) = report.map(|report| &report.faults).filter(|faults| !faults.is_empty()) {
+        let summary = format!("node {name} reports {}", count(faults.len(), "fault"));
+        let problem = new(Kind::HostFault, Severity::Critical, seen.now, summary, "run `skiff status` on it");
+        problems.push(problem.with_evidence(faults.iter().cloned()));
+    }
+    problems
+}

@@ -1,0 +1,200 @@
+//! Problems of workloads: down, degraded, or with a rollout or a scheduled job that fails.
+
+use crate::findings::Findings;
+use crate::observations::Observations;
+use crate::pods::{PodRules, RESTART, Tally};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind, Workload};
+use skiff_view::{Key, Labels, Pod, View};
+
+const OUTAGES: [Kind; 2] = [Kind::WorkloadDown, Kind::WorkloadDegraded];
+
+/// A workload as the evaluation sees it. A pod that none of the usual kinds controls is one too.
+pub(crate) struct Group<'o> {
+    pub subject: Subject,
+    pub desired: usize,
+    /// The labels of its pods.
+    pub labels: Option<&'o Labels>,
+    pods: Vec<&'o Pod>,
+    /// Why its controller gets no further.
+    stall: Option<String>,
+}
+
+pub(crate) fn groups(seen: &Observations) -> Vec<Group<'_>> {
+    let view = &seen.view;
+    let mut groups = Vec::new();
+
+    for (key, one) in view.deployments.iter() {
+        let Some(spec) = &one.spec else { continue };
+        let mut group = group(view, (SubjectKind::Deployment, key), &one.metadata, spec.replicas, &spec.template);
+        for set in view.dependents(one.metadata.uid.as_deref().unwrap_or_default()) {
+            group.pods.extend(view.pods_of(&set.uid).map(|(_, pod)| &**pod));
+        }
+        groups.push(Group { stall: stall(one), ..group });
+    }
+    for (key, one) in view.stateful_sets.iter() {
+        let Some(spec) = &one.spec else { continue };
+        groups.push(group(view, (SubjectKind::StatefulSet, key), &one.metadata, spec.replicas, &spec.template));
+    }
+    for (key, one) in view.daemon_sets.iter() {
+        let Some(spec) = &one.spec else { continue };
+        let desired = one.status.as_ref().map_or(0, |status| status.desired_number_scheduled);
+        groups.push(group(view, (SubjectKind::DaemonSet, key), &one.metadata, Some(desired), &spec.template));
+    }
+
+    for (key, pod) in view.pods.iter().filter(|(_, pod)| stands_alone(view, pod)) {
+        let subject = Subject::new(SubjectKind::Pod, &key.namespace, &key.name);
+        groups.push(Group { subject, desired: 1, labels: Some(&pod.labels), pods: vec![pod], stall: None });
+    }
+
+    groups.retain(|group| !seen.is_terminating(&group.subject.namespace));
+    groups
+}
+
+fn group<'o>(
+    view: &'o View,
+    (kind, key): (SubjectKind, &Key),
+    metadata: &'o ObjectMeta,
+    replicas: Option<i32>,
+    template: &'o PodTemplateSpec,
+) -> Group<'o> {
+    let replicas = if metadata.deletion_timestamp.is_some() { 0 } else { replicas.unwrap_or(1) };
+    Group {
+        subject: Subject::new(kind, &key.namespace, &key.name),
+        desired: usize::try_from(replicas).unwrap_or(0),
+        labels: template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref()),
+        pods: view.pods_of(metadata.uid.as_deref().unwrap_or_default()).map(|(_, pod)| &**pod).collect(),
+        stall: None,
+    }
+}
+
+fn stall(deployment: &Deployment) -> Option<String> {
+    let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let stalled = conditions
+        .find(|one| matches!((&*one.type_, &*one.status), ("ReplicaFailure", "True") | ("Progressing", "False")));
+    stalled?.message.clone()
+}
+
+/// A Job's pod need not become Ready, and its Job counts its failures. So it is a workload only while it cannot run.
+fn stands_alone(view: &View, pod: &Pod) -> bool {
+    let Some(owner) = pod.identity.controller() else { return !pod.is_finished() && !pod.is_deleting() };
+    let is_of_deployment =
+        || view.identity(&owner.uid).and_then(|set| set.controller()).is_some_and(|set| set.kind == "Deployment");
+
+    match (owner.api_version.as_str(), owner.kind.as_str()) {
+        _ if pod.is_finished() || pod.is_deleting() => false,
+        ("apps/v1", "StatefulSet" | "DaemonSet") => false,
+        ("apps/v1", "ReplicaSet") => !is_of_deployment(),
+        ("batch/v1", "Job") => &*pod.phase == "Pending" && pod.trouble.is_some(),
+        _ => true,
+    }
+}
+
+pub(crate) fn evaluate(
+    seen: &Observations,
+    rules: &PodRules<'_>,
+    groups: &[Group<'_>],
+    findings: &mut Findings<'_>,
+) -> Vec<Workload> {
+    let mut workloads = Vec::new();
+
+    for group in groups.iter().filter(|group| group.desired > 0) {
+        let had_served = findings.note_serving(&group.subject, false);
+        let mut tally = Tally::default();
+        for pod in group.pods.iter().filter(|pod| rules.is_active(pod)) {
+            let state = rules.state(pod, had_served, findings);
+            if rules.is_proven(pod, &state) {
+                findings.note_serving(&group.subject, true);
+            }
+            tally.add(state);
+        }
+
+        if let Some(problem) = problem(seen, group, &tally, findings) {
+            findings.add(problem);
+        }
+        if group.subject.kind != SubjectKind::Pod {
+            workloads.push(Workload { subject: group.subject.clone(), serving: tally.serving, desired: group.desired });
+        }
+    }
+
+    of_cron_jobs(seen, findings);
+    workloads
+}
+
+fn problem(seen: &Observations, group: &Group<'_>, tally: &Tally, findings: &Findings<'_>) -> Option<Problem> {
+    let Group { subject, desired, stall, .. } = group;
+    let has_all = tally.serving + tally.unknown >= *desired;
+    let fails_by_itself = tally.failing.iter().any(|reason| reason.cause.is_none());
+    if has_all && !fails_by_itself && stall.is_none() {
+        return None;
+    }
+
+    let lacks_pods = tally.starting.is_empty() && findings.age(&OUTAGES, subject) >= RESTART;
+    let is_expected = tally.failing.is_empty() && stall.is_none() && !lacks_pods;
+    let serving = format!("{} of {desired} pods serve", tally.serving);
+    let (kind, severity, state) = match tally.serving {
+        _ if has_all => (Kind::RolloutFailing, Severity::Warning, "serves, but its new pods fail".into()),
+        0 if is_expected => (Kind::WorkloadDown, Severity::Notice, "is down while its pods start".into()),
+        0 => (Kind::WorkloadDown, Severity::Critical, "is down".into()),
+        _ if is_expected => (Kind::WorkloadDegraded, Severity::Notice, format!("is starting pods: {serving}")),
+        _ => (Kind::WorkloadDegraded, Severity::Warning, format!("is degraded: {serving}")),
+    };
+
+    let object = format!("-n {} {}/{}", subject.namespace, format!("{:?}", subject.kind).to_lowercase(), subject.name);
+    let mut next_step = tally
+        .reasons()
+        .first()
+        .map_or(format!("read its events: `skiff describe {object}`"), |one| one.next_step.clone());
+    if kind == Kind::RolloutFailing {
+        next_step += &format!("; `kubectl rollout undo {object}` returns to the previous version");
+    }
+
+    // Pods that are missing altogether were probably evicted.
+    let cause = tally
+        .cause()
+        .or_else(|| findings.machine_broken_before(seen.now).filter(|_| tally.reasons().is_empty() && stall.is_none()));
+    let problem =
+        Problem::new(kind, subject.clone(), severity, began(seen, group), format!("{subject} {state}"), next_step);
+    Some(Problem { cause, ..problem }.with_evidence(tally.evidence().chain(stall.clone())))
+}
+
+/// When its pods stopped being Ready, if their conditions show that.
+fn began(seen: &Observations, group: &Group<'_>) -> jiff::Timestamp {
+    let unready = group.pods.iter().filter(|pod| !pod.is_finished() && !pod.is_ready());
+    let times = unready.filter_map(|pod| pod.ready.as_ref().map_or(pod.created, |ready| ready.since));
+    times.max().unwrap_or(seen.now)
+}
+
+fn of_cron_jobs(seen: &Observations, findings: &mut Findings<'_>) {
+    for (key, cron_job) in seen.view.cron_jobs.iter().filter(|(key, _)| !seen.is_terminating(&key.namespace)) {
+        let Some(status) = &cron_job.status else { continue };
+        let Some(scheduled) = status.last_schedule_time.as_ref().map(|time| time.0) else { continue };
+        let succeeded = status.last_successful_time.as_ref().map(|time| time.0);
+        let subject = Subject::new(SubjectKind::CronJob, &key.namespace, &key.name);
+
+        // While the next run is active, the verdict on the previous one stands.
+        let has_failed = match status.active.as_ref().is_some_and(|active| !active.is_empty()) {
+            true => findings
+                .before
+                .since
+                .get(&(Kind::JobFailing, subject.clone()))
+                .is_some_and(|since| succeeded < Some(*since)),
+            false => succeeded < Some(scheduled),
+        };
+        let is_suspended = cron_job.spec.suspend == Some(true);
+        if !has_failed || is_suspended {
+            continue;
+        }
+
+        let summary = format!("the last run of {subject} did not succeed");
+        let next_step = format!("find the Job with `skiff get jobs -n {}`, and read its log", key.namespace);
+        let evidence =
+            succeeded.map_or("no run has succeeded".into(), |time| format!("the last success was at {time:.0}"));
+        findings.add(
+            Problem::new(Kind::JobFailing, subject, Severity::Warning, scheduled, summary, next_step)
+                .with_evidence([evidence]),
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! Serves the list of problems, limited to what the requester may read in the API. It needs no quorum.
+
+use super::PAUSE_MIN;
+use crate::ServerState;
+use crate::admin::error_response;
+use axum::Json;
+use axum::body::Body;
+use axum::extract::Query;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::BoxFuture;
+use http::{Method, Request, Uri};
+use skiff_api::status::Status;
+use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
+use skiff_health::{PATH, Report, Scope};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A request waits this long for a new evaluation, and then gets the last one.
+const REFRESH_WAIT: Duration = Duration::from_secs(2);
+const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
+/// Each costs an authorization.
+const NAMESPACES_TRIED_MAX: usize = 500;
+
+pub fn service(server: &Arc<ServerState>) -> Service {
+    Service(Arc::new(HealthService(server.clone())))
+}
+
+struct HealthService(Arc<ServerState>);
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Filter {
+    /// Empty for all that the requester may read.
+    namespace: String,
+    /// A node may read its own problems.
+    machine: String,
+}
+
+impl ExtraService for HealthService {
+    fn handles(&self, path: &str) -> bool {
+        path == PATH
+    }
+
+    fn required_permission(&self, _: &Method, _: &str) -> Option<Permission> {
+        None
+    }
+
+    fn error_response(&self, status: &Status) -> Response {
+        error_response(status)
+    }
+
+    fn handle(&self, request: Request<Body>, may: PermissionCheck) -> BoxFuture<'static, Response> {
+        let server = self.0.clone();
+        let (head, _) = request.into_parts();
+
+        Box::pin(async move {
+            let response = match head.method {
+                Method::GET => respond(&server, &head.uri, &may).await,
+                _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
+            };
+            response.unwrap_or_else(|status| error_response(&status))
+        })
+    }
+}
+
+async fn respond(server: &ServerState, uri: &Uri, may: &PermissionCheck) -> Result<Response, Status> {
+    let Query(filter) = Query::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?;
+    let scope = scope(server, filter, may).await?;
+
+    let report = fresh_report(server).await;
+    let report =
+        report.ok_or_else(|| Status::service_unavailable("this server has not evaluated the cluster; try again"))?;
+    Ok(Json(Report::clone(&report).limited_to(&scope)).into_response())
+}
+
+async fn fresh_report(server: &ServerState) -> Option<Arc<Report>> {
+    let inputs = &server.health_inputs;
+    let requested = Instant::now();
+    let is_fresh = |at: &Option<Instant>| at.is_some_and(|at| at + PAUSE_MIN >= requested);
+
+    let mut evaluated = inputs.evaluated.subscribe();
+    if !is_fresh(&evaluated.borrow()) {
+        inputs.refresh.notify_one();
+        // The age of the last report is checked below.
+        drop(tokio::time::timeout(REFRESH_WAIT, evaluated.wait_for(is_fresh)).await);
+    }
+
+    let is_recent = inputs.evaluated.borrow().is_some_and(|at| at.elapsed() < REPORT_AGE_MAX);
+    server.health.borrow().clone().filter(|_| is_recent)
+}
+
+fn permission(verb: &str, resource: &str, namespace: &str, name: &str) -> Permission {
+    let group = if resource == "*" { "*" } else { "" };
+    Permission {
+        verb: verb.into(),
+        group: group.into(),
+        resource: resource.into(),
+        namespace: namespace.into(),
+        name: name.into(),
+    }
+}
+
+async fn scope(
+    server: &ServerState,
+    Filter { namespace, machine }: Filter,
+    may: &PermissionCheck,
+) -> Result<Scope, Status> {
+    let may_list_pods = async |namespace: &str| may(permission("list", "pods", namespace, "")).await;
+    let forbidden =
+        |what: &str| Status::forbidden("", "", "", &format!("the list of problems requires permission to {what}"));
+
+    if !machine.is_empty() {
+        let may_read = may(permission("get", "nodes", "", &machine)).await;
+        return if may_read { Ok(Scope::Machine(machine)) } else { Err(forbidden("get that node")) };
+    }
+    if !namespace.is_empty() {
+        if !may_list_pods(&namespace).await {
+            return Err(forbidden(&format!("list pods in the namespace {namespace:?}")));
+        }
+        return Ok(Scope::Namespaces { names: BTreeSet::from([namespace]), with_machines: false });
+    }
+    if may(permission("*", "*", "", "")).await {
+        return Ok(Scope::Everything);
+    }
+
+    let all: Vec<_> = server.view.read().namespaces.iter().map(|(key, _)| key.name.clone()).collect();
+    let may_list_all = may_list_pods("").await;
+    if !may_list_all && all.len() > NAMESPACES_TRIED_MAX {
+        return Err(forbidden("list pods in all namespaces; choose one"));
+    }
+
+    let mut names = BTreeSet::new();
+    for name in all {
+        if may_list_all || may_list_pods(&name).await {
+            names.insert(name);
+        }
+    }
+
+    let with_machines = may(permission("list", "nodes", "", "")).await;
+    if names.is_empty() && !with_machines {
+        return Err(forbidden("list pods in a namespace"));
+    }
+    Ok(Scope::Namespaces { names, with_machines })
+}

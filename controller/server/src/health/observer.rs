@@ -1,0 +1,122 @@
+//! Collects what this server knows into the observations for one evaluation.
+
+use super::certificates::Certificates;
+use super::own;
+use super::peers::Peer;
+use crate::{ServerState, backup, virtual_ip};
+use jiff::{SignedDuration, Timestamp};
+use skiff_health::observed::{INTERVAL, ServerHealth};
+use skiff_health_controller::observations::{Contact, Node, Observations, Role, Server};
+use skiff_reconcile::sites::Site;
+use skiff_store::MemberId;
+use skiff_view::{Key, View};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A node's report is outdated once three later ones are missing.
+const REPORT_LIFETIME: Duration = INTERVAL.saturating_mul(4);
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Sites = Arc<BTreeMap<Key, Site>>;
+
+#[derive(Default)]
+pub struct Observer {
+    /// With the revision of the view that they are from.
+    sites: Option<(u64, Sites)>,
+    certificates: Certificates,
+    leaderless_since: Option<Instant>,
+    /// The voters that are behind: their applied index, and since when they have had it.
+    behind: BTreeMap<MemberId, (u64, Instant)>,
+}
+
+impl Observer {
+    pub fn sites_at(&self, revision: u64) -> Option<Sites> {
+        self.sites.as_ref().filter(|(known, _)| *known == revision).map(|(_, sites)| sites.clone())
+    }
+
+    pub fn keep_sites(&mut self, revision: u64, sites: Sites) {
+        self.sites = Some((revision, sites));
+    }
+
+    /// Leaves out the sites, which may take long to list. The certificates are those of the last evaluation's sites.
+    pub async fn observe(&mut self, server: &Arc<ServerState>) -> Observations {
+        let backups = tokio::time::timeout(BACKUPS_TIMEOUT, backup::cluster_status(server)).await;
+        let backups = backups.map_err(anyhow::Error::from).flatten();
+        let backups = backups.inspect_err(|error| tracing::debug!("cannot read the state of backups: {error:#}")).ok();
+
+        let view = server.view.read();
+        let secrets = self.sites.iter().flat_map(|(_, sites)| sites.values()).flat_map(|site| &site.secrets).collect();
+        let certificates = self.certificates.of_secrets(server, &view, secrets).await;
+
+        let own = own::health(server);
+        Observations {
+            now: Timestamp::now(),
+            server: server.options.name.clone(),
+            role: self.role(server, &own),
+            servers: self.servers(server, own),
+            nodes: nodes(server, &view),
+            view: View::clone(&view),
+            sites: Sites::default(),
+            virtual_ip: server.virtual_ip.get().map(|ip| virtual_ip::api::status(server, ip)),
+            backups,
+            certificates,
+            ca_expiry: self.certificates.ca_expiry(server.authority.bundle()),
+        }
+    }
+
+    fn role(&mut self, server: &ServerState, own: &ServerHealth) -> Role {
+        self.leaderless_since = (!own.has_leader).then(|| self.leaderless_since.unwrap_or_else(Instant::now));
+
+        match self.leaderless_since {
+            Some(since) => Role::Leaderless(since.elapsed()),
+            None if *server.is_ready.borrow() && server.view.read().revision > 0 => Role::InQuorum,
+            None => Role::Starting,
+        }
+    }
+
+    fn servers(&mut self, server: &ServerState, own: ServerHealth) -> BTreeMap<String, Server> {
+        let peers = server.health_inputs.peers.borrow().clone();
+        let reported = |peer: &Peer| if let Peer::Reports(report) = peer { report.health.committed_index } else { 0 };
+        let committed = peers.values().map(reported).fold(own.committed_index, u64::max);
+        let own = Arc::new(own);
+
+        let was_behind = std::mem::take(&mut self.behind);
+        let mut servers = BTreeMap::new();
+        for member in server.store.members() {
+            let mut reports = |health: &Arc<ServerHealth>, clock_offset| {
+                let applied = health.applied_index;
+                let earlier = was_behind.get(&member.id).filter(|(known, _)| *known == applied);
+                let since = earlier.map_or_else(Instant::now, |(_, since)| *since);
+                if applied < committed && !member.learner {
+                    self.behind.insert(member.id, (applied, since));
+                }
+                Contact::Reports { health: health.clone(), clock_offset, stuck_for: since.elapsed() }
+            };
+
+            let contact = match peers.get(&member.id) {
+                _ if member.id == server.store.id() => reports(&own, SignedDuration::ZERO),
+                Some(Peer::Reports(report)) => reports(&report.health, report.clock_offset()),
+                Some(Peer::SilentSince(since)) => Contact::Silent(since.elapsed()),
+                Some(Peer::Older) | None => Contact::Unobserved,
+            };
+            servers.insert(member.name, Server { is_voter: !member.learner, contact });
+        }
+        servers
+    }
+}
+
+fn nodes(server: &ServerState, view: &View) -> BTreeMap<String, Node> {
+    let now = Instant::now();
+    let reports = server.heartbeats.health.of_nodes(|name| view.nodes.get(&Key::new("", name)).is_some());
+
+    let observe = |name: &String| {
+        let report = reports.get(name).filter(|report| now.duration_since(report.at) < REPORT_LIFETIME);
+        Node {
+            absence: server.heartbeats.absence(name, now),
+            health: report.map(|report| report.health.clone()),
+            clock_offset: report.map(|report| report.clock_offset()).unwrap_or_default(),
+        }
+    };
+    view.nodes.iter().map(|(key, _)| (key.name.clone(), observe(&key.name))).collect()
+}

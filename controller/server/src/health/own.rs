@@ -1,0 +1,83 @@
+//! This server's measurements of itself, for its own list of problems and for those of the other servers.
+
+use crate::ServerState;
+use jiff::Timestamp;
+use skiff_daemon::polling::next_round;
+use skiff_daemon::tasks::{self, TaskResult};
+use skiff_health::disk::{DiskHealth, DiskMonitor};
+use skiff_health::observed::{ENTRIES_MAX, FailedOrder, FailingTask, INTERVAL, ServerHealth};
+use skiff_health::{Kind, Problem, Severity};
+use skiff_health_controller::{SILENCE, storage};
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::watch;
+
+#[derive(Default)]
+pub struct Measurements {
+    disk: watch::Sender<Option<DiskHealth>>,
+    /// Where this server differs from the cluster's settings.
+    pub settings: watch::Sender<Vec<String>>,
+    /// Current only while this server leads.
+    pub failed_orders: watch::Sender<Vec<FailedOrder>>,
+}
+
+pub async fn monitor_disk(server: Arc<ServerState>) -> TaskResult {
+    let mut monitor = DiskMonitor::new(server.options.data_dir.clone());
+    loop {
+        server.health_inputs.own.disk.send_replace(monitor.sample().await);
+        next_round(INTERVAL).await;
+    }
+}
+
+/// Reads only memory.
+pub fn health(server: &ServerState) -> ServerHealth {
+    let own = &server.health_inputs.own;
+    let status = server.store.status();
+    let is_leader = status.leadership.is_leader();
+    let now = Timestamp::now();
+
+    let view = server.view.read();
+    let names = view.nodes.iter().map(|(key, _)| &key.name);
+    let silent = names.filter(|name| server.heartbeats.absence(name, Instant::now()) >= SILENCE / 2);
+
+    let mut problems = server.alert_problems.borrow().clone();
+    if is_leader && !view.storage_machines().is_empty() {
+        problems.extend(of_storage(server, now));
+    }
+
+    ServerHealth {
+        now,
+        has_leader: status.leadership.leader.is_some(),
+        committed_index: status.committed_index,
+        applied_index: status.applied_index,
+        out_of_space: server.store.out_of_space_reason().map(String::from),
+        disks: Vec::from_iter(own.disk.borrow().clone()),
+        silent_nodes: silent.cloned().collect(),
+        failing_tasks: FailingTask::among("server", &tasks::statuses()),
+        settings: own.settings.borrow().clone(),
+        problems,
+        failed_orders: own
+            .failed_orders
+            .borrow()
+            .iter()
+            .take(if is_leader { ENTRIES_MAX } else { 0 })
+            .cloned()
+            .collect(),
+    }
+}
+
+fn of_storage(server: &ServerState, now: Timestamp) -> Option<Problem> {
+    if let Some(status) = &*server.storage.borrow() {
+        return storage::problem(status, now);
+    }
+
+    let summary = "the leader has not observed replicated storage yet";
+    Some(Problem::new(
+        Kind::NotObserved,
+        storage::subject(),
+        Severity::Unknown,
+        now,
+        summary,
+        "run `skiff storage status`",
+    ))
+}

@@ -1,0 +1,53 @@
+"""Green means that it works: `skiff status` on a workstation names what is broken, and a tenant sees only their part."""
+
+import json
+
+from diagnostics.test_timeline import tenant_kubeconfig
+from diagnostics.verdict_faults import site
+from harness.bench import BINARY, Cluster, wait_until, web_pod, workload
+
+SERVICE = "/api/v1/namespaces/default/services/web"
+
+
+def test_status_names_a_site_whose_ready_pods_do_not_serve(bench):
+    cluster = Cluster(bench, agents=1)
+    cluster.apply(workload("Deployment", "web", web_pod(), replicas=2), *site("web"))
+
+    def status(*flags, kubeconfig=cluster.kubeconfig):
+        return bench.run(BINARY, "status", "--kubeconfig", kubeconfig, *flags, check=False)
+
+    def wait_for(what, condition):
+        return wait_until(what, lambda: condition(report := cluster.get("/skiff/health")) and report, pause=0.5)
+
+    def wait_for_site(*states):
+        wait_for(f"the site is {states}", lambda report: report["sites"][0]["state"] in states)
+
+    wait_for("both pods serve", lambda report: [one["serving"] for one in report["sites"]] == [2])
+    wait_for("every machine reports", lambda report: all(one["kind"] != "NotObserved" for one in report["problems"]))
+    assert "Up        http://web.test  2 of 2 pods serve" in status().stdout
+    assert status("-n", "default", "--fail-on=warning").returncode == 0
+
+    cluster.patch(SERVICE, {"spec": {"ports": [{"port": 80, "targetPort": 9090}]}})
+    wait_for("no pod serves", lambda report: len(report["failingPods"]) == 2)
+    assert "does not listen on port 9090" in status().stdout
+
+    cluster.patch(SERVICE, {"spec": {"ports": [{"port": 80, "targetPort": "absent"}]}})
+    wait_for_site("down")
+    broken = status()
+    assert broken.returncode == 0 and broken.stdout.startswith("Something is broken."), broken
+    assert status("--fail-on=critical").returncode == 1
+    assert "critical: site web.test in namespace default is down" in cluster["s1"].skiff("doctor").stdout
+    assert (
+        'skiff_problem{kind="SiteDown",subject="Site default/web.test"'
+        in cluster.kubectl("get", "--raw", "/metrics").stdout
+    )
+
+    cluster.kubectl("create", "namespace", "shop")
+    tenant = tenant_kubeconfig(cluster, "shop")
+    seen = json.loads(status("-o", "json", kubeconfig=tenant).stdout)["health"]
+    assert (seen["namespaces"], seen["problems"], seen["sites"]) == (["shop"], [], [])
+    assert "requires permission" in status("-n", "default", kubeconfig=tenant).stderr
+
+    cluster.patch(SERVICE, {"spec": {"ports": [{"port": 80, "targetPort": 8080}]}})
+    wait_for_site("up")
+    assert "on this machine" in cluster["a1"].skiff("status").stdout
