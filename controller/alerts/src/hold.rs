@@ -6,8 +6,8 @@ use skiff_health::Severity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A network cut of 8 s leaves problems for about 15 s.
-const HOLD: Duration = Duration::from_secs(25);
+/// Five periods of 5 s between reports, less their jitter. A network cut of 8 s leaves problems for about 15 s.
+const HOLD: Duration = Duration::from_secs(24);
 /// A fault of this age joins a digest that is due.
 const DIGEST_HOLD: Duration = Duration::from_secs(17);
 /// A fault that never lasts for [`HOLD`] is due once its episodes add up to this.

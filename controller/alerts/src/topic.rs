@@ -20,6 +20,8 @@ fn family(kind: Kind) -> &'static str {
         Kind::NodePressure | Kind::DiskFull | Kind::DiskFilling | Kind::VolumeFull | Kind::VolumeFilling => "capacity",
         Kind::BackupFailing | Kind::BackupOverdue => "backups",
         Kind::BackupOnSameMachine | Kind::NotBackedUp => "coverage",
+        Kind::StoreFull => "store",
+        Kind::HostFault => "host",
         Kind::ClockSkew => "clock",
         Kind::SettingsDiffer => "settings",
         Kind::VirtualIpFailing => "virtual-ip",
@@ -101,6 +103,9 @@ impl Unsettled {
                 && family(problem.kind) == AVAILABILITY
         };
         let starting = report.problems.iter().filter(is_starting).map(of);
+        // Pods of an unknown state cause no problem, and do not count as serving.
+        let short = report.workloads.iter().filter(|workload| workload.serving < workload.desired);
+        let short = short.map(|workload| availability(&workload.subject));
         let faulty = faults.iter().flat_map(|fault| [fault.topic.clone(), fault.root.clone()]);
 
         let problems = report.problems.iter().filter(|problem| problem.severity == Severity::Unknown);
@@ -108,7 +113,7 @@ impl Unsettled {
         let unknown = problems.map(|problem| &problem.subject).chain(sites.map(|site| &site.subject));
 
         Unsettled {
-            topics: faulty.chain(starting).collect(),
+            topics: faulty.chain(starting).chain(short).collect(),
             unknown_subjects: unknown.map(Subject::to_string).collect(),
         }
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A longer time between reports is a pause of this process, in which it observed nothing.
-const STEP_MAX: Duration = Duration::from_secs(7);
+const STEP_MAX: Duration = Duration::from_secs(10);
 /// A server that has just started does not know all problems yet, so it ends no incident.
 const WARM_UP: Duration = Duration::from_secs(30);
 /// How long an incident must stay away to be over, by its recurrence. A flapping fault ends up as one open incident.

@@ -2,6 +2,7 @@
 //!
 //! Each command is a module with `Options` and `run`. Errors go to stderr in kubectl's format, with exit code 1.
 
+mod alerts;
 pub mod ca;
 pub mod doctor;
 mod drain;
@@ -31,6 +32,7 @@ pub enum Verb {
     Drill(drill::Options),
     Timeline(timeline::Options),
     Doctor(doctor::Options),
+    Alerts(alerts::Options),
     LogLevel(log_level::Options),
     Rebalance(rebalance::Options),
     Image(image::Options),
@@ -53,6 +55,7 @@ pub enum Verb {
 pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
     let result = match verb {
         Verb::Doctor(options) => doctor::run(options).await,
+        Verb::Alerts(options) => alerts::run(options).await,
         Verb::LogLevel(options) => log_level::run(options).await,
         Verb::Drain(options) => drain::run(options).await,
         Verb::Volume(options) => volume::run(options).await,

@@ -189,6 +189,16 @@ fn only_an_observed_recovery_ends_an_incident() {
 }
 
 #[test]
+fn a_workload_whose_pods_are_not_seen_to_serve_has_not_recovered() {
+    let subject = workload("shop", 1, Critical).subject;
+    for (serving, expected) in [(1, true), (2, false)] {
+        let workloads = vec![skiff_health::Workload { subject: subject.clone(), serving, desired: 2 }];
+        let unsettled = Unsettled::new(&Report { workloads, ..Report::default() }, &[]);
+        assert_eq!(unsettled.contains(&topic::availability(&subject)), expected);
+    }
+}
+
+#[test]
 fn a_worsening_is_sent_once() {
     let mut server = Server::new("s1");
     for severity in [Warning, Critical, Warning, Critical] {

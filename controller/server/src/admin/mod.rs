@@ -48,6 +48,7 @@ impl ExtraService for AdminService {
 
 async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
     match request.uri().path()[PREFIX.len()..].split('/').next() {
+        Some("alerts") => crate::alerts::handle(&shared, request).await,
         Some("backup") => backup::handle(shared, request).await,
         Some("debug") => debug::handle(&shared, request).await,
         Some("settings") => settings::sync::handle(&shared).await,

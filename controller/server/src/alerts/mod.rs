@@ -1,0 +1,10 @@
+//! Sends alerts about this server's list of problems. `skiff_alerts` makes the decisions.
+
+mod api;
+mod endpoint;
+mod peers;
+mod stored;
+mod task;
+
+pub(crate) use api::handle;
+pub(crate) use task::run;

@@ -1,0 +1,122 @@
+//! The receivers and the ledger in the store. Reads are local, so that they work without a quorum.
+//!
+//! The keys are outside the API's, so older servers ignore them.
+
+use crate::ServerState;
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+use skiff_alerts::{Format, Ledger};
+use skiff_apiserver::ObjectStore;
+use skiff_store::{Compare, KeyRange, KeyValue, Op, RangeRequest, Revision, Txn};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const RECEIVERS: &str = "/skiff/alerts/receivers";
+const LEDGER: &str = "/skiff/alerts/ledger";
+/// In `server/`: the changes of the ledger that the store does not have yet, for lack of a quorum.
+const UNSTORED_FILE: &str = "unstored-alerts.json";
+
+/// It has no `Debug`, since the URL is a secret.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Receiver {
+    pub url: String,
+    pub format: Format,
+    #[serde(default)]
+    pub ca_bundle: String,
+}
+
+/// By name.
+pub type Receivers = BTreeMap<String, Receiver>;
+
+/// A value with the revision of its last change, which is 0 if it does not exist.
+#[derive(Default)]
+pub struct Versioned<T> {
+    pub value: T,
+    pub revision: Revision,
+}
+
+async fn read_key(server: &ServerState, key: &'static str) -> anyhow::Result<Option<KeyValue>> {
+    let request = RangeRequest { range: KeyRange::key(key), serializable: true, ..Default::default() };
+    Ok(server.store.range(request).await.with_context(|| format!("reading {key}"))?.kvs.pop())
+}
+
+/// The revisions of the receivers and of the ledger.
+pub async fn revisions(server: &ServerState) -> anyhow::Result<[Revision; 2]> {
+    let revision = |found: Option<KeyValue>| found.map_or(0, |found| found.mod_revision);
+    Ok([revision(read_key(server, RECEIVERS).await?), revision(read_key(server, LEDGER).await?)])
+}
+
+pub async fn receivers(server: &ServerState) -> anyhow::Result<Versioned<Receivers>> {
+    let Some(found) = read_key(server, RECEIVERS).await? else { return Ok(Versioned::default()) };
+    let plain = server.objects.decrypt(&found).context("see `skiff secrets-encrypt status`")?;
+
+    // The parser's error could quote a URL.
+    let value =
+        skiff_json::from_slice(&plain).ok().context("the receivers are from a later release; upgrade this server")?;
+    Ok(Versioned { value, revision: found.mod_revision })
+}
+
+/// Returns false if the receivers have changed since `revision`. The ledger goes with the last receiver.
+pub async fn write_receivers(server: &ServerState, receivers: &Receivers, revision: Revision) -> anyhow::Result<bool> {
+    let success = if receivers.is_empty() {
+        vec![Op::delete(RECEIVERS), Op::delete(LEDGER)]
+    } else {
+        vec![Op::put(RECEIVERS, skiff_json::to_vec(receivers)?)]
+    };
+    let txn = Txn { compare: vec![Compare::mod_revision(RECEIVERS, revision)], success, ..Default::default() };
+
+    // A prefix that the server itself lists would make every upgraded cluster rewrite its store. A rotation, also by an
+    // older leader, re-encrypts all encrypted values whatever their prefix.
+    let objects = ObjectStore::new(server.store.clone(), server.objects.sealing().clone().with_prefix(RECEIVERS));
+    Ok(objects.txn(txn).await.context("storing the receivers")?.succeeded)
+}
+
+pub async fn ledger(server: &ServerState) -> anyhow::Result<Versioned<Ledger>> {
+    let Some(found) = read_key(server, LEDGER).await? else { return Ok(Versioned::default()) };
+
+    let value = skiff_json::from_slice(&found.value).unwrap_or_else(|error| {
+        tracing::warn!("cannot read which alerts were sent, so open incidents will be sent again: {error}");
+        Ledger::default()
+    });
+    Ok(Versioned { value, revision: found.mod_revision })
+}
+
+/// Writes nothing if the receivers or the ledger have changed since these [`revisions`].
+pub async fn write_ledger(server: &ServerState, ledger: &Ledger, revisions: [Revision; 2]) -> anyhow::Result<()> {
+    let compare =
+        [RECEIVERS, LEDGER].into_iter().zip(revisions).map(|(key, revision)| Compare::mod_revision(key, revision));
+    let txn = Txn { compare: compare.collect(), ..Txn::of(Op::put(LEDGER, skiff_json::to_vec(ledger)?)) };
+
+    server.store.txn(txn).await.map(drop).context("storing which alerts were sent")
+}
+
+/// A changed ledger, and the stored one that it was derived from.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Unstored {
+    pub base: Ledger,
+    pub ledger: Ledger,
+}
+
+pub async fn read_unstored(server: &ServerState) -> anyhow::Result<Option<Unstored>> {
+    let path = server.options.data_dir.join("server").join(UNSTORED_FILE);
+    match tokio::fs::read(&path).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        read => {
+            let unstored = read.map_err(anyhow::Error::from).and_then(|bytes| Ok(skiff_json::from_slice(&bytes)?));
+            unstored.map(Some).with_context(|| format!("reading {}", path.display()))
+        }
+    }
+}
+
+/// `None` removes the file. This does not return while the disk hangs.
+pub async fn write_unstored(server: Arc<ServerState>, unstored: Option<Unstored>) -> anyhow::Result<()> {
+    let write = move || match unstored {
+        Some(unstored) => server.files.write_secret(UNSTORED_FILE, &skiff_json::to_string(&unstored)?),
+        None => match std::fs::remove_file(server.options.data_dir.join("server").join(UNSTORED_FILE)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("removing {UNSTORED_FILE}")),
+        },
+    };
+    tokio::task::spawn_blocking(write).await?
+}
