@@ -27,6 +27,7 @@ pub fn config(agent: &Agent, capacity: NodeCapacity) -> PodsConfig {
         cdi_dirs: options.settings.cdi_spec_dir.clone(),
         log_dir: options.data_dir.join("logs"),
         var_log: var_log(options),
+        kept_logs: options.settings.kept_logs(options.data_dir.join("agent/kept-logs")),
         exposes_volumes: true,
         node_name: options.node.clone(),
         host_ips: node_ips.iter().map(ToString::to_string).collect(),

@@ -1,6 +1,7 @@
 //! Kubelet-equivalent node flags, shared by `skiff agent` and a server's embedded agent.
 
-use skiff_pods::ContainerDefaults;
+use skiff_pods::{ContainerDefaults, KeptLogs};
+use skiff_types::duration::parse_or_seconds as duration;
 use skiff_types::quantity::Quantity;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,6 +33,12 @@ pub struct NodeSettings {
     /// Maximum number of log files per container
     #[arg(long, value_name = "COUNT", default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..=1000))]
     container_log_max_files: u32,
+    /// How long this node keeps the logs of deleted pods and earlier runs; 0 keeps none
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration)]
+    kept_log_retention: Duration,
+    /// Maximum total size of those logs
+    #[arg(long, value_name = "AMOUNT", default_value = "512Mi", value_parser = size)]
+    kept_log_max_size: u64,
     /// Fraction of the range from memory request to limit at which a container is throttled (memory.high), e.g. 0.9
     /// [default: no throttling]
     #[arg(long, env = "SKIFF_MEMORY_THROTTLING_FACTOR", value_name = "SHARE", value_parser = share)]
@@ -42,11 +49,6 @@ pub struct NodeSettings {
     /// How long this node keeps the data of a deleted or moved local-path volume, if it has the space
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
     pub volume_trash_retention: Duration,
-}
-
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    let parsed = if text == "0" { Some(jiff::SignedDuration::ZERO) } else { text.parse().ok() };
-    parsed.and_then(|duration| duration.try_into().ok()).ok_or("expected a duration such as 72h, 30m or 0")
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {
@@ -66,6 +68,10 @@ impl NodeSettings {
             memory_throttling: self.memory_throttling_factor,
             seccomp_default: self.seccomp_default,
         }
+    }
+
+    pub fn kept_logs(&self, dir: PathBuf) -> KeptLogs {
+        KeptLogs::new(dir, self.kept_log_retention, self.kept_log_max_size)
     }
 
     pub fn device_plugin_dir(&self, kubelet_dir: &Path) -> PathBuf {

@@ -9,8 +9,8 @@ use crate::link::Link;
 use crate::machine::{self, Machine};
 use crate::options::Options;
 use crate::{
-    admin, cni, dead_nodes, devices, diagnostics, dns, encryption, enrol, flags_check, identity, images, node_state,
-    peers, pod_manager, probes, shutdown, storage, streams,
+    admin, cni, dead_nodes, devices, diagnostics, dns, encryption, enrol, flags_check, health, identity, images,
+    node_state, peers, pod_manager, probes, shutdown, storage, streams,
 };
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
@@ -119,6 +119,7 @@ fn spawn_pod_tasks(
     tasks
         .with(pods.streams().clone())
         .spawn("ceph-pod-restarts", move |pods| storage::restart_broken_pods(agent, pods));
+    tasks.with(pods.streams().clone()).spawn("health", move |pods| health::run(agent, pods));
     api.spawn("usage", move |kubelet| kubelet::report_usage(kubelet, link));
     api.spawn("streams", move |kubelet| streams::serve(agent, kubelet, admin.clone()));
 
@@ -180,7 +181,8 @@ fn kubelet_api(agent: &'static Agent, pods: &PodManager, settings: Value) -> Kub
         (pods.streams().clone(), settings, Some(agent.mounts.clone())),
         Arc::new(move |duration| agent.link.disconnect_for(duration)),
         Arc::new(move || agent.dataplane.metrics().boxed()),
-        diagnostics::route(&agent.network, &dns, agent.link.dir()),
+        diagnostics::route(&agent.network, &dns, agent.link.dir())
+            .merge(crate::kubelet::merged_logs::route(pods.merged_logs())),
     )
 }
 

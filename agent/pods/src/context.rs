@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::desired::{DesiredState, PodEvent, Report};
 use crate::events::{EventRecorder, Occurrence};
+use crate::kept_logs::KeptLogs;
 use crate::life::addresses::PodIps;
 use crate::life::allocation::AllocationLedger;
 use crate::life::exclusion::RunningPods;
@@ -47,6 +48,8 @@ pub struct PodsConfig {
     pub log_dir: PathBuf,
     /// The directory in which log collectors find them.
     pub var_log: VarLog,
+    /// The logs of earlier runs and deleted pods.
+    pub kept_logs: KeptLogs,
     /// Whether volumes are also mounted in the kubelet directory, for backup tools.
     pub exposes_volumes: bool,
     /// The node's name.

@@ -58,7 +58,7 @@ pub use spec::resources::{NodeCapacity, qos_class};
 pub use steps::images::{ImageLocks, RegistryImages};
 pub use storage::disk_usage::DiskUsage;
 pub use storage::etc_files::ResolvConf;
-pub use storage::folders::{FolderError, LocalFolders, has_data as folder_has_data};
+pub use storage::folders::{FolderError, LocalFolders, SINGLE_FILE, has_data as folder_has_data};
 pub use storage::local_volumes::{LocalVolumeError, LocalVolumes};
 pub use storage::move_record::{Effect as MoveEffect, MoveRecord, State as MoveState};
 pub use storage::moves::VolumeMoves;

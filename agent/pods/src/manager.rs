@@ -19,6 +19,7 @@ use crate::actor::{PodActor, PodInput};
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, PodsConfig, PodsDeps};
 use crate::desired::{DesiredState, Report};
+use crate::kept_logs::{self, MergedLogs};
 use crate::life::allocation::AllocationLedger;
 use crate::life::record::PodRecord;
 use crate::logging::name;
@@ -101,6 +102,7 @@ impl PodManager {
 
         let moves = Arc::new(VolumeMoves::new(ctx.clone()));
         tasks.spawn("kept-layers", crate::storage::kept_layers::run);
+        tasks.with(ctx.config.kept_logs.clone()).spawn("kept-logs", kept_logs::store::run);
         tasks.spawn("volume-trash", trash::run);
         tasks.spawn("volume-restore-expiry", crate::storage::restores::run);
         tasks.with(moves.clone()).spawn("abandoned-moves", async |moves| {
@@ -121,6 +123,11 @@ impl PodManager {
     /// many are still running.
     pub async fn shut_down(&self, periods: [Duration; 2]) -> usize {
         shutdown::run(&self.ctx, &self.directory, periods).await
+    }
+
+    /// The logs of present and deleted pods, with their earlier runs.
+    pub fn merged_logs(&self) -> MergedLogs {
+        MergedLogs { pods: self.directory.clone(), kept: self.ctx.config.kept_logs.clone() }
     }
 
     /// Logs, exec, attach and port forwarding.

@@ -296,7 +296,8 @@ def test_services_start_again_on_the_node_that_has_their_files(bench):
     project = Project(cluster, "shop", services)
 
     def wait_for_starts(count):
-        wait_until("all have started", lambda: project("logs", "--no-log-prefix").stdout.split() == ["x" * count] * 3)
+        history = ["x" * start for start in range(1, count + 1) for _ in range(3)]
+        wait_until("all have started", lambda: project("logs", "--no-log-prefix").stdout.split() == history)
 
     cluster.kubectl("cordon", "a1")
     project("up")

@@ -14,6 +14,7 @@ mod auth;
 mod cadvisor;
 mod io;
 mod listener;
+pub mod merged_logs;
 mod prometheus;
 mod sample;
 mod summary;

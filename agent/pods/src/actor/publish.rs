@@ -16,7 +16,7 @@ use crate::logging::spawn_blocking_step;
 use crate::metrics;
 use crate::spec::ephemeral;
 use crate::spec::translate::identity;
-use crate::steps::start::{link_log, place_logs};
+use crate::steps::start::{keep_logs, link_log, place_logs};
 use crate::storage::exposed;
 use crate::streams::directory::{ContainerSnapshot, PodSnapshot};
 
@@ -128,6 +128,7 @@ impl PodActor {
     /// Removes the pod's remaining files and reports it as gone.
     pub(super) async fn clean(&mut self) {
         let id = identity(self.pod());
+        keep_logs(&self.ctx, self.pod(), &self.paths, |_| true).await;
         self.directory.remove(&self.key(), &id.uid);
         self.ctx.running.release(self.pod());
         self.release_devices();

@@ -12,6 +12,8 @@ use skiff_runtime::{ImageRecord, ImageStore};
 use crate::context::PodsConfig;
 use crate::desired::DesiredState;
 use crate::logging;
+use crate::pressure::config::PressureConfig;
+use crate::pressure::signals::{Signal, SignalReadings};
 use crate::spec::translate::{PodPaths, identity};
 use crate::storage::local_storage::ETC_FILES;
 use crate::streams::directory::PodDirectory;
@@ -88,6 +90,15 @@ fn named_images(pod: &Pod) -> Vec<String> {
     let debugging = spec.ephemeral_containers.iter().flatten().map(|one| one.image.clone());
     let mounted = spec.volumes.iter().flatten().map(|volume| volume.image.as_ref()?.reference.clone());
     lasting.chain(debugging).chain(mounted).flatten().collect()
+}
+
+/// Whether the file system of the data directory has crossed a hard or a soft threshold.
+pub fn lacks_node_disk(config: &PressureConfig, observed: &SignalReadings) -> bool {
+    let lists = [&config.eviction_hard, &config.eviction_soft.thresholds];
+    lists.into_iter().flat_map(|list| list.shortages(observed)).any(|shortage| match shortage.signal {
+        Signal::ImageFs | Signal::ImageFsInodes => !observed.has_separate_image_fs,
+        signal => signal.resource().is_disk(),
+    })
 }
 
 /// Removes the logs of terminated pods and the files that they could write, which otherwise remain until the pod

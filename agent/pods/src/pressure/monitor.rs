@@ -78,7 +78,11 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
 impl PressureMonitor {
     async fn poll(&mut self) {
         let (observe, now) = (self.observer(), now_ms());
-        let observed = observe();
+        let mut observed = observe();
+        if self.release_kept_logs(&observed).await {
+            observed = observe();
+        }
+
         let pressure = self.update_thresholds(&observed, now);
         let mut short = self.in_force.shortages(&observed);
         self.report_conditions(pressure).await;
@@ -100,6 +104,21 @@ impl PressureMonitor {
         if !short.is_empty() {
             self.retry_at_ms = now + RETRY_DELAY_MS;
         }
+    }
+
+    /// Deletes kept logs before a shortage of their disk becomes a condition. Returns whether there were any.
+    async fn release_kept_logs(&self, observed: &SignalReadings) -> bool {
+        if !gc::lacks_node_disk(&self.ctx.config.pressure, observed) {
+            return false;
+        }
+
+        let ctx = self.ctx.clone();
+        let observe = self.observer();
+        let release = move || ctx.config.kept_logs.release(|| !gc::lacks_node_disk(&ctx.config.pressure, &observe()));
+        let released = tokio::task::spawn_blocking(release).await.map_err(std::io::Error::other).flatten();
+        released
+            .inspect_err(|error| tracing::warn!("low disk space: cannot delete kept logs: {error}"))
+            .unwrap_or(false)
     }
 
     /// Updates the active thresholds, and returns the node's conditions.

@@ -13,6 +13,7 @@ use skiff_volumes::log_if_slow;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::kept_logs::store::LogFile;
 use crate::life::addresses::PodIps;
 use crate::life::lease;
 use crate::life::observed::{container_id, public_id};
@@ -229,6 +230,11 @@ impl ContainerStarter {
                 .await
                 .map_err(failed)?;
         }
+        if let Some(old) = attempt.checked_sub(2) {
+            let name = container.name.clone();
+            keep_logs(&self.ctx, &self.pod, &self.paths, move |file| file.container == name && file.attempt <= old)
+                .await;
+        }
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
@@ -329,6 +335,23 @@ impl ContainerStarter {
 pub fn place_logs(ctx: &Context, paths: &PodPaths) {
     if let Err(error) = ctx.config.var_log.place(&paths.logs) {
         tracing::warn!(logs = %paths.logs.display(), "cannot keep these logs in /var/log/pods: {error}");
+    }
+}
+
+/// Moves log files that are about to be deleted to the kept logs. The pod continues even if that fails.
+pub async fn keep_logs(
+    ctx: &Context,
+    pod: &Arc<Pod>,
+    paths: &PodPaths,
+    is_selected: impl Fn(&LogFile) -> bool + Send + 'static,
+) {
+    let kept = ctx.config.kept_logs.clone();
+    let pod = pod.clone();
+    let logs = paths.logs.clone();
+
+    let moved = logging::spawn_blocking_step(move || kept.keep(&pod, &logs, is_selected)).await;
+    if let Err(error) = moved.map_err(std::io::Error::other).flatten() {
+        tracing::warn!(logs = %paths.logs.display(), "cannot keep these logs, so they are deleted: {error}");
     }
 }
 

@@ -149,8 +149,14 @@ pub fn release(config: &PodsConfig, expired_before_ms: i64) -> io::Result<()> {
         if entry.deleted_unix_ms < expired_before_ms {
             return Ok(Some("it has expired"));
         }
-        let spare = space::spare(config, MARGIN_PERCENT)?;
-        Ok((spare.bytes == 0 || spare.files == 0).then_some("the disk is almost full"))
+        let has_space = || space::spare(config, MARGIN_PERCENT).map(|spare| spare.bytes > 0 && spare.files > 0);
+        // Logs are worth less than data.
+        if !has_space()?
+            && let Err(error) = config.kept_logs.release(|| has_space().unwrap_or(true))
+        {
+            tracing::warn!("low disk space: cannot delete kept logs: {error}");
+        }
+        Ok((!has_space()?).then_some("the disk is almost full"))
     })
 }
 

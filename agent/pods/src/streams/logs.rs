@@ -25,7 +25,7 @@ const MESSAGE_READ_BYTES_MAX: u64 = 2 << 20;
 /// Read buffer size.
 const CHUNK_BYTES: usize = 32 * 1024;
 /// Maximum size of a log entry. The runtime splits lines at 16 KiB, so a longer entry is corrupt.
-const ENTRY_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const ENTRY_BYTES_MAX: usize = 64 * 1024;
 /// Chunks queued for a slow reader.
 const QUEUE_MAX: usize = 8;
 /// A follower also polls at this interval, because a container exit causes no file event.
@@ -176,7 +176,7 @@ fn entry(line: &[u8], since: Option<&str>, timestamps: bool, out: &mut Vec<u8>) 
 }
 
 /// The files of a log, the oldest first.
-fn files(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
     let numbered = |number: u32| PathBuf::from(format!("{}.{number}", path.display()));
     let mut files: Vec<PathBuf> = (1..100).map(numbered).take_while(|path| path.exists()).collect();
     files.reverse();
@@ -188,7 +188,7 @@ fn files(path: &Path) -> Vec<PathBuf> {
 
 /// The next file to read, after any number of rotations: the next newer one, or the oldest remaining if this one is
 /// gone. `None` if this is the newest.
-fn successor(path: &Path, of: Option<&File>) -> io::Result<Option<File>> {
+pub(crate) fn successor(path: &Path, of: Option<&File>) -> io::Result<Option<File>> {
     let inode = of.map(|file| file.metadata().map(|meta| meta.ino())).transpose()?;
     // Retry if a rotation renames the files between listing and opening.
     loop {
@@ -207,7 +207,7 @@ fn successor(path: &Path, of: Option<&File>) -> io::Result<Option<File>> {
 }
 
 /// The file index and offset at which the last `lines` lines start.
-fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, u64)> {
+pub(crate) fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, u64)> {
     let mut left = lines;
     for (index, path) in files.iter().enumerate().rev() {
         let mut file = File::open(path)?;

@@ -164,6 +164,7 @@ impl Node {
             cdi_dirs: Vec::new(),
             log_dir: dir.join("logs"),
             var_log: skiff_pods::VarLog::Private { dir: dir.join("var-log"), pods: dir.join("logs") },
+            kept_logs: skiff_pods::KeptLogs::new(dir.join("kept-logs"), Duration::from_secs(3600), 1 << 20),
             // These tests share the host's mount namespace.
             exposes_volumes: false,
             node_name: "node-1".into(),

@@ -4,6 +4,7 @@ use super::objects::{Objects, service};
 use super::state::{POLL_INTERVAL, WaitArgs};
 use super::{containers, lifecycle, logs};
 use crate::commands::shared::interrupted;
+use crate::commands::shared::logs::RESCAN_INTERVAL;
 use skiff_compose::{Condition, dns_label};
 use skiff_json::Value;
 use skiff_types::meta;
@@ -43,7 +44,7 @@ impl AttachArgs {
                 if let Some(code) = watched.find_map(|found| found.status()["state"]["terminated"]["exitCode"].as_i64())
                 {
                     // Lets the logs find a container that was short-lived.
-                    tokio::time::sleep(logs::RESCAN_INTERVAL * 2).await;
+                    tokio::time::sleep(RESCAN_INTERVAL * 2).await;
                     return anyhow::Ok(code);
                 }
                 tokio::time::sleep(POLL_INTERVAL * 4).await;

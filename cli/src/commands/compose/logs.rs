@@ -1,20 +1,16 @@
-//! `skiff compose logs`: the logs of all pods of a project, with a prefix on each line.
+//! `skiff compose logs`: the merged logs of a project's present and replaced pods, with a prefix on each line.
 
-use super::containers::{self, Container};
-use super::objects::{Objects, service};
-use crate::commands::shared::{LineReader, encode, print_bytes};
-use anyhow::ensure;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use super::containers::Container;
+use super::objects::Objects;
+use crate::commands::shared::logs::{Format, TailScope, print_current, print_merged};
+use crate::commands::shared::{LineReader, print_bytes};
+use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
+use skiff_compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL, dns_label};
+use skiff_logs::{Follow, Query, Source};
 use skiff_types::meta;
-use std::collections::BTreeSet;
-use std::time::Duration;
 
-/// How often `--follow` looks for new containers.
-pub const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Print the logs of the project's pods
+/// Print the logs of the project's pods, with their earlier runs and replaced pods, in the order of time
 #[derive(clap::Args, Debug, Default)]
 pub struct LogsArgs {
     /// Only these services
@@ -37,6 +33,9 @@ pub struct LogsArgs {
     /// Only lines before this time
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "follow")]
     until: Option<Timestamp>,
+    /// Only the current run of each container, one after the other
+    #[arg(long)]
+    current: bool,
     /// Accepted for compatibility
     #[arg(long, hide = true)]
     no_color: bool,
@@ -56,87 +55,61 @@ fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
 }
 
 impl LogsArgs {
+    /// Follows what runs now or later.
     pub fn follow_all() -> LogsArgs {
-        LogsArgs { follow: true, tail: "all".into(), ..LogsArgs::default() }
+        LogsArgs { follow: true, current: true, tail: "all".into(), ..LogsArgs::default() }
     }
 
-    /// The part of a line to print, or `None` if it is after `--until`.
-    fn visible<'l>(&self, line: &'l [u8]) -> Option<&'l [u8]> {
-        let Some((until, end)) = self.until.zip(line.iter().position(|byte| *byte == b' ')) else { return Some(line) };
-        let is_late = String::from_utf8_lossy(&line[..end]).parse().is_ok_and(|time: Timestamp| time > until);
-        (!is_late).then(|| if self.timestamps { line } else { &line[end + 1..] })
+    fn prefix(&self, pod: &Source, container: &str) -> String {
+        match pod.labels.get(SERVICE_LABEL) {
+            _ if self.no_log_prefix => String::new(),
+            Some(service) if service == container => format!("{} | ", pod.name),
+            _ => format!("{}/{container} | ", pod.name),
+        }
     }
 }
 
 pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
-    ensure!(args.tail == "all" || args.tail.parse::<u32>().is_ok(), "--tail takes a number or `all`");
-    let (mut seen, mut streams) = (BTreeSet::new(), FuturesUnordered::new());
-    let (mut rescan, mut is_first) = (tokio::time::interval(RESCAN_INTERVAL), true);
-    loop {
-        tokio::select! {
-            Some(result) = streams.next() => {
-                let () = result?;
-                continue;
-            }
-            _ = rescan.tick() => {}
-        }
-        let found = containers::list(objects, &args.services).await?;
-        ensure!(
-            !is_first || !found.is_empty(),
-            "no such pods in the project {}; see `skiff compose ps`",
-            objects.project
-        );
-        for container in found {
-            if !container.status()["containerID"].as_str().is_some_and(|id| seen.insert(id.to_owned())) {
-                continue;
-            }
+    let tail_lines = (args.tail != "all").then(|| args.tail.parse()).transpose();
+    let query = Query {
+        label_selector: format!("{PROJECT_LABEL}={}", objects.project),
+        containers: args.services.iter().map(|name| dns_label(name)).collect::<Vec<_>>().join(","),
+        since_time: args.since,
+        tail_lines: tail_lines.ok().context("--tail takes a number or `all`")?,
+        follow: if args.follow { Follow::Always } else { Follow::No },
+        ..Query::default()
+    };
+    let format = Format {
+        prefix: &|pod, container| args.prefix(pod, container),
+        // `run --rm` leaves nothing behind.
+        is_shown: &|pod| !(pod.is_gone && pod.labels.contains_key(ONE_OFF_LABEL)),
+        timestamps: args.timestamps,
+        until: args.until,
+        tail_scope: TailScope::Container,
+        requires_pods: true,
+    };
 
-            let mut query = format!("&follow={}&timestamps={}", args.follow, args.timestamps || args.until.is_some());
-            if is_first && args.tail != "all" {
-                query += &format!("&tailLines={}", args.tail);
-            }
-            if let Some(since) = args.since {
-                query += &format!("&sinceTime={}", encode(&meta::format_time(since)));
-            }
-            let prefix = match meta::name(&container.pod) {
-                _ if args.no_log_prefix => String::new(),
-                pod if service(&container.pod) == container.service => format!("{pod} | "),
-                pod => format!("{pod}/{} | ", container.service),
-            };
-
-            let copying = copy(objects, container, query, prefix, Some(args));
-            if args.follow { streams.push(copying) } else { copying.await? }
-        }
-        if !args.follow {
-            return Ok(());
-        }
-        is_first = false;
-    }
+    let pods = match args.current {
+        true => print_current(&objects.api, &query, &format, None).await?,
+        false => print_merged(&objects.api, &query, &format).await?,
+    };
+    ensure!(pods > 0, "no such pods in the project {}; see `skiff compose ps`", objects.project);
+    Ok(())
 }
 
-/// Fails only if the output is closed. A pod whose log is unavailable gets a warning.
-pub async fn copy(
-    objects: &Objects,
-    container: Container,
-    query: String,
-    prefix: String,
-    args: Option<&LogsArgs>,
-) -> anyhow::Result<()> {
-    let name = meta::name(&container.pod);
-    let path = container.path(objects, "log") + &query;
+/// Follows one container's log. Fails only if the output is closed; an unavailable log gets a warning.
+pub async fn copy(objects: &Objects, container: &Container) -> anyhow::Result<()> {
+    let path = container.path(objects, "log") + "&follow=true";
     let error = match objects.api.stream(&path, "*/*").await.map(LineReader::new) {
         Err(error) => error,
         Ok(mut lines) => loop {
             match lines.next().await {
-                Ok(Some(line)) => match args.map_or(Some(&line[..]), |args| args.visible(&line)) {
-                    Some(text) => print_bytes(&[prefix.as_bytes(), text, b"\n"].concat())?,
-                    None => return Ok(()),
-                },
+                Ok(Some(line)) => print_bytes(&[&line[..], b"\n"].concat())?,
                 Ok(None) => return Ok(()),
                 Err(error) => break error,
             }
         },
     };
-    eprintln!("warning: {name}: {error:#}");
+    eprintln!("warning: {}: {error:#}", meta::name(&container.pod));
     Ok(())
 }

@@ -174,7 +174,7 @@ async fn attend(objects: &Objects, plain: &Value, args: &RunArgs) -> anyhow::Res
             std::future::pending().await
         };
         tokio::select! {
-            copied = logs::copy(objects, container.clone(), "&follow=true".into(), String::new(), None) => copied?,
+            copied = logs::copy(objects, &container) => copied?,
             () = feed => {}
         }
     }

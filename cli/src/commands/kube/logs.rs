@@ -1,16 +1,41 @@
-//! `skiff logs`: prints or follows a container's log.
+//! `skiff logs`: prints or follows a container's log, or the merged logs of a workload's present and replaced pods.
 
 use super::names;
-use crate::commands::shared::{ClusterArgs, encode, flag, print_bytes, query};
-use anyhow::Context as _;
+use crate::commands::shared::discovery::Discovery;
+use crate::commands::shared::logs::{Format, TailScope, print_merged};
+use crate::commands::shared::{ClusterArgs, encode, flag, is_missing, print_bytes, query};
+use anyhow::{Context as _, ensure};
 use http_body_util::BodyExt as _;
+use jiff::Timestamp;
+use skiff_client::{Api, ApiError};
+use skiff_json::Value;
+use skiff_logs::{Follow, Query};
+use skiff_types::meta;
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
-/// Print the logs of a container
+/// Print the logs of a container, or of all pods of a workload
+///
+/// POD prints the current run of a pod, or the kept logs of a deleted one. TYPE/NAME and --selector print all replicas
+/// with their earlier runs and replaced pods, in the order of time.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// POD, or TYPE/NAME for one of its pods
-    pod: String,
+    /// POD, or TYPE/NAME of a workload or Service
+    #[arg(required_unless_present = "selector")]
+    pod: Option<String>,
+    /// Select pods by label, also deleted ones
+    #[arg(short = 'l', long, conflicts_with_all = ["pod", "previous", "current"])]
+    selector: Option<String>,
+    /// Include a POD's earlier runs and other containers, and earlier pods of its name
+    #[arg(short, long, conflicts_with_all = ["previous", "current"])]
+    all: bool,
+    /// Print only the current run of one pod of TYPE/NAME
+    #[arg(long)]
+    current: bool,
+    /// Start each line with its pod and container [default: for several pods on a terminal]
+    #[arg(long, conflicts_with_all = ["previous", "current"])]
+    prefix: bool,
     /// Container name [default: the only or the annotated default container]
     #[arg(short, long, default_value = "")]
     container: String,
@@ -26,7 +51,7 @@ pub struct Options {
     /// Include a timestamp on each line
     #[arg(long)]
     timestamps: bool,
-    /// Show only logs newer than a duration, such as 30s, 5m or 2h
+    /// Show only logs newer than a duration, such as 30s, 5m, 2h or 1d
     #[arg(long)]
     since: Option<String>,
     #[command(flatten)]
@@ -41,9 +66,98 @@ fn seconds(text: &str) -> anyhow::Result<u64> {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let since = options.since.as_deref().map(seconds).transpose()?.map(|s| s.to_string()).unwrap_or_default();
+    let since_seconds = options.since.as_deref().map(seconds).transpose()?;
     let api = options.cluster.api()?;
-    let pod = names::pod(&api, &options.pod).await?;
+    let word = options.pod.as_deref().unwrap_or_default();
+
+    if options.current || options.previous {
+        print_run(&api, &names::pod(&api, word).await?, &options, since_seconds).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let mut wanted = select(&api, &options).await?;
+    let ago = |seconds| Timestamp::now().checked_sub(Duration::from_secs(seconds)).unwrap_or(Timestamp::UNIX_EPOCH);
+    wanted.since_time = since_seconds.map(ago);
+    wanted.tail_lines = usize::try_from(options.tail).ok();
+
+    let is_one_pod = !wanted.pod.is_empty();
+    let mut missing = None;
+    if is_one_pod && !options.all && !options.prefix {
+        match print_run(&api, &wanted.pod, &options, since_seconds).await {
+            Err(error) if is_missing(&error) => missing = Some(error),
+            printed => return printed.map(|()| ExitCode::SUCCESS),
+        }
+    }
+
+    let has_prefix = options.prefix || (!is_one_pod && std::io::stdout().is_terminal());
+    let format = Format {
+        prefix: &|pod, container| if has_prefix { format!("[pod/{}/{container}] ", pod.name) } else { String::new() },
+        is_shown: &|_| true,
+        timestamps: options.timestamps,
+        until: None,
+        tail_scope: TailScope::Output,
+        requires_pods: false,
+    };
+    match (print_merged(&api, &wanted, &format).await, missing) {
+        (Ok(0), Some(missing)) => return Err(missing),
+        (Err(error), Some(missing)) if error.is::<ApiError>() => return Err(missing),
+        (Ok(_), Some(_)) => eprintln!("The pod {} no longer exists; its node kept this log.", wanted.pod),
+        (pods, _) => {
+            let subject = options.selector.as_deref().unwrap_or(word);
+            let with = if options.container.is_empty() { "" } else { " with that container" };
+            ensure!(pods? > 0, "{subject} has no pods{with}, and no node keeps the logs of earlier ones");
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The pods and containers that the arguments select.
+async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
+    let follow = |how| if options.follow { how } else { Follow::No };
+    let any = Query { containers: options.container.clone(), follow: follow(Follow::Always), ..Query::default() };
+    let one_pod = |name: &str| Query { pod: name.into(), follow: follow(Follow::UntilExit), ..any.clone() };
+
+    let Some(word) = &options.pod else {
+        return Ok(Query { label_selector: options.selector.clone().unwrap_or_default(), ..any });
+    };
+    ensure!(!word.is_empty() && !word.ends_with('/'), "specify a pod, or a workload such as deployment/web");
+    let Some((kind, name)) = word.split_once('/') else { return Ok(one_pod(word)) };
+
+    let discovery = Discovery::load(api).await?;
+    let resource = discovery.find(kind)?;
+    if resource.kind == "Pod" {
+        return Ok(one_pod(name));
+    }
+
+    let object = api.get(&resource.path(Some(&api.namespace), name)).await;
+    if object.as_ref().is_err_and(is_missing) {
+        eprintln!("For a deleted workload, select its pods by label, as in `skiff logs -l app={name}`.");
+    }
+
+    let object = object?;
+    let mut wanted = any.clone();
+    wanted.label_selector = names::selector_of(&object).with_context(|| format!("{word} selects no pods"))?;
+    if resource.kind == "Job" {
+        // Scripts wait for a Job in this way.
+        wanted.follow = follow(Follow::UntilExit);
+    }
+    if wanted.containers.is_empty() && !options.all {
+        wanted.containers = default_container(&object["spec"]["template"]).unwrap_or_default().into();
+    }
+    Ok(wanted)
+}
+
+/// The annotated container of a pod template, or its only one.
+fn default_container(template: &Value) -> Option<&str> {
+    let containers = meta::list_at(template, &["spec", "containers"]);
+    let annotated = meta::annotation(template, "kubectl.kubernetes.io/default-container");
+    let mut names = containers.iter().map(|container| meta::str_at(container, &["name"]));
+    names.find(|name| containers.len() == 1 || Some(*name) == annotated)
+}
+
+/// Prints one run of one container, byte for byte.
+async fn print_run(api: &Api, pod: &str, options: &Options, since_seconds: Option<u64>) -> anyhow::Result<()> {
+    let since = since_seconds.map(|seconds| seconds.to_string()).unwrap_or_default();
     let tail = if options.tail < 0 { String::new() } else { options.tail.to_string() };
     let pairs = [
         ("container", options.container.as_str()),
@@ -53,14 +167,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         ("tailLines", &tail),
         ("sinceSeconds", &since),
     ];
-    let path = format!("/api/v1/namespaces/{}/pods/{}/log{}", encode(&api.namespace), encode(&pod), query(&pairs));
+    let path = format!("/api/v1/namespaces/{}/pods/{}/log{}", encode(&api.namespace), encode(pod), query(&pairs));
+
     let mut body = api.stream(&path, "*/*").await?;
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame.context("the connection to the server was lost")?.into_data() {
             print_bytes(&data)?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 #[cfg(test)]

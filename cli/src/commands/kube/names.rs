@@ -69,7 +69,7 @@ pub async fn best_pod(api: &Api, word: &str, object: &Value) -> anyhow::Result<O
 }
 
 /// The label selector of a workload or Service, as a query.
-fn selector_of(object: &Value) -> Option<String> {
+pub fn selector_of(object: &Value) -> Option<String> {
     let selector = &object["spec"]["selector"];
     let expressions = selector["matchExpressions"].as_array();
     let labels = selector["matchLabels"].as_object().or_else(|| selector.as_object().filter(|_| expressions.is_none()));

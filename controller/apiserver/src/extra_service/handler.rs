@@ -22,7 +22,16 @@ use std::time::Instant;
 impl From<Permission> for Attributes {
     fn from(right: Permission) -> Self {
         let Permission { verb, group, resource, namespace, name } = right;
-        Attributes { verb, group, resource, namespace, name, ..Default::default() }
+        let (resource, subresource) = resource.split_once('/').unwrap_or((&resource, ""));
+        Attributes {
+            verb,
+            group,
+            resource: resource.into(),
+            subresource: subresource.into(),
+            namespace,
+            name,
+            ..Default::default()
+        }
     }
 }
 

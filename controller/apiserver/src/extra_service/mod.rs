@@ -1,6 +1,7 @@
 //! An additional HTTP service on the API port, such as the image registry. It shares the API's authentication,
 //! authorization and audit log.
 
+mod access;
 mod handler;
 mod service;
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 pub struct Permission {
     pub verb: String,
     pub group: String,
+    /// `pods` or `pods/log`.
     pub resource: String,
     /// Empty for cluster scope.
     pub namespace: String,

@@ -1,0 +1,158 @@
+//! Serves `GET /skiff/logs/NAMESPACE`: the merged logs of present and deleted pods, from all nodes. See [`skiff_logs`].
+//!
+//! Each pod needs `get` on `pods/log` with its name, as in the API. A query without a pod name reveals names and
+//! labels, so it also needs `list` on `pods`.
+
+mod node;
+
+use crate::ServerState;
+use crate::admin::error_response;
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, Uri};
+use skiff_api::selector::LabelSelector;
+use skiff_api::status::Status;
+use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
+use skiff_logs::{Event, Follow, Incarnation, NodeQuery, PATH_PREFIX, Query, Record};
+use skiff_types::meta;
+use std::collections::{BTreeSet, HashMap};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Records that are ready at once share a chunk of the response.
+const CHUNK_RECORDS_MAX: usize = 64;
+/// How often a follower looks for nodes that have joined.
+const NODES_INTERVAL: Duration = Duration::from_secs(5);
+
+pub fn service(server: &Arc<ServerState>) -> Service {
+    Service(Arc::new(LogService(server.clone())))
+}
+
+struct LogService(Arc<ServerState>);
+
+impl ExtraService for LogService {
+    fn handles(&self, path: &str) -> bool {
+        path.starts_with(PATH_PREFIX)
+    }
+
+    /// The permissions depend on the query.
+    fn required_permission(&self, _: &Method, _: &str) -> Option<Permission> {
+        None
+    }
+
+    fn error_response(&self, status: &Status) -> Response {
+        error_response(status)
+    }
+
+    fn handle(&self, request: Request<Body>, may: PermissionCheck) -> BoxFuture<'static, Response> {
+        let server = self.0.clone();
+        let (request, _) = request.into_parts();
+        Box::pin(async move {
+            let response = match request.method {
+                Method::GET => respond(server, &request.uri, may).await,
+                _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
+            };
+            response.unwrap_or_else(|status| error_response(&status))
+        })
+    }
+}
+
+fn permission(verb: &str, resource: &str, namespace: &str, name: &str) -> Permission {
+    Permission {
+        verb: verb.into(),
+        group: String::new(),
+        resource: resource.into(),
+        namespace: namespace.into(),
+        name: name.into(),
+    }
+}
+
+async fn respond(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
+    let namespace = uri.path().strip_prefix(PATH_PREFIX).unwrap_or_default().to_owned();
+    let query = axum::extract::Query::<Query>::try_from_uri(uri).map_err(|e| Status::bad_request(e.body_text()))?.0;
+    LabelSelector::parse(&query.label_selector).map_err(|error| Status::bad_request(error.to_string()))?;
+
+    let may_list = may(permission("list", "pods", &namespace, "")).await;
+    if !may_list && (query.pod.is_empty() || !query.label_selector.is_empty()) {
+        let message =
+            format!("selecting logs by label requires permission to list pods in the namespace {namespace:?}");
+        return Err(Status::forbidden("", "", "", &message));
+    }
+    if !query.pod.is_empty() && !may(permission("get", "pods/log", &namespace, &query.pod)).await {
+        let message = format!("reading its log requires permission to get pods/log in the namespace {namespace:?}");
+        return Err(Status::forbidden("", "pods", &query.pod, &message));
+    }
+
+    let api = server.api.get().ok_or_else(|| Status::service_unavailable("this server is starting; try again"))?;
+    let (object, revision) = api.namespace_with_origin(&namespace).await?;
+    let incarnation = Incarnation { revision, created: meta::creation_timestamp(&object).unwrap_or_default() };
+    let request = NodeQuery { namespace: namespace.clone(), incarnation, query };
+
+    let access = Access { may, may_list, namespace, pods: HashMap::new() };
+    let records = stream::unfold((gather(server.clone(), api.clone(), request), access), next_permitted);
+    let chunks = records.ready_chunks(CHUNK_RECORDS_MAX).map(|records| {
+        let mut chunk = Vec::new();
+        records.iter().for_each(|record| record.write(&mut chunk));
+        Ok::<_, Infallible>(chunk)
+    });
+    Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(chunks)).into_response())
+}
+
+type Records = BoxStream<'static, Record>;
+
+fn node_names(server: &ServerState) -> BTreeSet<String> {
+    server.view.read().nodes.iter().map(|(key, _)| key.name.clone()).collect()
+}
+
+/// The records of all nodes.
+fn gather(server: Arc<ServerState>, api: skiff_apiserver::ApiServer, request: NodeQuery) -> Records {
+    let nodes = node_names(&server);
+    let is_endless = request.query.follow == Follow::Always;
+    let of_node = move |name: String| node::records(api.clone(), name, request.clone());
+    let merged = skiff_logs::merge(nodes.iter().cloned().map(&of_node).collect());
+    if !is_endless {
+        return merged.boxed();
+    }
+
+    let joined = stream::unfold((server, nodes), async |(server, mut known)| {
+        tokio::time::sleep(NODES_INTERVAL).await;
+        let mut joined = node_names(&server);
+        joined.retain(|name| known.insert(name.clone()));
+        Some((stream::iter(joined), (server, known)))
+    });
+    let later = joined.flatten().flat_map_unordered(None, of_node);
+    stream::select(merged, later.filter(|record| std::future::ready(*record != Record::Event(Event::CaughtUp)))).boxed()
+}
+
+/// Authorizes each pod when a node announces it.
+struct Access {
+    may: PermissionCheck,
+    may_list: bool,
+    namespace: String,
+    /// Whether the requester may read a pod's log, by UID.
+    pods: HashMap<String, bool>,
+}
+
+async fn next_permitted((mut records, mut access): (Records, Access)) -> Option<(Record, (Records, Access))> {
+    loop {
+        let record = match records.next().await? {
+            Record::Line(line) if access.pods.get(&line.uid) != Some(&true) => continue,
+            // A node announces its pods again after a reconnect.
+            Record::Event(Event::Pod(pod)) if access.pods.contains_key(&pod.uid) => continue,
+            Record::Event(Event::Pod(mut pod)) => {
+                let is_permitted = (access.may)(permission("get", "pods/log", &access.namespace, &pod.name)).await;
+                access.pods.insert(pod.uid.clone(), is_permitted);
+                if !access.may_list {
+                    pod.labels.clear();
+                }
+                Record::Event(if is_permitted { Event::Pod(pod) } else { Event::Denied { pod: pod.name } })
+            }
+            other => other,
+        };
+        return Some((record, (records, access)));
+    }
+}
