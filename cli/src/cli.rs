@@ -13,6 +13,9 @@ use skiff_daemon::process::{block_on, block_on_this_thread, raise_priority, rese
 use skiff_runtime::cgroup::handover;
 use std::process::ExitCode;
 
+/// The exit code of clap for a command line that it rejects.
+const USAGE_ERROR: u8 = 2;
+
 /// A Kubernetes-compatible container orchestrator in a single binary.
 #[derive(Parser)]
 #[command(name = "skiff", version = skiff_daemon::process::version(), propagate_version = true)]
@@ -45,6 +48,8 @@ enum Command {
     #[command(flatten)]
     Short(container::ContainerShortcut),
     Store(store::StoreArgs),
+    /// Print this binary's version
+    Version,
     /// Print a shell completion script
     Completion {
         shell: clap_complete::Shell,
@@ -82,7 +87,8 @@ enum Command {
 }
 
 pub(crate) fn command() -> clap::Command {
-    crate::help::with_examples(crate::help::with_groups(Cli::command()), "skiff")
+    let root = crate::kubectl_habits::with_listing_flags(Cli::command(), "");
+    crate::help::with_examples(crate::help::with_groups(root), "skiff")
 }
 
 /// Parses the command line and runs the command.
@@ -90,8 +96,15 @@ pub fn run() -> anyhow::Result<ExitCode> {
     crate::secrets::move_secrets_to_env().context("re-executing with the token in the environment")?;
     let root = command();
     let arguments = shared::move_leading_flags(std::env::args_os().collect());
+    if let Some(error) = crate::kubectl_habits::redirect(&arguments) {
+        eprintln!("{error}");
+        return Ok(ExitCode::from(USAGE_ERROR));
+    }
+
     let arguments = crate::config_file::complete(&root, arguments)?;
     skiff_daemon::debug::set_arguments(&arguments);
+    let wants_summary = arguments.iter().any(|word| word == "-h");
+    let root = if wants_summary { crate::help::with_short_summaries(root) } else { root };
     let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
     crate::secrets::clear_secrets_from_env();
@@ -133,6 +146,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         // This must run before any thread is spawned, because it creates namespaces.
         Command::LocalSupervisor { spec } => skiff_local::supervisor_main(&spec)?,
         Command::Store(args) => return store::run(args),
+        Command::Version => tell!("skiff {}", skiff_daemon::process::version()),
         Command::Completion { shell } => print_completion(shell)?,
         Command::ManPages { dir } => clap_mangen::generate_to(command(), dir).context("writing the man pages")?,
         Command::Demo(args) => return block_on(2, demo::run(args)),

@@ -8,6 +8,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use skiff_json::{Map, Value};
+use skiff_types::invisible::find_false_space;
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -68,8 +69,10 @@ fn shutdown_data_dir(arguments: &[OsString]) -> Option<OsString> {
 pub fn parse(file: &[u8]) -> anyhow::Result<(&str, Keys)> {
     let text = std::str::from_utf8(file).ok().context("the file is not UTF-8; save it in that encoding")?;
     let text = text.trim_start_matches('\u{feff}');
-    let keys: Option<Keys> = serde_yaml::from_str(text)
-        .map_err(|error| anyhow::anyhow!("expected lines such as `data-dir: /srv/skiff`: {}", first_line(&error)))?;
+    let keys: Option<Keys> = serde_yaml::from_str(text).map_err(|error| match find_false_space(text) {
+        Some(found) => anyhow::anyhow!("line {}: {found}", found.line),
+        None => anyhow::anyhow!("expected lines such as `data-dir: /srv/skiff`: {}", first_line(&error)),
+    })?;
     Ok((text, keys.unwrap_or_default()))
 }
 

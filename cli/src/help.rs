@@ -7,12 +7,12 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Getting started", &["up", "down", "demo", "dashboard"]),
     ("Workloads", &["apply", "diff", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
     ("Images and standalone containers", &["build", "image", "container", "run", "ps", "stop", "rm"]),
-    ("Troubleshooting", &["status", "doctor", "log-level", "timeline", "explain", "drill", "policy"]),
+    ("Troubleshooting", &["status", "doctor", "alerts", "log-level", "timeline", "explain", "drill", "policy"]),
     ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),
     ("Cluster administration", &["upgrade", "member", "drain", "rebalance", "gateway"]),
     ("Data", &["volume", "storage", "backup", "recover", "start-empty"]),
     ("Credentials and keys", &["token", "kubeconfig", "ca", "token-key", "secrets-encrypt"]),
-    ("Other", &["store", "completion", "help"]),
+    ("Other", &["store", "completion", "version", "help"]),
 ];
 
 /// Lists the commands under headings. clap has headings only for flags, so the list becomes part of the template.
@@ -34,6 +34,44 @@ pub fn with_groups(root: Command) -> Command {
 
     template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
     root.help_template(template)
+}
+
+/// The flags that `-h` shows for the commands that run a machine, which have up to a hundred.
+const COMMON_MACHINE_FLAGS: [&str; 18] = [
+    "advertise",
+    "backup-incremental",
+    "backup-interval",
+    "backup-recipient",
+    "backup-s3",
+    "config",
+    "data-dir",
+    "disable",
+    "dry-run",
+    "join",
+    "name",
+    "no-agent",
+    "node-ip",
+    "node-label",
+    "server",
+    "tls-san",
+    "token",
+    "virtual-ip",
+];
+
+/// Leaves the other flags of those commands to `--help`.
+pub fn with_short_summaries(root: Command) -> Command {
+    let shorten = |command: Command| {
+        let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let command = command.mut_args(|arg| {
+            let is_common = arg.get_long().is_none_or(|name| COMMON_MACHINE_FLAGS.contains(&name));
+            arg.hide_short_help(!is_common)
+        });
+        command
+            .after_help(format!("These are the common flags; --help lists all.\n\n{examples}"))
+            .after_long_help(examples)
+    };
+    let both = |parent: Command| parent.mut_subcommand("server", shorten).mut_subcommand("agent", shorten);
+    both(root).mut_subcommand("install", both)
 }
 
 fn examples() -> impl Iterator<Item = &'static str> {
@@ -94,6 +132,18 @@ mod tests {
     }
 
     #[test]
+    fn the_summary_of_a_machine_command_is_short() {
+        for path in ["server", "agent", "install server", "install agent"] {
+            let help = |flag: &str| {
+                let line = format!("skiff {path} {flag}");
+                with_short_summaries(command()).try_get_matches_from(line.split(' ')).unwrap_err().to_string()
+            };
+            assert!(help("-h").lines().count() < 60 && help("-h").contains("--token"), "{}", help("-h"));
+            assert!(help("--help").contains("--eviction-hard"), "{path}");
+        }
+    }
+
+    #[test]
     fn earlier_names_still_parse() {
         for line in ["skiff sealing status", "skiff server --seal secrets,configmaps"] {
             command().try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -129,7 +179,7 @@ mod tests {
         let mut root = command();
         root.build();
         let mut page =
-            "# Commands and flags\n\nThis page is generated from `skiff COMMAND -h`. `--help` prints more detail.\n"
+            "# Commands and flags\n\nThis page is generated from the commands' help. `skiff COMMAND --help` prints more detail.\n"
                 .to_owned();
         for (path, command) in visible(&root, "skiff") {
             if path == "skiff" || !command.has_subcommands() {

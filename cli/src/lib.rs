@@ -14,6 +14,7 @@ mod config_file;
 mod confirm;
 mod data_dir;
 mod help;
+mod kubectl_habits;
 mod machine_name;
 mod missing_data;
 mod progress;

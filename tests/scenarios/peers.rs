@@ -21,7 +21,7 @@ pub fn give_layers(local: &Local, private: &str) -> anyhow::Result<()> {
         busybox::with(local, &image, |made| made.file("/name", image.as_str(), 0o644))?;
         let first = pulled(local, &format!("first-{round}"), "a1", &image)?;
         let second = pulled(local, &format!("second-{round}"), "a2", &image)?;
-        Ok(!first.contains("other nodes") && second.contains("1 of 1 layers came from other nodes"))
+        Ok(!first.contains("other nodes") && second.contains("1 of 1 layer came from other nodes"))
     })?;
     let open = std::fs::read_dir(local.dir.join("a1/agent/images/outlines"))?.next().context("a layer to give")??;
     let open = &open.file_name().display().to_string();

@@ -2,8 +2,8 @@
 //! embedded agent.
 
 use anyhow::ensure;
-use jiff::SignedDuration;
 use skiff_pods::{GracePeriods, ImageGc, PressureConfig, Reserved, SoftEviction, Thresholds};
+use std::time::Duration;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct PressureArgs {
@@ -18,14 +18,14 @@ pub struct PressureArgs {
     #[arg(long, value_name = "PERIODS", default_value_t)]
     eviction_soft_grace_period: GracePeriods,
     /// Maximum termination grace period for pods evicted by a soft threshold
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     eviction_max_pod_grace_period: u64,
     /// Resources reserved for the host, e.g. cpu=500m,memory=1Gi,ephemeral-storage=10Gi
     #[arg(long, value_name = "AMOUNTS", default_value_t)]
     system_reserved: Reserved,
     /// How long the node reports a pressure condition after the pressure has ended
-    #[arg(long, value_name = "DURATION", default_value = "5m")]
-    eviction_pressure_transition_period: SignedDuration,
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = skiff_types::duration::parse_or_seconds)]
+    eviction_pressure_transition_period: Duration,
     /// Disk usage (%) at which image garbage collection starts; 100 disables it
     #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u8).range(0..=100))]
     image_gc_high_threshold: u8,
@@ -38,10 +38,6 @@ impl PressureArgs {
     pub fn config(self) -> anyhow::Result<PressureConfig> {
         let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
         ensure!(low < high, "--image-gc-low-threshold {low} must be less than --image-gc-high-threshold {high}");
-        let period = self.eviction_pressure_transition_period;
-        let transition_period = period.try_into();
-        let transition_period = transition_period
-            .map_err(|_| anyhow::anyhow!("--eviction-pressure-transition-period {period:#} must not be negative"))?;
         let eviction_soft = SoftEviction {
             thresholds: self.eviction_soft,
             periods: self.eviction_soft_grace_period,
@@ -56,7 +52,7 @@ impl PressureArgs {
             eviction_hard: self.eviction_hard,
             eviction_soft,
             reserved: self.system_reserved,
-            transition_period,
+            transition_period: self.eviction_pressure_transition_period,
             image_gc: ImageGc { high_percent: high, low_percent: low },
         })
     }

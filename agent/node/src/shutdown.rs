@@ -29,10 +29,10 @@ pub struct ShutdownArgs {
     #[arg(long, default_value = "/var/lib/skiff")]
     data_dir: PathBuf,
     /// Maximum grace period for ordinary pods
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     grace_period: u64,
     /// Maximum grace period for critical and static pods, which are terminated last
-    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     grace_period_critical_pods: u64,
 }
 
@@ -75,7 +75,11 @@ pub fn request(args: &ShutdownArgs) -> anyhow::Result<()> {
     let mut left = String::new();
     agent.read_to_string(&mut left).context("waiting for the agent")?;
     ensure!(!left.is_empty(), "the agent exited before its pods terminated; retry when it is running");
-    ensure!(left == "0", "{left} pods did not terminate in time; they will stop with the host");
+    ensure!(
+        left == "0",
+        "{} did not terminate in time, and will stop with the host",
+        skiff_types::plural::count(&left, "pod")
+    );
     Ok(())
 }
 

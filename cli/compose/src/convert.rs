@@ -18,7 +18,7 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
     let labelled = settings.record.has_ingresses.then(|| traefik::with_label_files(project)).transpose()?;
     let project = labelled.as_ref().unwrap_or(project);
 
-    let mut conversion = convert_selected(project, settings)?;
+    let mut conversion = convert_selected(project, settings).map_err(|error| project.explain(error))?;
     if !settings.services.is_empty() {
         copy_placement(project, settings, &mut conversion);
     }

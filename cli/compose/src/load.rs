@@ -33,9 +33,15 @@ pub struct Project {
     pub dir: PathBuf,
     pub(crate) document: Value,
     pub(crate) variables: Variables,
+    files: Vec<PathBuf>,
 }
 
 impl Project {
+    /// Adds the invisible characters of its files to an error.
+    pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        self.files.iter().fold(error, |error, file| blame_false_space(file, error))
+    }
+
     /// The services that have no profile, or an active one.
     pub fn enabled_services(&self, profiles: &[String]) -> Vec<String> {
         let listed = self.variables.values.get("COMPOSE_PROFILES").filter(|_| profiles.is_empty());
@@ -128,7 +134,7 @@ impl Source {
         let given = self.name.as_ref().or(variables.values.get("COMPOSE_PROJECT_NAME"));
         let name = given.filter(|name| !name.is_empty()).cloned().unwrap_or(name);
         variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
-        Ok((Project { name: dns_label(&name), dir, document: Value::Null, variables }, files))
+        Ok((Project { name: dns_label(&name), dir, document: Value::Null, variables, files: files.clone() }, files))
     }
 }
 
@@ -155,6 +161,18 @@ fn with_env_files(outer: &Variables, files: &[PathBuf], dir: &Path) -> anyhow::R
 
 fn parse(file: &Path) -> anyhow::Result<(Value, Tags)> {
     let text = skiff_runtime::text::read(file).with_context(|| format!("reading {}", file.display()))?;
+    parse_text(file, &text).map_err(|error| blame_false_space(file, error))
+}
+
+/// Puts an invisible character of the file before an error that it has probably caused.
+fn blame_false_space(file: &Path, error: anyhow::Error) -> anyhow::Error {
+    match skiff_runtime::text::read(file).ok().and_then(|text| skiff_types::invisible::find_false_space(&text)) {
+        Some(found) => anyhow!("{}:{}: {found}\n{error:#}", file.display(), found.line),
+        None => error,
+    }
+}
+
+fn parse_text(file: &Path, text: &str) -> anyhow::Result<(Value, Tags)> {
     let has_tags = text.contains("!reset") || text.contains("!override");
     // Large projects use a few anchors many times. The other limits still bound the expansion.
     let options = || {
@@ -167,14 +185,14 @@ fn parse(file: &Path) -> anyhow::Result<(Value, Tags)> {
         anyhow!("{}: {}", file.display(), error.render_with_formatter(&serde_yaml::UserMessageFormatter))
     };
 
-    let mut document: Value = serde_yaml::from_str_with_options(&text, options()).map_err(explain)?;
+    let mut document: Value = serde_yaml::from_str_with_options(text, options()).map_err(explain)?;
     if document.is_null() {
         return Ok((json!({}), Tags::default()));
     }
     ensure!(document.is_object(), "{} is not a Compose file with `services:`", file.display());
 
     let tags =
-        if has_tags { serde_yaml::from_str_with_options(&text, options()).map_err(explain)? } else { Tags::default() };
+        if has_tags { serde_yaml::from_str_with_options(text, options()).map_err(explain)? } else { Tags::default() };
     tags.remove_reset(&mut document);
     Ok((document, tags))
 }
@@ -211,7 +229,7 @@ fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<(Value
         }
         anyhow::Ok(())
     };
-    prepare().with_context(|| file.display().to_string())?;
+    prepare().with_context(|| file.display().to_string()).map_err(|error| blame_false_space(file, error))?;
     Ok((document, tags))
 }
 

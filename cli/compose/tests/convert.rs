@@ -119,6 +119,15 @@ fn errors_name_the_key() {
 }
 
 #[test]
+fn errors_name_a_no_break_space() {
+    for keys in ["image:~i", "image:~i\n    init: true", "image: i\n    deploy:\n      replicas:~2"] {
+        let text = format!("services:\n  a:\n    {keys}\n").replace('~', "\u{a0}");
+        let error = project(&[("compose.yaml", text.as_bytes())], None).err().unwrap();
+        assert!(error.contains("a no-break space (U+00A0)"), "{error}");
+    }
+}
+
+#[test]
 fn ports_and_networks_open_only_what_compose_opens() {
     let text = "networks: {back: {internal: true}}\nservices:\n  my_db: {image: i, networks: [back]}\n  \
         web: {image: i, networks: [default, back], ports: ['22:22', '[::]:53-54:63-64/udp', 9000, '127.0.0.1:1:2']}";

@@ -61,7 +61,7 @@ pub struct AccessArgs {
     #[arg(long, help_heading = "Authentication")]
     authentication_token_webhook_config_file: Option<PathBuf>,
     /// How long to cache responses from the token authentication webhook
-    #[arg(long, default_value = "2m", help_heading = "Authentication")]
+    #[arg(long, default_value = "2m", value_parser = skiff_types::duration::parse_signed, help_heading = "Authentication")]
     authentication_token_webhook_cache_ttl: jiff::SignedDuration,
     /// Path to an AuthorizationConfiguration file (apiserver.config.k8s.io/v1), which lists the authorizers in order
     #[arg(long, conflicts_with = "authorization_webhook_config_file", help_heading = "Authorization and admission")]

@@ -293,7 +293,7 @@ impl LocalCluster {
             s["endpoints"].as_array().into_iter().flatten().flat_map(|e| e["addresses"].as_array()).map(Vec::len).sum()
         });
         if wanted > 1 && servers < wanted {
-            return Ok(Some(format!("{servers} of {wanted} servers are serving")));
+            return Ok(Some(format!("{servers} of {} serving", skiff_types::plural::count(wanted, "server"))));
         }
         Ok(None)
     }

@@ -52,7 +52,7 @@ pub struct ServerArgs {
     #[arg(long, help_heading = "Server")]
     join: Option<String>,
     /// Lifetime of the certificates that this server issues, for testing; each is renewed at half its lifetime
-    #[arg(long, hide = true, env = "SKIFF_CERTIFICATE_LIFE", default_value_t = skiff_identity::LEAF_LIFE, help_heading = "Server")]
+    #[arg(long, hide = true, env = "SKIFF_CERTIFICATE_LIFE", default_value_t = skiff_identity::LEAF_LIFE, value_parser = skiff_types::duration::parse_signed, help_heading = "Server")]
     certificate_life: jiff::SignedDuration,
     /// Server join token (skiff token create --server)
     #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true, help_heading = "Server")]

@@ -6,8 +6,10 @@ use super::cluster::{ClusterSpec, LocalCluster, claim, instance, overlay_in, reg
 use super::default_dir;
 use super::families::IpFamilies;
 use anyhow::Context as _;
+use skiff_client::LOCAL_CONTEXT;
 use skiff_client::registries::PullArgs;
 use skiff_local::{Folder, Host, Manifest, MergedKubeconfig, PublishedPort, plan};
+use skiff_types::plural::count;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -90,11 +92,15 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     if shape.servers < servers || shape.agents < agents {
         eprintln!("`skiff up` does not remove nodes: for a smaller cluster, {DOWN_FIRST}");
     }
-    tell!("{servers} servers and {agents} agents are ready ({:.2} s)", begun.elapsed().as_secs_f64());
+    let machines = format!("{} and {}", count(servers, "server"), count(agents, "agent"));
+    tell!("{machines} are ready ({:.2} s)", begun.elapsed().as_secs_f64());
     for port in &folder.manifest.published {
         tell!("{} leads to port {} of the nodes", port.listen, port.node_port);
     }
     merge_contexts(&mut folder, merge_into)?;
+    let is_roots = std::env::var_os("SUDO_UID").is_some() && folder.manifest.merged.is_empty();
+    let access = if is_roots { " Use sudo, or repeat this command with --merge-kubeconfig." } else { "" };
+    tell!("Next: `skiff apply -f FILE`, `skiff compose up` or `skiff dashboard`.{access}");
     tell!("export KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
     Ok(ExitCode::SUCCESS)
 }
@@ -122,7 +128,7 @@ fn ports(args: &UpArgs, folder: &Folder, is_running: bool) -> anyhow::Result<Vec
 fn context_name(dir: &Path) -> String {
     let dir = dir.canonicalize().unwrap_or(dir.into());
     let is_default = default_dir().canonicalize().is_ok_and(|default| default == dir);
-    if is_default { "skiff-local".into() } else { format!("skiff-local-{}", instance(&dir)) }
+    if is_default { LOCAL_CONTEXT.into() } else { format!("{LOCAL_CONTEXT}-{}", instance(&dir)) }
 }
 
 /// Adds the context to `selected`, and to the files that had it before the cluster was stopped.

@@ -14,6 +14,8 @@ use std::fmt;
 pub enum Reason<'a> {
     Cordoned,
     Taint,
+    /// The taint of a node that lacks this resource.
+    Pressure(&'static str),
     NodeAffinity,
     Ports,
     TooManyPods,
@@ -45,6 +47,7 @@ impl Reason<'_> {
             | Reason::Spread => true,
             Reason::Cordoned
             | Reason::Taint
+            | Reason::Pressure(_)
             | Reason::NodeAffinity
             | Reason::NeverEnough(_)
             | Reason::PodAffinity
@@ -56,11 +59,24 @@ impl Reason<'_> {
     }
 }
 
+impl Reason<'static> {
+    /// Only a node's own pressure taints are named. Any other key may be confidential.
+    fn of_taint(key: &str) -> Reason<'static> {
+        match key {
+            "node.kubernetes.io/disk-pressure" => Reason::Pressure("disk space"),
+            "node.kubernetes.io/memory-pressure" => Reason::Pressure("memory"),
+            "node.kubernetes.io/pid-pressure" => Reason::Pressure("process IDs"),
+            _ => Reason::Taint,
+        }
+    }
+}
+
 impl fmt::Display for Reason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Reason::Cordoned => "node(s) were unschedulable",
             Reason::Taint => "node(s) had untolerated taint(s)",
+            Reason::Pressure(resource) => return write!(f, "{} for lack of {resource}", Reason::Taint),
             Reason::NodeAffinity => "node(s) didn't match Pod's node affinity/selector",
             Reason::Ports => "node(s) didn't have free ports for the requested pod ports",
             Reason::TooManyPods => "Too many pods",
@@ -93,10 +109,12 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
             return reject(Reason::Cordoned);
         }
         let hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
-        if facts.taints.iter().any(|taint| hard(&taint.effect) && !class.tolerations.tolerate(taint))
+        let untolerated = facts.taints.iter().filter(|taint| hard(&taint.effect) && !class.tolerations.tolerate(taint));
+        if let Some(reason) =
+            untolerated.map(|taint| Reason::of_taint(&taint.key)).min_by_key(|one| *one == Reason::Taint)
             && !bug!("taints_ignored")
         {
-            return reject(Reason::Taint);
+            return reject(reason);
         }
     }
     if !class.selection.matches(&node.name, &facts.labels) && !bug!("selector_ignored") {
@@ -205,6 +223,8 @@ mod tests {
         check(json!({"unschedulable": true}), anything.clone(), &[]);
         check(tainted("NoExecute"), json!({"nodeSelector": {"disk": "hdd"}}), &["Taint"]);
         check(tainted("NoExecute"), anything, &[]);
+        let keys = ["k", "node.kubernetes.io/disk-pressure"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
+        check(json!({"taints": keys}), json!({}), &["Pressure(\"disk space\")"]);
         check(tainted("PreferNoSchedule"), json!({}), &[]);
         check(json!({}), json!({"nodeSelector": {"disk": "hdd"}}), &["NodeAffinity"]);
         check(json!({}), json!({"nodeSelector": {"disk": "ssd"}}), &[]);

@@ -94,6 +94,9 @@ pub struct Workload {
     /// [`Step::Fence`] and [`Step::Attach`]. They are apart because older builds cannot decode a list with them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub storage_phases: Vec<Phase>,
+    /// Why its new pods do not work, or did not when they were removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
     /// The first new pods.
     pub pods: Vec<PodPhases>,
 }
@@ -175,6 +178,11 @@ impl Workload {
         self.count(Step::Readiness).max(self.count(Step::Endpoint))
     }
 
+    /// The number of new pods that have not become ready.
+    pub fn unready(&self) -> u32 {
+        self.count(Step::Creation).saturating_sub(self.replaced())
+    }
+
     /// All its phases, each storage phase before the step that waits for it.
     pub fn all_phases(&self) -> Vec<Phase> {
         let mut all = [&self.storage_phases[..], &self.phases].concat();
@@ -217,7 +225,7 @@ impl Incident {
         if !may_list_nodes {
             self.other_nodes = 0;
         }
-        let is_replaced = |workload: &Workload| workload.replaced() >= workload.count(Step::Creation);
+        let is_replaced = |workload: &Workload| workload.unready() == 0 && workload.failure.is_none();
         if self.r#type == IncidentType::Failover && self.workloads.iter().all(is_replaced) {
             let phases = self.workloads.iter().flat_map(|workload| &workload.phases);
             let serving = phases.filter(|phase| matches!(phase.step, Step::Readiness | Step::Endpoint));

@@ -5,6 +5,7 @@ use crate::rollouts::Rollout;
 use crate::tracker::{Slice, Tracker, workload_of};
 use crate::traffic::TrafficSource;
 use skiff_reconcile::Liveness;
+use skiff_reconcile::deploy::cause::ROLLED_BACK;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -300,13 +301,24 @@ impl Recorder {
             let hash = rollout.template_hash();
             self.templates.insert(uid.to_owned(), (generation, hash));
             if known.is_none_or(|(_, known)| known != hash) {
-                self.rollout_of(namespace, uid).inspect(|id| self.end(id, Outcome::Superseded, now_ms));
+                if let Some(id) = self.rollout_of(namespace, uid) {
+                    if cause.as_ref().is_some_and(|cause| cause.starts_with(ROLLED_BACK)) {
+                        let workloads = self.incidents.get_mut(&id).into_iter().flat_map(|one| &mut one.workloads);
+                        for workload in workloads {
+                            workload.failure.get_or_insert_with(|| "it was rolled back".into());
+                        }
+                    }
+                    self.end(&id, Outcome::Superseded, now_ms);
+                }
                 self.begin_rollout(rollout, namespace, cause, now_ms);
             }
         }
         let Some(id) = self.rollout_of(namespace, uid) else { return };
         let workloads = self.incidents.get_mut(&id).into_iter().flat_map(|incident| &mut incident.workloads);
-        workloads.for_each(|workload| workload.replicas = rollout.replicas);
+        for workload in workloads {
+            workload.replicas = rollout.replicas;
+            workload.failure.take_if(|_| rollout.is_complete);
+        }
         if rollout.is_complete {
             self.end(&id, Outcome::Complete, now_ms);
         }

@@ -271,6 +271,49 @@ fn rollout_begins_with_a_new_template() {
     assert_eq!(world.at(2000).history(), expect);
 }
 
+fn failing_pod(world: &mut World, name: &str, mut metadata: Value, state: Value) {
+    metadata["ownerReferences"] = owner("ReplicaSet", "web-1");
+    let status = json!({"phase": "Running", "containerStatuses": [{"name": "c", "state": state}]});
+    world.put("pods", name, json!({"metadata": metadata, "spec": {"nodeName": "b"}, "status": status}));
+}
+
+#[test]
+fn rollout_keeps_the_failure_of_its_pods_unless_it_completes() {
+    let mut world = World::new();
+    world.at(100).deployment("d/web", 2, "typo", 0);
+    failing_pod(
+        &mut world,
+        "d/x",
+        json!({}),
+        json!({"waiting": {"reason": "ErrImagePull", "message": "no such image"}}),
+    );
+    world.at(200).deployment("d/web", 3, "v2", 0);
+    failing_pod(&mut world, "d/y", json!({}), json!({"terminated": {"exitCode": 1}}));
+    world.at(300).deployment("d/web", 3, "v2", 2);
+
+    let failures: Vec<_> = world.at(2000).stored.values().map(|one| one.workloads[0].failure.as_deref()).collect();
+    assert_eq!(failures, [Some("container c cannot start (ErrImagePull)"), None]);
+}
+
+#[test]
+fn spare_that_crashes_or_waits_for_the_lost_node_replaces_nothing() {
+    let recovered = |world: &mut World| {
+        world.at(10_000).stored.values().next().unwrap().clone().restricted(None, true).unwrap().recovered_ms
+    };
+
+    let mut world = failing_over();
+    world.at(1600).pod("spare", "b", "Ready", spare());
+    failing_pod(&mut world, "d/spare", spare(), json!({"terminated": {"exitCode": 1}}));
+    assert_eq!(recovered(&mut world), None);
+
+    let mut world = World::new();
+    world.at(1000).set_lost("a", true);
+    world.at(1500).pod("spare", "", "Pending", spare());
+    world.at(3000).set_lost("a", false);
+    world.at(3965).pod("spare", "a", "Ready", spare());
+    assert_eq!(recovered(&mut world), None);
+}
+
 #[test]
 fn large_rollout_is_one_small_record_written_once_a_second() {
     let mut world = World::new();

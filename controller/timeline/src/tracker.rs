@@ -3,8 +3,8 @@
 use crate::model::{Incident, IncidentType, Phase, PodPhases, Step, Workload};
 use serde::Deserialize;
 use skiff_reconcile::NODE_LOST;
-use skiff_view::{Change, Identity, Lease, Pod, View};
-use std::collections::{HashMap, HashSet};
+use skiff_view::{Change, Identity, Lease, Pod, Trouble, View};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The number of pods that are recorded by name, for a workload and for an incident.
 const NAMED_PER_WORKLOAD: usize = 8;
@@ -26,6 +26,8 @@ pub(crate) struct Tracker {
     removed_ms: Option<i64>,
     /// The UIDs of the new pods that have yet to attach their replicated volumes.
     attaching: HashSet<String>,
+    /// The new pods by UID, each with its failure. It outlasts a pod that is removed while it fails.
+    failures: BTreeMap<String, Option<String>>,
 }
 
 struct Progress {
@@ -83,6 +85,22 @@ fn next_step(pod: &Pod) -> Step {
     }
 }
 
+/// Leaves out messages, which are long and change often.
+fn failure_of(pod: &Pod) -> Option<String> {
+    Some(match pod.trouble.as_deref()? {
+        Trouble::Preparing { .. } => return None,
+        Trouble::Unschedulable { .. } => "a new pod cannot be scheduled".into(),
+        Trouble::Blocked { container, message } => {
+            let reason: String = message.chars().take_while(char::is_ascii_alphanumeric).collect();
+            format!("container {container} cannot start ({reason})")
+        }
+        Trouble::Crashing { container, is_out_of_memory: true, .. } => {
+            format!("container {container} ran out of memory")
+        }
+        Trouble::Crashing { container, exit_code, .. } => format!("container {container} exited with code {exit_code}"),
+    })
+}
+
 impl Tracker {
     pub fn new(incident: &str, workload: &str) -> Tracker {
         let (incident, workload) = (incident.to_owned(), workload.to_owned());
@@ -119,6 +137,7 @@ impl Tracker {
                 let previous = named.and_then(|index| workload.pods[index].phases.last());
                 let since_ms = previous.filter(|phase| phase.step as u8 + 1 == next as u8).map(|phase| phase.to_ms);
                 tracker.pods.insert(pod.identity.uid.clone(), Progress { next, since_ms, named });
+                tracker.failures.insert(pod.identity.uid.clone(), failure_of(pod));
             }
         }
         tracker
@@ -152,6 +171,7 @@ impl Tracker {
         let Some(after) = &change.after else {
             if let Some(before) = &change.before {
                 self.pods.remove(&before.uid);
+                self.failures.retain(|uid, failure| *uid != before.uid || failure.is_some());
                 self.removed_ms = self.lost.contains(&before.uid).then_some(now_ms).or(self.removed_ms);
             }
             return false;
@@ -179,8 +199,18 @@ impl Tracker {
             }
             let progress = Progress { next: Step::Creation, since_ms: Some(since_ms), named };
             self.pods.insert(after.uid.clone(), progress);
+            self.failures.insert(after.uid.clone(), None);
         }
-        let Some(progress) = self.pods.get_mut(&after.uid) else { return false };
+
+        // A new pod that had to wait for the lost node replaces nothing.
+        let is_on_lost_node = incident.r#type == IncidentType::Failover && pod.node.as_deref() == Some(&incident.name);
+        if is_on_lost_node && self.failures.contains_key(&after.uid) {
+            self.pods.remove(&after.uid);
+            return false;
+        }
+
+        let has_new_failure = incident.end_ms.is_none() && self.note_failure(&mut incident.workloads[index], pod);
+        let Some(progress) = self.pods.get_mut(&after.uid) else { return has_new_failure };
         let (workload, was) = (&mut incident.workloads[index], progress.next);
         // A node confirms a pod's lease as soon as it has mounted the volumes.
         let has_attached = was == Step::Start && pod.lease == Lease::Armed && self.attaching.remove(&after.uid);
@@ -195,7 +225,20 @@ impl Tracker {
         if let Some((named, node)) = progress.named.zip(pod.node.as_deref()) {
             node.clone_into(&mut workload.pods[named].node);
         }
-        progress.next != was || has_attached
+        progress.next != was || has_attached || has_new_failure
+    }
+
+    /// Returns whether the workload's failure changed.
+    fn note_failure(&mut self, workload: &mut Workload, pod: &Pod) -> bool {
+        let Some(own) = self.failures.get_mut(&pod.identity.uid).filter(|_| !pod.identity.deleting) else {
+            return false;
+        };
+        *own = failure_of(pod);
+
+        let failure = self.failures.values().flatten().next().cloned();
+        let has_changed = workload.failure != failure;
+        workload.failure = failure;
+        has_changed
     }
 
     /// Applies the endpoints of a slice, and returns whether the incident changed.

@@ -13,4 +13,6 @@ pub mod registries;
 mod rest;
 pub mod transfer;
 
-pub use rest::{Api, ApiConnection, ApiError, ConfigSource, LOCAL_CLUSTER_DIR, Socket, kubeconfig, response_value};
+pub use rest::{
+    Api, ApiConnection, ApiError, ConfigSource, LOCAL_CLUSTER_DIR, LOCAL_CONTEXT, Socket, kubeconfig, response_value,
+};

@@ -30,6 +30,9 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default directory of the cluster that `skiff up` starts.
 pub const LOCAL_CLUSTER_DIR: &str = "/var/lib/skiff/local";
 
+/// The context of that cluster in a user's kubeconfig.
+pub const LOCAL_CONTEXT: &str = "skiff-local";
+
 /// A WebSocket connection to the API server.
 pub type Socket = WebSocketStream<hyper_util::rt::TokioIo<hyper::upgrade::Upgraded>>;
 
@@ -81,10 +84,16 @@ impl ConfigSource {
         };
         let own = [Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"), "/var/lib/skiff/server/admin.kubeconfig".into()];
         let users = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
+
+        // A file in a folder of root is chosen only for its error, if the user has none.
+        let hidden = own.iter().rfind(|path| path.try_exists().is_err() && !users.exists()).cloned();
         let mut own = own.into_iter().filter(|path| path.exists());
-        let path = own.find(|path| !users.exists() || has_context(path));
+        // Any other context may be another cluster than the one that the user has just started.
+        let is_merged = || ConfigFile::read(&users).is_ok_and(|file| file.current_context() == Some(LOCAL_CONTEXT));
+        let is_replaced = |path: &Path| std::fs::File::open(path).is_err() && is_merged();
+        let path = own.find(|path| !users.exists() || (has_context(path) && !is_replaced(path)));
         let fallback = self.fallback.clone().filter(|path| path.exists() && !users.exists());
-        Ok(vec![ConfigFile::read(&path.or(fallback).unwrap_or(users))?])
+        Ok(vec![ConfigFile::read(&path.or(fallback).or(hidden).unwrap_or(users))?])
     }
 }
 

@@ -389,8 +389,10 @@ fn describe_exec_error(error: nix::Error) -> String {
 pub fn join(request: &StartRequest, container_pid: i32) -> Result<(), String> {
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
     let open = |name: &str| {
-        fs::File::open(format!("/proc/{container_pid}/ns/{name}"))
-            .map_err(|error| format!("open its {name} namespace: {error}"))
+        fs::File::open(format!("/proc/{container_pid}/ns/{name}")).map_err(|error| match error.raw_os_error() {
+            Some(libc::ENOENT | libc::ESRCH) => "the container has exited; its log may show why".to_owned(),
+            _ => format!("open its {name} namespace: {error}"),
+        })
     };
     apparmor(&request.spec.security)?;
     let (mnt, cgroup) = (open("mnt")?, open("cgroup")?);

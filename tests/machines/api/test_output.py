@@ -63,7 +63,7 @@ def test_registry_transfers_show_their_rate(server):
     pushed = wait_until("the binding applies", lambda: skiff(["image", "push"], IMAGE, name))
     assert shows(pushed, f"fetching {IMAGE} from the cluster") and pushed.stdout.startswith(f"pushed {name} ")
     assert shows(pushed, f"pushing {name}"), pushed.stderr
-    pulled = rf"pulling {name} \(100%, 1 of 1 layers\)"
+    pulled = rf"pulling {name} \(100%, 1 of 1 layer\)"
     ran = skiff(["run"], "--network=none", "--rm", name, "true")
     assert shows(ran, pulled), ran.stderr
     (server.var_lib / "from").mkdir()
@@ -97,3 +97,21 @@ def test_listings_as_json(server):
     [container] = listing("container", "ps", "-a")
     expected = {"name": "done", "image": IMAGE, "command": ["false"], "state": "exited", "exitCode": 1, "ports": []}
     assert container.items() >= expected.items()
+
+
+def test_invisible_characters_in_a_manifest_work_or_are_named(server):
+    lines = ["# two", "apiVersion: v1", "kind: Secret", "metadata:", "  name: a", "---"]
+    applied = server.skiff("apply", "-f", "-", input="\r".join(lines + lines).replace("name: a", "name: b", 1))
+    assert applied.stdout.split() == ["secret/b", "created", "secret/a", "created"]
+
+    for number, key in [(3, "kind:"), (5, "name:")]:
+        text = "\n".join(lines).replace(f"{key} ", f"{key}\u00a0")
+        error = server.skiff("apply", "-f", "-", input=text, check=False).stderr
+        assert f"stdin:{number}: the line has a no-break space" in error
+
+
+def test_a_user_without_access_learns_the_next_step(server):
+    user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "env", "-u", "KUBECONFIG", "HOME=/none"]
+    server.sh(f"install -m 755 {BINARY} /var/lib/skiff-copy; chmod a+x /var/lib")
+    error = server.run(*user, "/var/lib/skiff-copy", "get", "pods", check=False).stderr
+    assert "Permission denied" in error and "sudo skiff kubeconfig create $USER --admin" in error

@@ -99,9 +99,9 @@ def test_cluster_of_the_previous_release_is_recognised(laptop, variable):
     laptop.run(previous, "up", "--agents", "1")
     laptop.sh(f"echo mine >{FOLDER}/thesis.txt")
     laptop.sh(f"cp {FOLDER}/kubeconfig /var/lib/copy")
-    assert "1 servers and 1 agents are ready" in laptop.skiff("up").stdout
+    assert "1 server and 1 agent are ready" in laptop.skiff("up").stdout
     reboot(laptop)
-    assert "1 servers and 1 agents are ready" in laptop.skiff("up").stdout
+    assert "1 server and 1 agent are ready" in laptop.skiff("up").stdout
     assert " Ready" in kubectl(laptop, "get", "nodes", kubeconfig="/var/lib/copy")
     laptop.skiff("down")
     assert names(laptop.data_dir / "local") == ["thesis.txt"]

@@ -27,7 +27,7 @@ enum Verb {
         #[arg(long, conflicts_with = "issue")]
         finish: bool,
         /// Seconds to wait for all servers and nodes to complete the step, which continues after a timeout
-        #[arg(long, default_value_t = 120)]
+        #[arg(long, default_value_t = 120, value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
         timeout: u64,
         #[command(flatten)]
         cluster: ClusterArgs,

@@ -126,7 +126,7 @@ impl PullStep {
 /// Describes the completed part in steps of 10%, because each change is a line when there is no terminal.
 fn share(PullProgress { layers, layers_total, bytes, bytes_total, .. }: PullProgress) -> Option<String> {
     let tenths = bytes.saturating_mul(10).checked_div(bytes_total)?;
-    Some(format!("{}%, {layers} of {layers_total} layers", tenths * 10))
+    Some(format!("{}%, {layers} of {}", tenths * 10, skiff_types::plural::count(layers_total, "layer")))
 }
 
 /// Formats an image record as one line.

@@ -3,7 +3,7 @@
 use super::token::join_address;
 use crate::commands::shared::{ClusterArgs, encode, is_missing, print_text};
 use anyhow::{Context as _, anyhow, bail, ensure};
-use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
+use jiff::{SignedDuration, Timestamp};
 use skiff_client::{Api, ApiError, LOCAL_CLUSTER_DIR};
 use skiff_identity::{CertPair, LEAF_LIFE, user};
 use skiff_json::{Value, json};
@@ -51,6 +51,9 @@ struct CreateArgs {
     /// Bind the user to this ClusterRole, such as view, edit or admin, within the namespace only
     #[arg(long)]
     clusterrole: Option<String>,
+    /// Make the user an administrator of the whole cluster, by a binding to the ClusterRole cluster-admin
+    #[arg(long, conflicts_with_all = ["role", "clusterrole"])]
+    admin: bool,
     /// API address to write, which the servers' certificates must name (--tls-san) [default: the virtual IP, the
     /// current kubeconfig's, or on a server its advertised address]
     #[arg(long, value_name = "HOST[:PORT]")]
@@ -65,7 +68,7 @@ struct CreateArgs {
 fn subject_name(text: &str) -> Result<String, &'static str> {
     match text {
         "system:masters" => Err("this group bypasses authorization, so its access could never be withdrawn; \
-                                 bind the ClusterRole cluster-admin to the user instead"),
+                                 use --admin, which binds the ClusterRole cluster-admin to the user"),
         _ if text.starts_with("system:") => Err("the prefix system: is reserved for the cluster's own components"),
         _ if text.is_empty() || text.trim() != text || text.contains(char::is_control) => {
             Err("a name must not be empty, start or end with a space, or contain control characters")
@@ -75,7 +78,7 @@ fn subject_name(text: &str) -> Result<String, &'static str> {
 }
 
 fn lifetime(text: &str) -> Result<SignedDuration, &'static str> {
-    let length = text.parse::<Span>().and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let length = skiff_types::duration::parse_signed(text);
     let length = length.ok().filter(|length| (TTL_MIN..=LEAF_LIFE).contains(length));
     length.ok_or("expected a time from 10m to 365d, such as 8h or 90d")
 }
@@ -109,8 +112,8 @@ async fn create(api: &Api, args: &CreateArgs) -> anyhow::Result<String> {
     let key = user::generate_key()?;
     let certificate = sign(api, &user::request(&key, &args.name, &args.group)?, args.ttl).await?;
     let access = match role {
-        Some(role) => bind(api, &args.name, role).await?,
-        None => "no role was bound, so only existing bindings of the user and its groups apply".into(),
+        Some(role) => bind(api, args, role).await?,
+        None => "no role was bound (see --admin and --clusterrole), so only existing bindings of the user and its groups apply".into(),
     };
     let text = skiff_client::kubeconfig(&format!("https://{server}"), &api.ca, &CertPair { certificate, key });
     let (mut config, context): (Value, _) = (skiff_json::from_str(&text)?, format!("{}@skiff", args.name));
@@ -141,7 +144,7 @@ async fn find_role(api: &Api, args: &CreateArgs) -> anyhow::Result<Option<Value>
             ("Role", name, format!("namespaces/{namespace}/roles"), hint)
         }
         (_, Some(name)) => ("ClusterRole", name, "clusterroles".into(), "(see `skiff get clusterroles`)".into()),
-        _ => return Ok(None),
+        _ => return Ok(args.admin.then(|| json!({"apiGroup": RBAC, "kind": "ClusterRole", "name": "cluster-admin"}))),
     };
     let missing = |message: String| move |error| if is_missing(&error) { anyhow!(message) } else { error };
     let found = api.get(&format!("/api/v1/namespaces/{namespace}")).await;
@@ -178,25 +181,30 @@ async fn sign(api: &Api, request: &str, ttl: SignedDuration) -> anyhow::Result<S
     bail!("the request {} was not signed in time; the leader must run without --no-controllers", meta::name(&object))
 }
 
-/// Creates the RoleBinding unless an earlier run has, and describes it.
-async fn bind(api: &Api, user: &str, role: Value) -> anyhow::Result<String> {
+/// Creates the binding unless an earlier run has, and describes it.
+async fn bind(api: &Api, args: &CreateArgs, role: Value) -> anyhow::Result<String> {
+    let user = &args.name;
+    let (kind, collection, place) = if args.admin {
+        ("ClusterRoleBinding", "clusterrolebindings".into(), String::new())
+    } else {
+        let collection = format!("namespaces/{}/rolebindings", encode(&api.namespace));
+        ("RoleBinding", collection, format!(" in the namespace {}", api.namespace))
+    };
+
     let name = format!("{user}:{}", meta::str_at(&role, &["name"])).replace(['/', '%'], "-");
     let subject = json!({"apiGroup": RBAC, "kind": "User", "name": user});
-    let binding = json!({"apiVersion": format!("{RBAC}/v1"), "kind": "RoleBinding", "metadata": {"name": name},
+    let binding = json!({"apiVersion": format!("{RBAC}/v1"), "kind": kind, "metadata": {"name": name},
         "roleRef": role, "subjects": [subject]});
-    let path = format!("/apis/{RBAC}/v1/namespaces/{}/rolebindings", encode(&api.namespace));
+    let path = format!("/apis/{RBAC}/v1/{collection}");
     if let Err(error) = api.post(&path, &binding).await {
         if error.downcast_ref::<ApiError>().is_none_or(|error| error.code != 409) {
             return Err(error);
         }
         let existing = api.get(&format!("{path}/{}", encode(&name))).await?;
         let is_same = existing["roleRef"] == role && meta::list_at(&existing, &["subjects"]).contains(&subject);
-        ensure!(
-            is_same,
-            "the RoleBinding {name:?} exists with another role or user; delete it, or bind the role yourself"
-        );
+        ensure!(is_same, "the {kind} {name:?} exists with another role or user; delete it, or bind the role yourself");
     }
-    Ok(format!("to withdraw its role, delete the RoleBinding {name} in the namespace {}", api.namespace))
+    Ok(format!("to withdraw its role, delete the {kind} {name}{place}"))
 }
 
 #[cfg(test)]

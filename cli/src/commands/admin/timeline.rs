@@ -7,6 +7,7 @@ use skiff_client::{Api, ApiError};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_timeline::{Incident, IncidentType, Outcome, PATH, Phase, Rates, Report, Step};
+use skiff_types::plural::count;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -123,8 +124,13 @@ fn title(incident: &Incident) -> String {
 
 fn result(incident: &Incident) -> String {
     let after = |ms: i64| duration(ms - incident.start_ms);
-    let end = match (incident.r#type, incident.outcome.zip(incident.end_ms)) {
+    let failure =
+        incident.workloads.iter().find_map(|workload| workload.failure.as_deref()).map(|text| text.one_line());
+    let unready: u32 = incident.workloads.iter().map(|workload| workload.unready()).sum();
+
+    let mut end = match (incident.r#type, incident.outcome.zip(incident.end_ms)) {
         (IncidentType::Failover, None) => "the node is still lost".into(),
+        (_, None) if failure.is_some() => "failing".into(),
         (_, None) => "in progress".into(),
         (IncidentType::Leader, Some((_, ms))) => {
             let former = incident.former_leader.as_ref().map(|name| format!(" from {name}")).unwrap_or_default();
@@ -132,9 +138,20 @@ fn result(incident: &Incident) -> String {
         }
         (_, Some((Outcome::Returned, ms))) => format!("the node returned after {}", after(ms)),
         (_, Some((Outcome::Complete, ms))) => format!("complete after {}", after(ms)),
+        (_, Some((Outcome::Superseded, ms))) if failure.is_some() => {
+            format!("failed, and replaced after {}", after(ms))
+        }
         (_, Some((Outcome::Superseded, ms))) => format!("superseded after {}", after(ms)),
         (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", after(ms)),
     };
+    let has_ended = incident.outcome.is_some_and(|outcome| outcome != Outcome::Complete);
+    match (incident.r#type, failure) {
+        (IncidentType::Failover, Some(failure)) => end = format!("not replaced: {failure}; {end}"),
+        (_, Some(failure)) => end = format!("{end}: {failure}"),
+        _ if unready > 0 && has_ended => end = format!("{end}; {} never became ready", count(unready, "new pod")),
+        _ => {}
+    }
+
     if let Some(cause) = &incident.cause {
         return format!("{end}; {}", cause.one_line());
     }
@@ -189,7 +206,7 @@ fn details(incident: &Incident, zone: &TimeZone) -> String {
     }
     text.extend(incident.traffic.as_ref().map(traffic_line));
     if incident.other_nodes > 0 {
-        let _ = writeln!(text, "  {} more nodes were lost within a minute and are not listed.", incident.other_nodes);
+        let _ = writeln!(text, "  Not listed: {} lost within a minute.", count(incident.other_nodes, "more node"));
     }
     if incident.interrupted {
         text.push_str("  Recording was interrupted, as by a leader change: steps may be missing and the end late.\n");
@@ -227,6 +244,20 @@ mod tests {
   Ingress: 90 requests in 1000 ms, 3 failed
 ";
         assert_eq!(details(&failover(), &TimeZone::UTC), expect);
+    }
+
+    #[test]
+    fn a_result_names_what_did_not_work() {
+        let created = json!([{"step": "creation", "fromMs": 0, "toMs": 1, "longestMs": 1, "count": 1}]);
+        for (r#type, outcome, failure, expect) in [
+            ("rollout", "superseded", Some("x"), "failed, and replaced after 5 ms: x"),
+            ("rollout", "superseded", None, "superseded after 5 ms; 1 new pod never became ready"),
+            ("failover", "returned", Some("x"), "not replaced: x; the node returned after 5 ms"),
+        ] {
+            let workloads = json!([{"failure": failure, "phases": created}]);
+            let incident = json!({"type": r#type, "outcome": outcome, "endMs": 5, "workloads": workloads});
+            assert_eq!(result(&skiff_json::from_value(incident).unwrap()), expect);
+        }
     }
 
     #[test]

@@ -55,9 +55,9 @@ fn lifetime(text: &str) -> anyhow::Result<Option<SignedDuration>> {
     if text == "0" {
         return Ok(None);
     }
-    let length: SignedDuration =
-        text.parse().with_context(|| format!("--ttl {text:?} is not a time such as 30m or 24h"))?;
-    if length.is_negative() || length.is_zero() {
+    let length = skiff_types::duration::parse(text).context("--ttl")?;
+    let length = SignedDuration::try_from(length)?;
+    if length.is_zero() {
         bail!("--ttl {text:?} must be positive (a plain 0 means no expiry)");
     }
     Ok(Some(length))

@@ -44,7 +44,7 @@ enum Verb {
 #[derive(clap::Args, Debug)]
 struct StepArgs {
     /// Seconds to wait for all servers to apply the change, which continues after a timeout
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 60, value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     timeout: u64,
     #[command(flatten)]
     cluster: ClusterArgs,

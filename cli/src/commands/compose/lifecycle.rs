@@ -16,7 +16,7 @@ pub struct StopArgs {
     /// Only these services
     pub services: Vec<String>,
     /// Kill containers after this time, if their stop_grace_period is longer
-    #[arg(short, long, value_name = "SECONDS")]
+    #[arg(short, long, value_name = "SECONDS", value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     pub timeout: Option<u64>,
     #[command(flatten)]
     pub waiting: WaitArgs,

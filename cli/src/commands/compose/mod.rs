@@ -23,6 +23,7 @@ mod ps;
 mod record;
 mod refresh;
 mod run;
+mod sites;
 mod state;
 mod survey;
 mod up;

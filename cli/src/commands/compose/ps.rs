@@ -2,7 +2,7 @@
 
 use super::containers::{self, Container};
 use super::objects::{Objects, WORKLOADS, is_stopped, service, template};
-use super::ports;
+use super::{ports, sites};
 use crate::commands::shared::{JsonArgs, print_text};
 use serde::Serialize;
 use skiff_compose::dns_label;
@@ -76,13 +76,16 @@ struct Row {
     restarts: u64,
     node: String,
     ports: Vec<String>,
+    /// The URLs of its Ingresses.
+    sites: Vec<String>,
 }
 
 /// Where a Service's ports are reachable. Until it has an address, its node ports on `host` serve instead.
-fn addresses(published: &Value, host: &str) -> Vec<String> {
+fn addresses(published: &Value, host: &str, virtual_ip: Option<&str>) -> Vec<String> {
     let balancers = published["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
     let balancers: Vec<_> = balancers.filter_map(|one| one["ip"].as_str()).collect();
-    let own = balancers.iter().find(|ip| **ip == host).or(balancers.first()).copied();
+    let preferred = [virtual_ip, Some(host)].into_iter().flatten().find(|ip| balancers.contains(ip));
+    let own = preferred.or(balancers.first().copied());
     let loopback = ports::on_loopback(published).split(',').next().and_then(|entry| entry.rsplit_once(':'));
     let loopback =
         loopback.map(|(ip, _)| ip.trim_matches(['[', ']'])).filter(|_| published["spec"]["type"] == "ClusterIP");
@@ -96,11 +99,13 @@ fn addresses(published: &Value, host: &str) -> Vec<String> {
 }
 
 impl Row {
-    fn of(container: &Container, published: &[Value]) -> Row {
+    fn of(container: &Container, published: &[Value], virtual_ip: Option<&str>) -> Row {
         let pod = &container.pod;
         let own = published.iter().filter(|object| service(object) == container.service);
-        let mut ports: Vec<_> =
-            own.filter_map(|object| Some(addresses(object, pod["status"]["hostIP"].as_str()?))).flatten().collect();
+        let mut ports: Vec<_> = own
+            .filter_map(|object| Some(addresses(object, pod["status"]["hostIP"].as_str()?, virtual_ip)))
+            .flatten()
+            .collect();
         let specs = containers::specs(pod).filter(|spec| spec["name"] == container.service.as_str());
         for port in specs.flat_map(|spec| meta::list_at(spec, &["ports"])) {
             let protocol = meta::str_at(port, &["protocol"]).to_lowercase();
@@ -119,6 +124,7 @@ impl Row {
             restarts: container.restarts(),
             node: meta::str_at(pod, &["spec", "nodeName"]).into(),
             ports,
+            sites: Vec::new(),
         }
     }
 
@@ -135,8 +141,18 @@ impl Row {
 }
 
 pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
-    let (containers, published) = tokio::try_join!(containers::list(objects, &[]), objects.list(&["Service"]))?;
-    let mut rows: Vec<_> = containers.iter().map(|container| Row::of(container, &published)).collect();
+    let (containers, published, urls, cluster) = tokio::try_join!(
+        containers::list(objects, &[]),
+        objects.list(&["Service"]),
+        sites::urls(objects),
+        objects.api.addresses()
+    )?;
+    let virtual_ip = cluster.virtual_ip.as_ref().map(|ip| ip.address.as_str());
+
+    let mut rows: Vec<_> = containers.iter().map(|container| Row::of(container, &published, virtual_ip)).collect();
+    for row in &mut rows {
+        row.sites = urls.iter().filter(|(service, _)| *service == row.service).map(|(_, url)| url.clone()).collect();
+    }
     if args.all || !args.status.is_empty() {
         for workload in objects.list(&WORKLOADS).await?.iter().filter(|workload| is_stopped(workload)) {
             for Container { service, .. } in containers::of_pod(template(workload)) {
@@ -161,8 +177,9 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
     }
 
     let cells = |row: &Row| {
-        let Row { name, service, status, restarts, node, ports } = row;
-        [name, service, status, &restarts.to_string(), node, &ports.join(", ")].map(String::clone)
+        let Row { name, service, status, restarts, node, ports, sites } = row;
+        [name, service, status, &restarts.to_string(), node, &[&ports[..], sites].concat().join(", ")]
+            .map(String::clone)
     };
     let text = table(["NAME", "SERVICE", "STATUS", "RESTARTS", "NODE", "PORTS"], rows.iter().map(cells));
     args.output.print(&rows, rows.iter().map(|row| &row.name), text)

@@ -15,7 +15,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct WaitArgs {
     /// How long to wait for each service
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     wait_timeout: u64,
     #[command(flatten)]
     pub progress: ProgressArgs,

@@ -80,7 +80,7 @@ pub struct ChangeArgs {
     #[arg(long, value_name = "PATH", conflicts_with_all = ["services", "no_deps"])]
     rebind: Vec<String>,
     /// Stop the changed services first, and kill their containers after this time
-    #[arg(short, long, value_name = "SECONDS")]
+    #[arg(short, long, value_name = "SECONDS", value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     timeout: Option<u64>,
     /// Accepted for compatibility
     #[arg(long, hide = true)]
@@ -115,6 +115,7 @@ pub async fn run(project: &ProjectArgs, args: UpArgs) -> anyhow::Result<ExitCode
     }
 
     ports::warn_of_taken_ports(objects).await?;
+    super::sites::warn_of_conflicts(objects).await?;
     ps::run(objects, &ps::PsArgs::default()).await?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! The demo's report: measurements, checks and the final table.
+//! The demo's report: measurements, checks and the final verdict.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ struct Row {
     passed: bool,
 }
 
-/// The rows of the final table.
+/// The results so far.
 pub struct DemoReport {
     lines: Vec<Row>,
     has_time_limits: bool,
@@ -65,17 +65,20 @@ impl DemoReport {
         self.lines.iter().any(|l| !l.passed)
     }
 
+    /// Repeats only the failures, which may have scrolled away.
     pub fn print(&self) {
-        let width = self.lines.iter().map(|l| l.what.chars().count()).max().unwrap_or(0);
-        tell!("\n{:<width$}  {:<24} WANTED", "MEASURED", "");
-        for line in &self.lines {
-            let mark = if line.passed { "" } else { "   <-- FAILED" };
-            tell!("{:<width$}  {:<24} {}{mark}", line.what, line.measured, line.wanted);
+        let failed: Vec<_> = self.lines.iter().filter(|line| !line.passed).collect();
+        if failed.is_empty() {
+            tell!("\nNext: `sudo skiff up` starts a cluster that stays, and `sudo skiff install server` a real one.");
+            tell!("all {} checks passed", self.lines.len());
+            return;
         }
-        let failed = self.lines.iter().filter(|l| !l.passed).count();
-        match failed {
-            0 => tell!("\nall {} checks passed", self.lines.len()),
-            n => tell!("\n{n} of {} checks failed", self.lines.len()),
+
+        tell!();
+        for Row { what, measured, wanted, .. } in &failed {
+            tell!("{what}: {measured} (wanted: {wanted})   <-- FAILED");
         }
+        tell!("Next: on a busy machine, pass --no-time-limits. --keep leaves the cluster and its logs for inspection.");
+        tell!("{} of {} checks failed", failed.len(), self.lines.len());
     }
 }

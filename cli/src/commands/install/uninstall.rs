@@ -166,7 +166,10 @@ fn consequences(
         }
         let newest = backups.iter().flat_map(|file| file.metadata()?.modified()).max().filter(|_| keeps_backups);
         let state = match newest.and_then(|time| time.elapsed().ok()) {
-            Some(age) => format!("Changes since the last backup, {} minutes ago, are in no backup", age.as_secs() / 60),
+            Some(age) => format!(
+                "Changes since the last backup, {} ago, are in no backup",
+                skiff_types::plural::count(age.as_secs() / 60, "minute")
+            ),
             None if backups.is_empty() => "There is NO BACKUP on this machine".into(),
             None => "No backup will remain on this machine".into(),
         };

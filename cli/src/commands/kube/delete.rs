@@ -44,7 +44,7 @@ pub struct Options {
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     wait: bool,
     /// Maximum seconds to wait [default: no limit]
-    #[arg(long)]
+    #[arg(long, value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     timeout: Option<u64>,
     /// Treat a missing object as success
     #[arg(long)]

@@ -23,6 +23,9 @@ pub struct Options {
     /// Label selector to filter on
     #[arg(short = 'l', long, default_value = "")]
     selector: String,
+    /// Describe the objects of all namespaces
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
@@ -32,7 +35,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let discovery = Discovery::load(&api).await?;
     let mut texts = Vec::new();
     for (resource, name) in resolve(&discovery, &options.resources)? {
-        let path = resource.path(Some(&api.namespace), name.as_deref().unwrap_or_default());
+        if options.all_namespaces && resource.namespaced && name.is_some() {
+            bail!("an object cannot be found by name across all namespaces; pass -n NAMESPACE instead of -A");
+        }
+
+        let namespace = Some(api.namespace.as_str()).filter(|_| !options.all_namespaces);
+        let path = resource.path(namespace, name.as_deref().unwrap_or_default());
         if name.is_some() {
             texts.push(text(&api, resource, &api.get(&path).await?).await?);
             continue;
@@ -43,7 +51,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         }
     }
     if texts.is_empty() {
-        bail!("no resources found in {} namespace", api.namespace);
+        bail!("no resources found in {} namespace", if options.all_namespaces { "any" } else { &api.namespace });
     }
     print_text(&texts.join("\n\n"))?;
     Ok(ExitCode::SUCCESS)

@@ -6,6 +6,7 @@ use crate::progress::ProgressArgs;
 use skiff_client::{Api, ApiError};
 use skiff_json::Value;
 use skiff_reconcile::deploy::{Goal, reload};
+use skiff_types::duration::parse_or_seconds as duration;
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,11 +24,6 @@ pub struct WaitFlags {
     wait_timeout: Duration,
     #[command(flatten)]
     progress: ProgressArgs,
-}
-
-/// A bare number is seconds, as for `skiff compose`.
-fn duration(text: &str) -> Result<Duration, jiff::Error> {
-    text.parse().map(Duration::from_secs).or_else(|_| text.parse::<jiff::SignedDuration>()?.try_into())
 }
 
 /// An object of the files.

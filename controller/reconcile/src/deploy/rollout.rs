@@ -190,7 +190,7 @@ impl<'a> Rollout<'a> {
         let pods = self.current_pods();
         let counts = if self.kind() == "Job" {
             let completions = self.workload["spec"]["completions"].as_u64().unwrap_or(1);
-            format!("{} of {completions} pods complete", self.count("succeeded"))
+            format!("{} of {} complete", self.count("succeeded"), skiff_types::plural::count(completions, "pod"))
         } else if !pods.is_empty() && pods.iter().all(|pod| has_exited_cleanly(pod)) {
             "exited with code 0".into()
         } else {

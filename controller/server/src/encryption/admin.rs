@@ -139,7 +139,8 @@ async fn forget(shared: &ServerState, id: KeyId) -> Result<(), Status> {
         let again = KeyPlan { rewritten: Vec::new(), ..plan.clone() };
         write(shared, &again, &records, None).await?;
         let message = format!(
-            "{count} values in the store are encrypted with the key {id}; they are being re-encrypted now, try again"
+            "the store has {} encrypted with the key {id}; re-encryption is in progress, try again",
+            skiff_types::plural::count(count, "value")
         );
         return Err(Status::failure(409, "Conflict", message));
     }

@@ -34,6 +34,9 @@ impl Document {
     }
 }
 
+/// The end of the warning about a repeated key.
+pub const REPEATED_KEY: &str = "a key is repeated, and its last value is used";
+
 /// Returns the 0-based index of the first line that is neither blank nor a comment.
 fn first_line(text: &str) -> usize {
     text.lines().position(|l| !l.trim().is_empty() && !l.trim_start().starts_with('#')).unwrap_or(0)
@@ -53,6 +56,7 @@ pub fn parse_leniently(file: &str, text: &str) -> Vec<Result<Document, String>> 
 
 fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, String>> {
     let mut found = Vec::new();
+    let text = skiff_types::invisible::normalize_line_ends(text);
     for (line, text) in split(text.trim_start_matches('\u{feff}')).into_iter().flat_map(split_json) {
         if text.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with('#')) {
             continue;
@@ -66,9 +70,18 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
         let has_two_kinds = text.lines().filter(|l| l.starts_with("kind:")).count() > 1;
         let (mut parsed, mut warning) = (read(DuplicateKeyPolicy::Error), None);
         if let Some(error) = parsed.as_ref().err().filter(|_| is_lenient && !has_two_kinds) {
-            warning = Some(format!("{file}:{}: a key is repeated, and its last value is used", line_in_file(error)));
+            warning = Some(format!("{file}:{}: {REPEATED_KEY}", line_in_file(error)));
             parsed = read(DuplicateKeyPolicy::LastWins);
         }
+        let false_space = skiff_types::invisible::find_false_space(&text);
+        let false_space = false_space.map(|found| format!("{file}:{}: {found}", line + found.line - 1));
+        let is_object = parsed.as_ref().is_ok_and(|value| value["kind"].is_string() && !value["metadata"].is_string());
+        if let Some(message) = false_space.clone().filter(|_| !is_object) {
+            found.push(Err(message));
+            continue;
+        }
+        let warning = false_space.or(warning);
+
         match parsed {
             Ok(Value::Null) => {}
             Ok(value) if value.is_object() => {

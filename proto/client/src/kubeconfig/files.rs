@@ -7,6 +7,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use skiff_json::Value;
 use skiff_runtime::text;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// A parsed kubeconfig file.
@@ -33,9 +34,9 @@ pub struct Selected {
 
 impl ConfigFile {
     pub fn read(path: &Path) -> anyhow::Result<ConfigFile> {
-        let text = text::read(path).with_context(|| {
-            let advice = if path.exists() { "" } else { " (set KUBECONFIG, or start a cluster with `skiff up`)" };
-            format!("reading the kubeconfig {}{advice}", path.display())
+        let text = text::read(path).map_err(|error| {
+            let about = format!("reading the kubeconfig {}{}", path.display(), advice(path, error.kind()));
+            anyhow::Error::new(error).context(about)
         })?;
         ConfigFile::parse(&text, path)
     }
@@ -48,13 +49,20 @@ impl ConfigFile {
             duplicate_keys: serde_yaml::DuplicateKeyPolicy::LastWins,
             budget: serde_yaml::budget! { enforce_alias_anchor_ratio: false }
         };
-        let value: Option<Value> = serde_yaml::from_str_with_options(text, options).context(about.clone())?;
+        let value: Option<Value> = serde_yaml::from_str_with_options(text, options).with_context(|| {
+            let found = skiff_types::invisible::find_false_space(text);
+            found.map_or(about.clone(), |found| format!("{about}, line {}: {found}", found.line))
+        })?;
         let value = value.unwrap_or_default();
         ensure!(value.is_object() || value.is_null(), "{about}: expected the keys clusters, users and contexts");
         for list in ["clusters", "users", "contexts"] {
             ensure!(value[list].is_array() || value[list].is_null(), "{about}: {list} is not a list");
         }
         Ok(ConfigFile { path: path.to_owned(), value })
+    }
+
+    pub fn current_context(&self) -> Option<&str> {
+        self.value["current-context"].as_str()
     }
 
     pub fn has_context(&self, name: &str) -> bool {
@@ -67,6 +75,20 @@ impl ConfigFile {
             let label = format!("{what}s[{name:?}].{what}");
             (name, Entry { file: self.path.clone(), label, value: entry[what].clone() })
         })
+    }
+}
+
+/// The next step after a kubeconfig could not be read.
+fn advice(path: &Path, failure: ErrorKind) -> &'static str {
+    match failure {
+        ErrorKind::PermissionDenied if path.file_name() == Some("kubeconfig".as_ref()) => {
+            " (use sudo, or run `sudo skiff up --merge-kubeconfig` once and leave KUBECONFIG unset)"
+        }
+        ErrorKind::PermissionDenied => {
+            " (use sudo, or save the output of `sudo skiff kubeconfig create $USER --admin` as ~/.kube/config)"
+        }
+        ErrorKind::NotFound => " (set KUBECONFIG, or start a cluster with `skiff up`)",
+        _ => "",
     }
 }
 

@@ -103,7 +103,13 @@ impl std::fmt::Display for Plan {
         let Plan { group, to, class, size } = self;
         let to = if *class == Some(Class::Replicated) { "replicated storage" } else { to };
         let bytes = HumanBytes(size.bytes);
-        writeln!(f, "move {} from {} to {to}: {bytes} in {} files", names(&group.volumes), group.from, size.files)?;
+        writeln!(
+            f,
+            "move {} from {} to {to}: {bytes} in {}",
+            names(&group.volumes),
+            group.from,
+            skiff_types::plural::count(size.files, "file")
+        )?;
 
         let seconds = 1 + size.files / FILES_PER_SECOND;
         for pod in &group.pods {

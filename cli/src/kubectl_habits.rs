@@ -1,0 +1,122 @@
+//! Meets what kubectl's users type: verbs that only kubectl has, and `-A` and `ls` or `list` on every listing.
+
+use clap::{Arg, ArgAction, Command};
+use std::ffi::OsString;
+
+/// kubectl's commands that Skiff lacks, each with the nearest of Skiff's own.
+const KUBECTL_VERBS: [(&str, &str); 29] = [
+    ("annotate", ""),
+    ("api-resources", ""),
+    ("api-versions", ""),
+    ("attach", "skiff logs -f POD"),
+    ("auth", ""),
+    ("autoscale", ""),
+    ("certificate", "skiff kubeconfig create NAME"),
+    ("cluster-info", "skiff status"),
+    ("config", "skiff kubeconfig create NAME"),
+    ("cordon", "skiff drain NODE"),
+    ("cp", "skiff compose cp"),
+    ("create", "skiff apply -f FILE"),
+    ("debug", "skiff exec POD -- sh"),
+    ("edit", "skiff apply -f FILE"),
+    ("events", "skiff get events"),
+    ("expose", ""),
+    ("kuberc", ""),
+    ("kustomize", ""),
+    ("label", ""),
+    ("patch", "skiff apply -f FILE"),
+    ("plugin", ""),
+    ("proxy", "skiff port-forward"),
+    ("replace", "skiff apply -f FILE"),
+    ("rollout", "skiff timeline"),
+    ("set", "skiff apply -f FILE"),
+    ("taint", ""),
+    ("top", "skiff dashboard"),
+    ("uncordon", ""),
+    ("wait", "skiff apply --wait"),
+];
+/// Listings that cover all namespaces unless one is named, or whose items have none.
+const CLUSTER_WIDE: [&str; 8] =
+    ["status", "timeline", "volume ls", "compose ls", "image ls", "member ls", "token list", "backup list"];
+
+/// The error for a command line that starts with a verb of kubectl.
+pub fn redirect(arguments: &[OsString]) -> Option<String> {
+    let words: Vec<_> = arguments.iter().skip(1).map(|word| word.to_string_lossy()).collect();
+    let verb = words.iter().find(|word| *word != "help")?;
+    let (_, nearest) = KUBECTL_VERBS.iter().find(|(name, _)| name == verb)?;
+
+    let mut text = format!(
+        "error: `{verb}` is a command of kubectl, which works with Skiff: run `kubectl {verb}` with the same arguments.\n\
+         kubectl needs the cluster's kubeconfig; `skiff kubeconfig create NAME --admin` prints one."
+    );
+    if !nearest.is_empty() {
+        text += &format!("\nSkiff's nearest command is `{nearest}`.");
+    }
+    Some(text)
+}
+
+/// Adds `-A` and the aliases below `command`, whose path after `skiff` is `path`.
+pub fn with_listing_flags(command: Command, path: &str) -> Command {
+    let names: Vec<_> = command.get_subcommands().map(|sub| sub.get_name().to_owned()).collect();
+    let command = command.mut_subcommands(|sub| {
+        let other = [("ls", "list"), ("list", "ls")].into_iter().find(|(own, _)| *own == sub.get_name());
+        let alias = other.map(|(_, other)| other).filter(|other| {
+            !names.iter().any(|name| name == other) && !sub.get_all_aliases().any(|alias| alias == *other)
+        });
+
+        let path = format!("{path} {}", sub.get_name());
+        with_listing_flags(sub.aliases(alias), path.trim_start())
+    });
+    if !CLUSTER_WIDE.contains(&path) || command.get_arguments().any(|arg| arg.get_short() == Some('A')) {
+        return command;
+    }
+
+    let flag = Arg::new("all-namespaces").short('A').long("all-namespaces").action(ArgAction::SetTrue).hide(true);
+    let has_namespace = path == "compose ls" || command.get_arguments().any(|arg| arg.get_id() == "namespace");
+    command.arg(flag.conflicts_with_all(has_namespace.then_some("namespace")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_verbs_that_skiff_lacks_point_to_kubectl() {
+        let root = crate::cli::command();
+        assert!(KUBECTL_VERBS.iter().all(|(verb, _)| root.find_subcommand(verb).is_none()));
+
+        let error = |line: &str| redirect(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        for line in ["skiff top pods", "skiff help top"] {
+            assert!(error(line).unwrap().contains("`kubectl top`"), "{line}");
+        }
+        for line in ["skiff", "skiff help", "skiff get events", "skiff compose cp", "skiff stop top"] {
+            assert_eq!(error(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn listings_take_all_namespaces_and_durations_take_units() {
+        let parses = |line: &str| crate::cli::command().try_get_matches_from(line.split(' ')).map(drop);
+        let listings = CLUSTER_WIDE.iter().chain(&["get pods", "describe pods", "volume list", "token ls"]);
+        for line in listings.map(|path| format!("skiff {path} -A")) {
+            parses(&line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+        assert!(parses("skiff volume ls -A -n shop").is_err());
+
+        for flag in [
+            "timeline --since",
+            "compose logs --since",
+            "compose up --wait-timeout",
+            "apply -f x --timeout",
+            "delete pod x --timeout",
+            "install server --timeout",
+            "server --backup-interval",
+            "server --authentication-token-webhook-cache-ttl",
+            "agent --volume-trash-retention",
+            "agent --eviction-pressure-transition-period",
+        ] {
+            let rejected = parses(&format!("skiff {flag} 1d")).err();
+            assert!(rejected.is_none_or(|error| error.kind() != clap::error::ErrorKind::ValueValidation), "{flag}");
+        }
+    }
+}
