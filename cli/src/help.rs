@@ -162,7 +162,7 @@ mod tests {
             let text = std::fs::read_to_string(&page).unwrap().replace("\\\n", " ");
             let blocks = text.split("```").skip(1).step_by(2).filter(|block| block.starts_with("console"));
             for line in blocks.flat_map(str::lines).filter(|line| line.starts_with("skiff ")) {
-                let arguments = line.split(['#', '|', '>', '&']).next().unwrap().split_whitespace();
+                let arguments = line.split(['#', '|', '<', '>', '&']).next().unwrap().split_whitespace();
                 if let Err(error) = command().try_get_matches_from(arguments) {
                     let is_unknown = matches!(error.kind(), InvalidSubcommand | UnknownArgument);
                     assert!(!is_unknown, "{}: {line}: {error}", page.display());

@@ -13,12 +13,15 @@
 
 mod acme;
 mod admin;
+mod alerts;
 pub mod backup;
 mod credentials;
 pub mod encryption;
 mod events;
 mod files;
+mod health;
 mod images;
+mod logs;
 mod manifests;
 mod membership;
 mod nodes;

@@ -2,6 +2,7 @@
 
 use super::containers::specs;
 use super::objects::{Objects, describe, if_permitted, kind, service, template};
+use super::sites;
 use super::state::POLL_INTERVAL;
 use super::survey::{Survey, addresses};
 use crate::commands::cluster::is_ready;
@@ -77,6 +78,7 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
         }
     }
 
+    let ingresses = sites::served(objects).await?;
     let nodes: Vec<_> = survey.nodes.iter().filter(|node| is_ready(node)).collect();
     for (node, held) in nodes.iter().zip(join_all(nodes.iter().map(|node| listeners(objects, node))).await) {
         let node_name = meta::name(node);
@@ -86,6 +88,15 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
             |ip: IpAddr| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST || addresses(node).any(|own| own == ip);
         for (name, port) in new.iter().filter(|(_, port)| port.1.ip().is_loopback() || is_served(port.1.ip())) {
             if held.iter().flatten().any(|taken| taken == port || (overlaps(port, taken) && is_served(taken.1.ip()))) {
+                let number = u64::from(port.1.port());
+                if let Some((_, hosts)) = ingresses.as_ref().filter(|(ports, _)| ports.contains(&number) && port.0 == "TCP") {
+                    let problem = sites::port_is_taken(name, number, hosts);
+                    if !problems.contains(&problem) {
+                        problems.push(problem);
+                    }
+                    continue;
+                }
+
                 problems.push(format!(
                     "{name} cannot publish port {}/{}: address already in use by a program on the node {node_name}; stop that \
                      program, or choose another port",

@@ -29,7 +29,9 @@ pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer
     config.extra_services = vec![
         images::registry(tasks),
         admin::service(server),
+        crate::health::service(server),
         timeline::service(server),
+        crate::logs::service(server),
         virtual_ip::api::service(server),
     ];
     add_callbacks(&mut config, server);
@@ -123,6 +125,7 @@ fn metrics(server: &ServerState) -> String {
         backup::metrics(server),
         crate::storage::metrics(server),
         crate::acme::metrics(server),
+        crate::health::metrics(server),
     ];
     families.concat()
 }
