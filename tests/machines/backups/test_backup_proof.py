@@ -10,15 +10,18 @@ from harness.bench import BINARY, Cluster, wait_until
 
 DATA = "/var/lib/shop/data"
 CACHE = "/var/lib/shop/cache"
+SETTINGS = "/var/lib/shop/settings.ini"
 FOLDER = f"shop:{DATA}"
 
 
 def deploy_database(cluster, node):
     """A service that writes `fresh` if it starts without its rows. Its cache needs no backup."""
     script = f"[ -e /d/rows ] || echo fresh >/d/rows; {IDLE}"
-    keys = {"volumes": [f"{DATA}:/d", f"{CACHE}:/cache"], "annotations": {"skiff.dev/no-backup": "/cache"}}
+    mounts = [f"{DATA}:/d", f"{CACHE}:/cache", f"{SETTINGS}:/settings.ini"]
+    keys = {"volumes": mounts, "annotations": {"skiff.dev/no-backup": "/cache"}}
     project = Project(cluster, "shop", {"db": service(script, restart="always", **keys)})
 
+    cluster[node].sh(f"install -D -m 640 -o 33 /dev/null {SETTINGS}; echo tuned >{SETTINGS}")
     project("up", "--node", node)
     project.sh("db", "echo precious >/d/rows")
     return project
@@ -26,6 +29,7 @@ def deploy_database(cluster, node):
 
 def wait_for_rows(project, rows):
     wait_until(f"the database reads {rows}", lambda: project.sh("db", "cat /d/rows") == rows)
+    assert project.sh("db", "cat /settings.ini; stat -c %a:%u /settings.ini") == "tuned\n640:33"
 
 
 def take(server):
@@ -79,7 +83,8 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         cluster.patch(path, {"data": {"record.json": json.dumps(record)}})
 
         lacking = s1.skiff("backup", "create", bench.dir / "objects").stderr
-        assert f"({FOLDER} on node a1); pass --volumes" in lacking and f"{CACHE} on node a1, as the annot" in lacking
+        assert re.search(f"{FOLDER} on node a1.*; pass --volumes", lacking)
+        assert f"{CACHE} on node a1, as the annotation" in lacking
         check_failures_are_reported(cluster, bucket)
 
         damage_packs(bucket)
@@ -87,7 +92,7 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         assert cluster.events("BackupDamaged")
         described = json.loads(s1.skiff("backup", "verify", backup, "-o", "json", *source).stdout)
         copies = {folder["folder"]["path"]: folder["copy"] for folder in described["folders"]}
-        assert copies == {DATA: "consistent", CACHE: "notRequested"}
+        assert copies == {DATA: "consistent", SETTINGS: "consistent", CACHE: "notRequested"}
         assert re.search(rf"{FOLDER} +a1 .*Z +Folder", s1.skiff("volume", "ls").stdout)
 
         project.sh("db", "echo mistake >/d/rows")

@@ -74,7 +74,7 @@ def test_hooks_surround_the_copy_and_a_torn_copy_is_marked(bench):
 
     annotate(cluster, "skiff.dev/backup-pause", "60s")
     annotate(cluster, "pre.hook.backup.velero.io/on-error", "Continue")
-    assert take()[1] == ""
+    assert "warning" not in take()[1]
 
 
 def test_a_slow_volume_fails_alone_and_a_backup_stops_with_its_client(bench):

@@ -1,5 +1,6 @@
 //! The node's administration API, which servers call on behalf of cluster administrators.
 
+mod backup_file;
 mod backup_hooks;
 mod backup_pause;
 mod replicated;

@@ -1,5 +1,6 @@
 //! Serves `local-path` volumes, replicated volumes and Compose folders to a server that takes a backup.
 
+use super::backup_file::FileCopy;
 use super::backup_pause;
 use super::replicated::ReplicatedVolumes;
 use super::volume_moves::{Response, on_thread};
@@ -19,6 +20,7 @@ use skiff_types::local_volumes::is_directory_name;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
@@ -164,9 +166,15 @@ impl Volumes {
     fn run(&self, repository: &Repository, job: Job) -> io::Result<Option<Saved>> {
         match job {
             Job::Prune { repack } => repository.prune(repack).map(|()| None),
-            Job::Save { directory, claim, options } => {
+            Job::Save { directory, claim, mut options } => {
                 let (namespace, name) = claim.split_once('/').unwrap_or_default();
                 let (volume, pause) = self.open(&directory, (namespace.into(), name.into()))?;
+                if volume.is_file() {
+                    return self.read_file(&volume, &pause, |list, is_consistent| {
+                        options.tags.extend((!is_consistent).then(|| INCONSISTENT.into()));
+                        Ok(Some(Saved { is_consistent, ..repository.save(list, None, &options)? }))
+                    });
+                }
                 repository.save(&|| Pass::first(&volume, self.check()), Some(&pause), &options).map(Some)
             }
             Job::SaveReplicated { image, claim, is_idle, mut options } => {
@@ -198,6 +206,24 @@ impl Volumes {
         read(&|| Pass::list(&root, moment.settled_before, self.check()), is_consistent)
     }
 
+    /// Copies a single file during the pause. `read` gets a function that lists the copy, and whether it is consistent.
+    fn read_file<T>(
+        &self,
+        path: &Path,
+        pause: &ClaimPause<'_>,
+        read: impl FnOnce(&dyn Fn() -> io::Result<Pass>, bool) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let (scratch, spare_bytes) = pause.scratch()?;
+        let copy = FileCopy::create(scratch)?;
+
+        let resume = pause.begin();
+        let copied = copy.fill(path, spare_bytes);
+        let is_consistent = resume();
+
+        // Each copy may get the inode of the last, so its change time must prove nothing.
+        copied.and_then(|()| read(&|| Pass::list(&copy.0, SystemTime::UNIX_EPOCH, self.check()), is_consistent))
+    }
+
     /// Reports the reasons why a copy is not consistent. Returns whether there are none.
     fn report(&self, claim: &Key, problems: &[String]) -> bool {
         if !problems.is_empty() && !self.abandoned.is_cancelled() {
@@ -213,6 +239,11 @@ impl Volumes {
     /// Returns whether the copy is of one moment.
     fn pack(&self, directory: &str, claim: Key, output: &mut dyn Write) -> io::Result<bool> {
         let (volume, pause) = self.open(directory, claim)?;
+        if volume.is_file() {
+            return self.read_file(&volume, &pause, |list, is_consistent| {
+                skiff_tree::archive::write_still(&list()?, output).map(|()| is_consistent)
+            });
+        }
         skiff_tree::archive::write(&Pass::first(&volume, self.check())?, &pause, output)
     }
 

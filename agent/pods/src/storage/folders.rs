@@ -18,6 +18,8 @@ use skiff_runtime::{durable, private};
 const PLACEHOLDERS: [&str; 5] = ["lost+found", ".gitkeep", ".gitignore", ".keep", STAGING];
 /// The name, or its end, of a copy that is not yet in place.
 const STAGING: &str = ".skiff-restoring";
+/// A single file that a service mounts counts as a folder. Its copy is a tree with only this entry.
+pub const SINGLE_FILE: &str = ".skiff-file";
 static RECORDING: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +32,7 @@ pub enum FolderError {
     Awaited { folder: Folder },
     #[error("{0} is missing from the node; mount its disk, or restore it")]
     Missing(String),
-    #[error("{path} leads to {real_path}, where no pod has mounted it; remove the link, or restart the service")]
+    #[error("{path} leads to {real_path}, where no pod has mounted it; replace the link with a folder or a bind mount")]
     Redirected { path: String, real_path: PathBuf },
     #[error("{0} is a mount point and has data; move that away first")]
     MountPoint(String),
@@ -47,6 +49,9 @@ pub enum FolderError {
 struct Record {
     folder: Folder,
     is_awaited: bool,
+    /// That of the file system on which the folder was.
+    #[serde(default)]
+    mount_point: PathBuf,
 }
 
 /// All methods block.
@@ -96,13 +101,18 @@ impl LocalFolders {
         self.write(Folder { real_path, ..folder.clone() }, false)
     }
 
-    /// Makes pods wait for a folder, unless it has data. Returns whether it has.
+    /// Makes pods wait for a folder, unless it has data or is this machine's own. Returns whether they need not.
     pub fn await_data(&self, folder: &Folder) -> io::Result<bool> {
-        let has_data = has_data(&folder.path)?;
-        if !has_data {
+        let is_present = has_data(&folder.path)? || self.is_own(folder)?;
+        if !is_present {
             self.write(folder.clone(), true)?;
         }
-        Ok(has_data)
+        Ok(is_present)
+    }
+
+    /// Whether pods of this machine have used the folder that is there, which may always have been empty.
+    fn is_own(&self, folder: &Folder) -> io::Result<bool> {
+        Ok(self.read(&folder.id())?.is_some_and(|record| !record.is_awaited) && Path::new(&folder.path).is_dir())
     }
 
     /// The folder with this ID, if its pods wait for it.
@@ -125,8 +135,7 @@ impl LocalFolders {
             found => found?,
         };
         Ok(match self.check_outside_data_dir(real_path) {
-            _ if found.is_file() => State::Unsupported("it is a single file; mount the folder that has it".into()),
-            _ if !found.is_dir() => State::NoData,
+            _ if !found.is_dir() && !found.is_file() => State::NoData,
             Err(error) => State::Unsupported(error.to_string()),
             Ok(()) => State::Present(record.folder.real_path),
         })
@@ -134,7 +143,7 @@ impl LocalFolders {
 
     /// The recorded folder with this ID, if a backup may read its `real_path`.
     pub fn readable(&self, id: &str) -> Result<Folder, FolderError> {
-        let Record { folder, is_awaited } = self.read(id)?.ok_or(FolderError::NotRecorded)?;
+        let Record { folder, is_awaited, mount_point } = self.read(id)?.ok_or(FolderError::NotRecorded)?;
         if is_awaited {
             return Err(FolderError::Missing(folder.path));
         }
@@ -143,7 +152,9 @@ impl LocalFolders {
         if real_path != Path::new(&folder.real_path) {
             return Err(FolderError::Redirected { path: folder.path, real_path });
         }
-        if !real_path.is_dir() {
+
+        // What an unmounted disk uncovers must not count as a newer copy.
+        if !real_path.exists() || !durable::mount_point(&real_path)?.starts_with(mount_point) {
             return Err(FolderError::Missing(folder.path));
         }
         self.check_outside_data_dir(&real_path).map(|()| folder)
@@ -155,6 +166,8 @@ impl LocalFolders {
         let staging = match is_mount_point(&target)? {
             true if has_data(&folder.path)? => return Err(FolderError::MountPoint(folder.path.clone())),
             true => target.join(STAGING),
+            // A running pod would keep a folder that is replaced.
+            false if self.is_own(folder)? && !has_data(&folder.path)? => target.join(STAGING),
             false => sibling(&target, STAGING),
         };
 
@@ -172,16 +185,15 @@ impl LocalFolders {
         self.write(folder.clone(), true)?;
 
         let mut aside = None;
-        if staging.parent() == Some(&target) {
-            fill_mount_point(staging, &target)?;
+        if is_single_file(staging)? {
+            let file = sibling(&target, SINGLE_FILE);
+            fs::rename(staging.join(SINGLE_FILE), &file)?;
+            fs::remove_dir(staging)?;
+            aside = replace(&target, &file)?;
+        } else if staging.parent() == Some(&target) {
+            fill_in_place(staging, &target)?;
         } else {
-            let is_empty = target.read_dir().is_ok_and(|mut entries| entries.next().is_none());
-            if !is_empty && target.try_exists()? {
-                let mut names = (1..).map(|number| sibling(&target, &format!(".before-restore-{number}")));
-                aside = names.find(|name| name.symlink_metadata().is_err());
-            }
-            aside.iter().try_for_each(|aside| fs::rename(&target, aside))?;
-            fs::rename(staging, &target)?;
+            aside = replace(&target, staging)?;
         }
 
         nix::unistd::syncfs(File::open(&target)?).map_err(io::Error::from)?;
@@ -229,7 +241,10 @@ impl LocalFolders {
     fn write(&self, folder: Folder, is_awaited: bool) -> io::Result<()> {
         let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
         let id = folder.id();
-        let record = Record { folder, is_awaited };
+        let existing = Path::new(&folder.real_path).ancestors().find(|above| above.exists()).filter(|_| !is_awaited);
+        let mount_point = existing.map(durable::mount_point).transpose()?.unwrap_or_default();
+
+        let record = Record { folder, is_awaited, mount_point };
         if self.read(&id)?.as_ref() == Some(&record) {
             return Ok(());
         }
@@ -273,8 +288,26 @@ fn sibling(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// A mount point cannot be renamed, so it takes the entries, owner and mode of the copy inside it.
-fn fill_mount_point(staging: &Path, target: &Path) -> io::Result<()> {
+/// A link with that name is an ordinary entry, or pods would follow it.
+fn is_single_file(copy: &Path) -> io::Result<bool> {
+    let is_file = copy.join(SINGLE_FILE).symlink_metadata().is_ok_and(|found| found.is_file());
+    Ok(is_file && fs::read_dir(copy)?.count() == 1)
+}
+
+/// Returns where the former data has moved.
+fn replace(target: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
+    if target.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+        fs::remove_dir(target)?;
+    }
+
+    let mut names = (1..).map(|number| sibling(target, &format!(".before-restore-{number}")));
+    let aside = if target.try_exists()? { names.find(|name| name.symlink_metadata().is_err()) } else { None };
+    aside.iter().try_for_each(|aside| fs::rename(target, aside))?;
+    fs::rename(new, target).map(|()| aside)
+}
+
+/// Gives a folder the entries, owner and mode of the copy inside it.
+fn fill_in_place(staging: &Path, target: &Path) -> io::Result<()> {
     let root = staging.symlink_metadata()?;
     for entry in fs::read_dir(staging)?.collect::<io::Result<Vec<_>>>()? {
         fs::rename(entry.path(), target.join(entry.file_name()))?;
@@ -356,6 +389,14 @@ mod tests {
         assert_eq!(restore("first"), None);
         assert_eq!(folders.awaited(&data.id()).unwrap(), None);
         assert!(restore("second").unwrap().join("first").exists());
-        assert!(Path::new(&data.path).join("second").exists());
+        fs::remove_file(Path::new(&data.path).join("second")).unwrap();
+
+        let inode = || fs::metadata(&data.path).unwrap().ino();
+        let emptied = inode();
+        assert!(folders.await_data(&data).unwrap(), "this machine's own folder may be empty");
+        assert_eq!((restore("third"), inode()), (None, emptied));
+
+        assert!(restore(SINGLE_FILE).unwrap().join("third").exists());
+        assert!(Path::new(&data.path).is_file());
     }
 }

@@ -179,10 +179,11 @@ impl VolumeRestores {
     pub fn handle_folder(&self, request: &folders::Request) -> anyhow::Result<folders::Response> {
         let folder = &request.folder;
         let local = LocalFolders::new(&self.dir);
-        let has_data = match request.action {
-            folders::Action::Await => local.await_data(folder)?,
-            _ => has_data(&folder.path)?,
-        };
+        if request.action == folders::Action::Await {
+            local.await_data(folder)?;
+        }
+
+        let has_data = has_data(&folder.path)?;
         let inspect =
             || folders::Response { has_data, writers: self.ctx.running.writers_of(&folder.path), set_aside: None };
         let folders::Action::Install(copy) = &request.action else { return Ok(inspect()) };

@@ -23,6 +23,8 @@ pub struct Staged<'b> {
     copies: Vec<(&'b Folder, PathBuf)>,
     /// The other folders of this node.
     skipped: Vec<(&'b Folder, &'b Volume)>,
+    /// Those that have no place here. One of them does not prevent the restore of a cluster.
+    failures: Vec<String>,
 }
 
 /// Unpacks the folders of `node` that have no data here. If there are `names`, it unpacks those, whatever they have.
@@ -36,7 +38,7 @@ pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[St
     }
 
     let local = LocalFolders::new(&data_dir.join("agent/volumes"));
-    let mut staged = Staged { local, copies: Vec::new(), skipped: Vec::new() };
+    let mut staged = Staged { local, copies: Vec::new(), skipped: Vec::new(), failures: Vec::new() };
     for (folder, copy) in own {
         let is_named = names.iter().any(|name| folder.has_name(name));
         if !names.is_empty() && !is_named {
@@ -56,19 +58,26 @@ pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[St
 impl<'b> Staged<'b> {
     async fn unpack(&mut self, data: &Data<'_>, folder: &'b Folder, copy: &Volume) -> anyhow::Result<()> {
         ensure!(nix::unistd::geteuid().is_root(), "restoring the owners of its files needs root");
-        let staging = self.local.stage(folder)?;
+        let staging = match self.local.stage(folder) {
+            Ok(staging) => staging,
+            Err(error) => {
+                self.failures.push(format!("{folder}: {error}"));
+                return Ok(self.local.await_data(folder).map(drop)?);
+            }
+        };
+
         self.copies.push((folder, staging.clone()));
         Ok(data.volume(copy).await?.unpack(&staging)?)
     }
 
     /// Whether the backup has no copy of any folder of this node.
     pub fn is_empty(&self) -> bool {
-        self.copies.is_empty() && !self.skipped.iter().any(|(_, copy)| copy.is_included())
+        self.copies.is_empty() && self.failures.is_empty() && !self.skipped.iter().any(|(_, copy)| copy.is_included())
     }
 
     /// Puts the copies in place, and makes the pods of the other folders wait if those have no data. Returns a line
     /// for each folder.
-    pub fn install(self) -> anyhow::Result<Vec<String>> {
+    pub fn install(&self) -> anyhow::Result<Vec<String>> {
         let mut lines = Vec::new();
         for (folder, staging) in &self.copies {
             let aside = self.local.install(folder, staging).with_context(|| format!("restoring {folder}"))?;
@@ -92,6 +101,15 @@ impl<'b> Staged<'b> {
             lines.push(format!("folder {folder}: {state}"));
         }
         Ok(lines)
+    }
+
+    pub fn check_complete(&self) -> anyhow::Result<()> {
+        let failures = self.failures.join("; ");
+        ensure!(
+            failures.is_empty(),
+            "all was restored except for {failures}; then repeat with --volumes-only --volume NAME"
+        );
+        Ok(())
     }
 }
 

@@ -119,7 +119,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
         restored.iter().for_each(|volume| tell!("restored the volume of {volume}"));
         folder_lines.iter().for_each(|line| tell!("{line}"));
         tell!("pods that already use these volumes keep the old data until you delete them");
-        return Ok(());
+        return staged.check_complete();
     }
     tell!("restored the cluster as it was at {:.0} into {}", backup.manifest.created, data_dir.display());
     for volume in &backup.summary.volumes {
@@ -136,7 +136,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     }
     print_next_steps(&backup, data_dir, args.node.as_deref().filter(|node| *node != host));
     print_replicated_steps(&backup, &args.source.file);
-    Ok(())
+    staged.check_complete()
 }
 
 /// Selects the volumes to restore on `node`. A full restore keeps those that exist.

@@ -1,6 +1,6 @@
 //! Keeps the cluster's records of the folders that pods write to, from which backups know them.
 //!
-//! A record comes from a pod that passed admission and has started, and its node confirms it. See docs/decisions.
+//! A record comes from a pod that passed admission and has started, and its node confirms it. See docs/decisions/0055.
 
 use crate::ServerState;
 use crate::state::Leader;
@@ -81,6 +81,8 @@ fn fingerprint(view: &View) -> Vec<String> {
 /// Brings the records and the Services' annotations up to date. Returns whether only a change of a pod can affect them.
 pub(super) async fn sync(server: &ServerState) -> anyhow::Result<bool> {
     let view = server.view.read();
+    anyhow::ensure!(!view.namespaces.is_empty(), "this server has not loaded the cluster yet");
+
     let stored = load(server).await?;
     let mut in_pods = find_in_pods(server, &view).await?;
 
