@@ -37,7 +37,7 @@ pub use read_back::{CheckedStorage, Digesting, ReadBack, digest_of};
 pub use repositories::{Place, REPOSITORIES};
 pub use repository_files::RepositoryFiles;
 pub use retention::{Held, Inventories, Inventory, Protected};
-pub use schedule::Schedule;
+pub use schedule::{Schedule, next_and_deadline};
 pub use sparing::{DiskThreshold, SparingFile};
 pub use status::{ClusterStatus, Copies, DataItem, Export, Failure, GoodCopy, IMAGES, OBJECTS, Scope, ServerStatus};
 pub use stored::{NewFile, Series, Stored, is_on_file_server, list_folder};

@@ -1,8 +1,11 @@
-//! The settings of scheduled backups.
+//! The settings of scheduled backups, and when the next one is due.
 
 use crate::{Bucket, Contents, DiskThreshold, Recipient, Scope};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use std::path::PathBuf;
+
+/// The longest time from a new server's start to its first backup.
+const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
 
 /// Each server takes its own backups.
 #[derive(Clone)]
@@ -33,6 +36,37 @@ impl Schedule {
             has_volumes: self.contents.volumes || self.incremental.volumes,
             has_images: self.contents.images || self.incremental.images,
             is_remote: self.bucket.is_some() || is_dir_remote,
+        }
+    }
+}
+
+/// When the next backup is due, and when it counts as overdue. The time before the server `started` does not count.
+pub fn next_and_deadline(
+    last: Option<Timestamp>,
+    started: Timestamp,
+    interval: SignedDuration,
+) -> (Timestamp, Timestamp) {
+    let next = last.map_or(started + interval.min(FIRST_DELAY), |last| last + interval);
+    let grace = interval.clamp(SignedDuration::from_secs(10), SignedDuration::from_hours(1));
+    (next, next.max(started) + grace)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_was_off_is_not_overdue() {
+        let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
+
+        for (case, last, started, next, deadline) in [
+            ("a new server", None, 0, 10, 70),
+            ("a running one", Some(100), 0, 460, 520),
+            ("a restart", Some(100), 200, 460, 520),
+            ("a long power-off", Some(100), 9000, 460, 9060),
+        ] {
+            let found = next_and_deadline(last.map(at), at(started), SignedDuration::from_hours(6));
+            assert_eq!(found, (at(next), at(deadline)), "{case}");
         }
     }
 }

@@ -21,12 +21,14 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 /// Write a backup of the running cluster: its objects and keys, and on request images and volumes
 #[derive(clap::Args, Debug)]
 pub struct CreateArgs {
-    /// The file to write [default: one in the server's backup folder and bucket, with the settings of its scheduled backups]
+    /// The file to write [default: one in the server's backup folder and bucket, with the settings of its
+    /// scheduled backups]
     file: Option<PathBuf>,
     /// Include the images of the cluster's registry
     #[arg(long, requires = "file")]
     images: bool,
-    /// Include the local-path and replicated volumes and Compose folders; pods of local data pause, by default for at most 2 s
+    /// Include the local-path and replicated volumes and Compose folders; pods of local data pause, by default for at
+    /// most 2 s
     #[arg(long, requires = "file")]
     volumes: bool,
     /// Encrypt the file to this age public key (skiff backup keygen); repeatable

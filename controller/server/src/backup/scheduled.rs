@@ -13,8 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// The longest time from a new server's start to its first backup.
-const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
 /// The shortest and the longest time until a failure is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(300);
@@ -159,9 +157,7 @@ async fn update_status(
     let times = folder::series(shared, SCHEDULED).select(&old.files).into_iter().map(|(created, _)| created);
     // A backup from the future means that the clock was set back.
     let last = times.filter(|created| *created <= now).max();
-    let next = last.map_or(started + interval.min(FIRST_DELAY), |last| last + interval);
-    // The time for which the server was off does not count.
-    let deadline = next.max(started) + interval.clamp(SignedDuration::from_secs(10), SignedDuration::from_hours(1));
+    let (next, deadline) = skiff_backup::next_and_deadline(last, started, interval);
 
     let error = attempts.error().or_else(|| attempts.incomplete.clone());
     let failure = attempts.error().or_else(|| attempts.missing_images.clone());
