@@ -130,6 +130,18 @@ def test_logs_of_the_previous_run(cluster, dashboard):
     expect(log).to_have_text("first")
     page.get_by_label("Previous run").uncheck()
     expect(log).to_have_text("second")
+    page.get_by_label("All runs").check()
+    expect(log).to_have_text("first second")
+
+
+def test_logs_of_a_workload_follow_it_into_its_next_pod(cluster, dashboard):
+    log = dashboard.page.get_by_role("group", name="Log")
+    dashboard.go("workloads/Deployment/default/merged/logs")
+    for version, expected in [("one", r"^merged-\S+ \| one$"), ("two", r"\| one\s+merged-\S+ \| two$")]:
+        spec = pod("merged", f"echo {version}; trap exit TERM; sleep 1000000 & wait")["spec"]
+        cluster.apply(workload("Deployment", "merged", spec))
+        expect(log).to_contain_text(re.compile(expected))
+    inspect(dashboard, "merged-logs")
 
 
 def test_the_terminal_runs_commands_and_ignores_title_and_link_escapes(cluster, dashboard):

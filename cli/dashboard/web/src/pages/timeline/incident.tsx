@@ -23,6 +23,9 @@ const PENDING_MAX_MS = 60_000;
 /** How often the times of an incident that lasts advance. */
 const CLOCK_MS = 200;
 
+const isUnreplaced = (workload: Workload) =>
+  workload.failure !== undefined || replaced(workload) < completed(workload, "creation");
+
 /** In a failover, withdrawal and replacement are those of `workload`. */
 function figures(incident: Incident, workload: Workload | undefined, nowMs: number): [string, string][] {
   const { type, startMs, detectedMs, endMs, traffic } = incident;
@@ -37,7 +40,7 @@ function figures(incident: Incident, workload: Workload | undefined, nowMs: numb
     const ready = `${replaced(workload)} of ${workload.replicas}`;
     return [[endMs === undefined ? "Running for" : "Took", lasted], ["New pods ready", ready], ...failed];
   }
-  const isReplaced = workload && replaced(workload) >= completed(workload, "creation");
+  const isReplaced = workload && !isUnreplaced(workload);
   const serving = phaseOf(workload, "endpoint") ?? phaseOf(workload, "readiness");
   return [
     ["Detected after", after(incident.phases.length ? detectedMs : undefined)],
@@ -48,9 +51,10 @@ function figures(incident: Incident, workload: Workload | undefined, nowMs: numb
   ];
 }
 
-/** Workloads that lost endpoints and got replacements come first. */
+/** Workloads whose replacements failed come first, and then those that lost endpoints and got replacements. */
 function ranked(workloads: Workload[]): Workload[] {
   const rank = (one: Workload) =>
+    Number(isUnreplaced(one)) * 1_000_000 +
     Math.sign(completed(one, "creation")) * 1000 + completed(one, "withdrawal") + one.replicas;
   return [...workloads].sort((a, b) => rank(b) - rank(a));
 }
@@ -60,6 +64,7 @@ function notes(incident: Incident, workload: Workload | undefined, hasTrafficAcc
   const isLasting = incident.endMs === undefined;
   return [
     isFailover && incident.phases.length > 0 && "Times count from the node's last heartbeat.",
+    workload?.failure !== undefined && `The new pods failed: ${plain(workload.failure)}.`,
     isFailover && !workload && "No pod ran on the node.",
     isFailover &&
       workload &&

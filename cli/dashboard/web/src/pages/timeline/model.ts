@@ -33,6 +33,8 @@ export interface Workload {
   name: string;
   replicas: number;
   phases: Phase[];
+  /** Why its new pods do not work. */
+  failure?: string;
   storagePhases?: Phase[];
   pods: { name: string; node: string; phases: Phase[] }[];
 }
@@ -92,7 +94,9 @@ export function subject({ type, kind, namespace, formerLeader, term }: Incident)
   return plain(namespace ? `${kind} in ${namespace}` : kind);
 }
 
-export function status({ type, outcome }: Incident): { label: string; tone: Tone } {
+export function status({ type, outcome, workloads }: Incident): { label: string; tone: Tone } {
+  if (type === "rollout" && workloads.some((workload) => workload.failure))
+    return { label: outcome ? "Failed" : "Failing", tone: "bad" };
   if (!outcome)
     return type === "failover" ? { label: "Node lost", tone: "bad" } : { label: "In progress", tone: "info" };
   const labels = { returned: "Node returned", complete: "Complete", superseded: "Superseded", deleted: "Deleted" };

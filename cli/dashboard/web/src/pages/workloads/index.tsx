@@ -105,7 +105,7 @@ function Detail({ kind, namespace, name, tab }: { kind: Kind | "Pod"; namespace:
       );
     }
     if (kind === "Pod") return <PodPage key={object.metadata.uid} pod={object as Pod} tab={tab} />;
-    return <WorkloadPage key={object.metadata.uid} kind={kind} workload={object as Workload} />;
+    return <WorkloadPage key={object.metadata.uid} kind={kind} workload={object as Workload} tab={tab} />;
   };
   return (
     <>

@@ -101,7 +101,16 @@ function ContainerTab({ pod, tab }: { pod: Pod; tab: "logs" | "terminal" }) {
   const stopped = <Empty title="The container is not running">A terminal opens here once it runs.</Empty>;
   return (
     <Card title={`${TABS[tab]} of ${name}`} actions={picker}>
-      {tab === "logs" && <Logs key={name} {...target} restarts={status?.restartCount ?? 0} isRunning={isRunning} />}
+      {tab === "logs" && (
+        <Logs
+          key={name}
+          {...target}
+          namespace={pod.metadata.namespace ?? ""}
+          name={pod.metadata.name}
+          restarts={status?.restartCount ?? 0}
+          isRunning={isRunning}
+        />
+      )}
       {tab === "terminal" && (isRunning ? <Terminal key={name} {...target} /> : stopped)}
     </Card>
   );
