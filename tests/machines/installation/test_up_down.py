@@ -170,6 +170,10 @@ def test_context_is_merged_into_the_kubeconfig_of_the_sudo_user(bench):
         "config",
     ]
     assert "kube-system" in kubectl(laptop, "get", "namespaces", kubeconfig=path)
+    laptop.sh(f"install -m 755 {BINARY} /var/lib/skiff-copy")
+    as_alice = "setpriv --reuid=1000 --clear-groups env HOME={} /var/lib/skiff-copy get namespaces"
+    assert "kube-system" in laptop.sh(as_alice.format("/home/alice")).stdout
+    assert "--merge-kubeconfig" in laptop.sh(as_alice.format("/none"), check=False).stderr
     laptop.skiff("down", "--keep-data")
     assert kubectl(laptop, "config", "view", kubeconfig=path) == before
     laptop.skiff("up")

@@ -195,3 +195,22 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [Stri
     };
     lines.iter().map(format).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_shown_at_the_virtual_ip_if_its_service_has_that() {
+        let published = json!({
+            "spec": {"ports": [{"port": 81, "targetPort": 80, "protocol": "TCP"}]},
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}, {"ip": "192.0.2.1"}]}},
+        });
+
+        for (virtual_ip, ip) in
+            [(Some("192.0.2.9"), "192.0.2.9"), (Some("192.0.2.8"), "192.0.2.1"), (None, "192.0.2.1")]
+        {
+            assert_eq!(addresses(&published, "192.0.2.1", virtual_ip), [format!("{ip}:81->80/tcp")]);
+        }
+    }
+}

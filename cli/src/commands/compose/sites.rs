@@ -23,8 +23,14 @@ async fn ingress_ports(objects: &Objects) -> anyhow::Result<IngressPorts> {
     }
 
     let listed = nodes.iter().filter_map(|node| meta::annotation(node, PORTS)).find(|text| !text.is_empty());
-    let mut ports = listed.unwrap_or_default().split(',').map(|port| port.parse().unwrap_or(0));
-    Ok([(); 2].map(|()| ports.next().unwrap_or(0)))
+    let ports: Vec<u64> = listed.unwrap_or_default().split(',').filter_map(|port| port.parse().ok()).collect();
+    Ok(match ports[..] {
+        [http, https] => [http, https],
+        // The annotation leaves out a port that is turned off.
+        [https] if https % 1000 == USUAL_PORTS[1] => [0, https],
+        [http] => [http, 0],
+        _ => [0, 0],
+    })
 }
 
 async fn own_ingresses(objects: &Objects) -> anyhow::Result<Vec<Value>> {

@@ -33,7 +33,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         let scale = api.get(&path).await?;
         let now = scale["spec"]["replicas"].as_u64().unwrap_or(0);
         if now != expected {
-            bail!("{}/{name} has {now} replicas, not {expected}; nothing was changed", resource.qualified());
+            bail!(
+                "{}/{name} has {}, not {expected}; nothing was changed",
+                resource.qualified(),
+                skiff_types::plural::count(now, "replica")
+            );
         }
         // The resourceVersion makes the server reject the patch after a concurrent change.
         body["metadata"] = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});

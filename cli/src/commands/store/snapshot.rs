@@ -114,7 +114,12 @@ async fn save(args: SaveArgs) -> anyhow::Result<()> {
     file.sync_all().with_context(|| format!("writing {}", path.display()))?;
     let status = skiff_store::snapshot_status(path)?;
     std::fs::rename(path, &args.file).with_context(|| format!("renaming the snapshot to {}", args.file.display()))?;
-    println!("saved {} keys at revision {}, {size} bytes, to {}", status.keys, status.revision, args.file.display());
+    println!(
+        "saved {} at revision {}, {size} bytes, to {}",
+        skiff_types::plural::count(status.keys, "key"),
+        status.revision,
+        args.file.display()
+    );
     Ok(())
 }
 

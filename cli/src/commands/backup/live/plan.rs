@@ -287,9 +287,9 @@ impl<'a> Planner<'a> {
             let needed: Amount = uploads.chain(trash).sum();
             ensure!(
                 needed.fits_in(status.spare),
-                "node {node} has too little space for {} in {} files: {} are spare; free some",
+                "node {node} has too little space for {} in {}: {} are spare; free some",
                 HumanBytes(needed.bytes),
-                needed.files,
+                skiff_types::plural::count(needed.files, "file"),
                 HumanBytes(status.spare.bytes)
             );
         }
