@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use skiff_apiserver::PatchType;
 use skiff_backup::{Sighting, Tracked, track};
-use skiff_daemon::tasks::{self, TaskResult};
+use skiff_daemon::tasks::TaskResult;
 use skiff_folders::{Folder, State, USED_FOLDERS};
 use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
@@ -45,8 +45,7 @@ pub(crate) async fn run(leader: Leader) -> TaskResult {
 
     loop {
         let seen = fingerprint(&server.view.read());
-        let result = sync(server).await;
-        tasks::report(result.as_ref().map(drop));
+        let is_settled = sync(server).await?;
 
         let changed = async {
             while !matches!(changes.recv().await, Err(RecvError::Closed)) {
@@ -60,7 +59,7 @@ pub(crate) async fn run(leader: Leader) -> TaskResult {
         };
         tokio::select! {
             () = changed => {}
-            () = tokio::time::sleep(POLL_INTERVAL), if !matches!(result, Ok(true)) => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if !is_settled => {}
         }
     }
 }
