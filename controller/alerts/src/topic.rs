@@ -21,7 +21,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::BackupFailing | Kind::BackupOverdue => "backups",
         Kind::BackupOnSameMachine | Kind::NotBackedUp => "coverage",
         Kind::StoreFull => "store",
-        Kind::HostFault => "host",
+        Kind::HostFault | Kind::IngressPortTaken => "host",
         Kind::ClockSkew => "clock",
         Kind::SettingsDiffer => "settings",
         Kind::VirtualIpFailing => "virtual-ip",
@@ -92,6 +92,8 @@ fn root<'r>(mut problem: &'r Problem, by_subject: &BTreeMap<&Subject, &'r Proble
 pub struct Unsettled {
     topics: BTreeSet<Topic>,
     unknown_subjects: BTreeSet<String>,
+    /// The topics that are known although something else about their subject is not.
+    observed: BTreeSet<Topic>,
 }
 
 impl Unsettled {
@@ -115,11 +117,18 @@ impl Unsettled {
         Unsettled {
             topics: faulty.chain(starting).chain(short).collect(),
             unknown_subjects: unknown.map(Subject::to_string).collect(),
+            observed: BTreeSet::new(),
         }
+    }
+
+    /// A lost machine has returned once it sends heartbeats, even if it reports nothing else, as an older release does.
+    pub fn trust_heartbeats<'p>(&mut self, announced: impl Iterator<Item = &'p Problem>) {
+        let lost = announced.filter(|problem| problem.kind == Kind::MachineLost);
+        self.observed.extend(lost.map(of));
     }
 
     pub fn contains(&self, topic: &str) -> bool {
         let subject = topic.rsplit_once('/').map_or(topic, |(subject, _)| subject);
-        self.topics.contains(topic) || self.unknown_subjects.contains(subject)
+        self.topics.contains(topic) || (self.unknown_subjects.contains(subject) && !self.observed.contains(topic))
     }
 }

@@ -42,7 +42,9 @@ impl Tracker {
         let step = self.advance(&faults, now);
         let can_end = report.has_quorum && self.observed >= WARM_UP;
 
-        let unsettled = Unsettled::new(report, &faults);
+        let mut unsettled = Unsettled::new(report, &faults);
+        unsettled.trust_heartbeats(ledger.incidents.values().flat_map(|incident| &incident.message.problems));
+
         let members: BTreeSet<_> =
             ledger.incidents.values().flat_map(|incident| incident.members.keys().cloned()).collect();
         let healthy = members.iter().filter(|topic| can_end && !unsettled.contains(topic));

@@ -9,9 +9,8 @@ import pytest
 
 from diagnostics.test_bundle import bundle
 from diagnostics.test_timeline import tenant_kubeconfig
-from failover.test_slow_disk import SLOW_SYNC
-from harness import preload
-from harness.bench import BINARY, GATEWAY, Cluster, run, service, wait_until, web_pod, workload
+from diagnostics.verdict_faults import SoakMachine
+from harness.bench import BINARY, GATEWAY, Cluster, service, wait_until, web_pod, workload
 from harness.receiver import JSON_PATH, SECRET, Receiver
 from harness.tools import require_variable
 from upgrades import test_upgrade_command
@@ -209,23 +208,38 @@ def test_a_survivor_reports_the_lost_quorum_and_stops_the_heartbeat(bench, recei
 
     leader = leader_of(cluster)
     survivor, other = [server for server in cluster.servers if server is not leader]
-    leader.power_off()
     other.power_off()
+    leader.power_off()
     wait_for(receiver, "firing", "QuorumLost")
-    assert survivor.address not in {request.sender for request in receiver.at(HEARTBEAT_PATH)}
+    assert {request.sender for request in receiver.at(HEARTBEAT_PATH)} == {leader.address}
+    heartbeats = len(receiver.at(HEARTBEAT_PATH))
 
     # The survivor remembers what it has sent.
-    wait_until("it is saved", (survivor.data_dir / "server/unstored-alerts.json").exists)
-    time.sleep(2)
+    saved = survivor.data_dir / "server/alerts.json"
+    wait_until("it is saved", lambda: '"isAccepted":true' in saved.read_text())
     survivor.restart()
-    time.sleep(HOLD_SECONDS)
+    time.sleep(HOLD_SECONDS + 10)
+    assert len(receiver.at(HEARTBEAT_PATH)) == heartbeats
+    assert "heartbeat" in survivor.skiff("alerts", "ls").stdout
 
-    heartbeats = len(receiver.at(HEARTBEAT_PATH))
     restore(leader)
     restore(other)
     wait_for(receiver, "resolved", "QuorumLost")
     assert history(receiver) == [("firing", "QuorumLost"), ("resolved", "QuorumLost")]
     assert len(receiver.at(HEARTBEAT_PATH)) > heartbeats
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_a_server_that_returns_alone_from_a_power_cut_reports_the_lost_quorum(bench, receiver):
+    cluster = Cluster(bench, servers=3, agents=0)
+    receiver.add_to(cluster)
+    wait_until("it has the receivers", (cluster["s2"].data_dir / "server/alerts.json").exists)
+
+    for server in cluster.servers:
+        server.power_off()
+    restore(cluster["s2"])
+    wait_for(receiver, "firing", "QuorumLost")
 
 
 @pytest.mark.long
@@ -258,15 +272,15 @@ def test_messages_outlast_an_outage_of_the_receiver_and_a_restart(bench, receive
 
 @pytest.mark.long
 @pytest.mark.alone
-def test_the_only_server_sends_while_its_disk_hangs(bench, receiver):
-    hanging_sync = SLOW_SYNC.replace("if (access", "while (access")
-    run("gcc", "-shared", "-fPIC", "-x", "c", "-o", bench.dir / "hang.so", "-", input=hanging_sync)
-    cluster = Cluster(bench, agents=0, binary=preload.wrapper(bench, bench.dir / "hang.so"))
+def test_the_only_server_sends_while_its_disk_hangs(bench, receiver, request):
+    request.addfinalizer(lambda: bench.machines["s1"].discard())
+    cluster = Cluster(bench, agents=0, kind=SoakMachine)
     receiver.add_to(cluster)
 
-    (cluster["s1"].var_lib / "slow").touch()
-    receiver.wait_for("the disk is reported", lambda one: "DiskStalled" in json.dumps(one["problems"]))
-    (cluster["s1"].var_lib / "slow").unlink()
+    with cluster["s1"].disk_hung():
+        # An idle cluster writes nothing that could hang.
+        cluster["s1"].spawn("dd", "if=/dev/zero", "of=/var/lib/write", "count=1", "conv=fsync")
+        receiver.wait_for("the disk is reported", lambda one: "DiskStalled" in json.dumps(one["problems"]))
 
     wait_until("it is over", lambda: history(receiver)[-1][0] == "resolved", 180)
     assert [status for status, _ in history(receiver)] == ["firing", "resolved"]
@@ -304,7 +318,7 @@ def test_harmless_events_send_nothing(module_bench, release):
         cluster.kubectl("set", "env", "deployment/app", "VERSION=2")
         cluster.kubectl("rollout", "status", "deployment/app")
         test_upgrade_command.upgrade(cluster, release("second"))
-        cluster["s1"].skiff("drain", "a1")
+        cluster["s1"].skiff("drain", "a1", "--delete-emptydir-data")
 
         time.sleep(HOLD_SECONDS)
         assert history(receiver) == []

@@ -199,6 +199,17 @@ fn a_workload_whose_pods_are_not_seen_to_serve_has_not_recovered() {
 }
 
 #[test]
+fn a_machine_that_reports_only_heartbeats_is_back_but_its_disk_is_unknown() {
+    let mut server = Server::new("s1");
+    server.run(30, &[problem(Kind::DiskFull, Subject::machine("a"), Critical)]);
+    let unknown = problem(Kind::NotObserved, Subject::machine("a"), Unknown);
+    server.run(30, &[lost("a"), unknown.clone()]);
+
+    assert_eq!(server.run(600, &[unknown]), ["Resolved Machine a (1)"]);
+    assert_eq!(server.sent[2].kind, Kind::MachineLost);
+}
+
+#[test]
 fn a_worsening_is_sent_once() {
     let mut server = Server::new("s1");
     for severity in [Warning, Critical, Warning, Critical] {

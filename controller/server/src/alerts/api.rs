@@ -1,6 +1,7 @@
 //! Serves `skiff alerts` under [`admin::PATH`]. No response contains a URL, or any text that may be one.
 
 use super::endpoint;
+use super::local_copy::LocalCopy;
 use super::peers::{self, TestError};
 use super::stored::{self, Receiver, Receivers};
 use crate::ServerState;
@@ -10,8 +11,8 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::future::join_all;
 use http::{Method, Request};
 use serde::de::DeserializeOwned;
-use skiff_alerts::Format;
 use skiff_alerts::admin::{self, AddRequest, Added, ReceiverStatus, Selection, TestResult};
+use skiff_alerts::{Format, Ledger};
 use skiff_api::status::Status;
 
 const REQUEST_BYTES_MAX: usize = 512 << 10;
@@ -43,9 +44,19 @@ fn unavailable(error: anyhow::Error) -> Status {
     Status::service_unavailable(format!("{error:#}"))
 }
 
+/// The latest that this server knows, also without a quorum.
+async fn known(server: &ServerState) -> anyhow::Result<(Receivers, Ledger)> {
+    if !*server.is_ready.borrow() {
+        let copy = LocalCopy::read(server).await?;
+        if copy.is_ahead_of_store(server) {
+            return Ok((stored::decrypt(server, &copy.receivers)?, copy.ledger));
+        }
+    }
+    Ok((stored::receivers(server).await?.value, stored::ledger(server).await?.value))
+}
+
 async fn list(server: &ServerState) -> Result<Vec<ReceiverStatus>, Status> {
-    let receivers = stored::receivers(server).await.map_err(unavailable)?.value;
-    let ledger = stored::ledger(server).await.map_err(unavailable)?.value;
+    let (receivers, ledger) = known(server).await.map_err(unavailable)?;
 
     let status = |(name, receiver): (String, Receiver)| ReceiverStatus {
         format: receiver.format,
@@ -165,7 +176,7 @@ async fn change<T>(server: &ServerState, edit: impl Fn(&mut Receivers) -> Result
 
 /// Any server may have to send, so each one tests.
 async fn test(server: &ServerState, selection: Selection) -> Result<Vec<TestResult>, Status> {
-    let receivers = stored::receivers(server).await.map_err(unavailable)?.value;
+    let (receivers, _) = known(server).await.map_err(unavailable)?;
     let mut names: Vec<_> = server.store.members().into_iter().map(|member| member.name).collect();
     names.sort();
 

@@ -2,6 +2,7 @@
 
 mod api;
 mod endpoint;
+mod local_copy;
 mod peers;
 mod stored;
 mod task;

@@ -9,12 +9,9 @@ use skiff_alerts::{Format, Ledger};
 use skiff_apiserver::ObjectStore;
 use skiff_store::{Compare, KeyRange, KeyValue, Op, RangeRequest, Revision, Txn};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 const RECEIVERS: &str = "/skiff/alerts/receivers";
 const LEDGER: &str = "/skiff/alerts/ledger";
-/// In `server/`: the changes of the ledger that the store does not have yet, for lack of a quorum.
-const UNSTORED_FILE: &str = "unstored-alerts.json";
 
 /// It has no `Debug`, since the URL is a secret.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -47,14 +44,28 @@ pub async fn revisions(server: &ServerState) -> anyhow::Result<[Revision; 2]> {
     Ok([revision(read_key(server, RECEIVERS).await?), revision(read_key(server, LEDGER).await?)])
 }
 
-pub async fn receivers(server: &ServerState) -> anyhow::Result<Versioned<Receivers>> {
-    let Some(found) = read_key(server, RECEIVERS).await? else { return Ok(Versioned::default()) };
-    let plain = server.objects.decrypt(&found).context("see `skiff secrets-encrypt status`")?;
+/// The receivers as they are stored, which is encrypted. Empty if there are none.
+pub async fn encrypted_receivers(server: &ServerState) -> anyhow::Result<Versioned<Vec<u8>>> {
+    let found = read_key(server, RECEIVERS).await?;
+    Ok(found.map(|found| Versioned { value: found.value.into(), revision: found.mod_revision }).unwrap_or_default())
+}
+
+pub fn decrypt(server: &ServerState, encrypted: &[u8]) -> anyhow::Result<Receivers> {
+    if encrypted.is_empty() {
+        return Ok(Receivers::new());
+    }
+
+    let opened = server.sealing.ring.open(RECEIVERS.as_bytes(), encrypted);
+    let opened = opened.context("cannot decrypt the receivers of alerts; see `skiff secrets-encrypt status`")?;
 
     // The parser's error could quote a URL.
-    let value =
-        skiff_json::from_slice(&plain).ok().context("the receivers are from a later release; upgrade this server")?;
-    Ok(Versioned { value, revision: found.mod_revision })
+    let receivers = skiff_json::from_slice(opened.as_deref().unwrap_or(encrypted)).ok();
+    receivers.context("the receivers of alerts are from a later release; upgrade this server")
+}
+
+pub async fn receivers(server: &ServerState) -> anyhow::Result<Versioned<Receivers>> {
+    let Versioned { value, revision } = encrypted_receivers(server).await?;
+    Ok(Versioned { value: decrypt(server, &value)?, revision })
 }
 
 /// Returns false if the receivers have changed since `revision`. The ledger goes with the last receiver.
@@ -89,34 +100,4 @@ pub async fn write_ledger(server: &ServerState, ledger: &Ledger, revisions: [Rev
     let txn = Txn { compare: compare.collect(), ..Txn::of(Op::put(LEDGER, skiff_json::to_vec(ledger)?)) };
 
     server.store.txn(txn).await.map(drop).context("storing which alerts were sent")
-}
-
-/// A changed ledger, and the stored one that it was derived from.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Unstored {
-    pub base: Ledger,
-    pub ledger: Ledger,
-}
-
-pub async fn read_unstored(server: &ServerState) -> anyhow::Result<Option<Unstored>> {
-    let path = server.options.data_dir.join("server").join(UNSTORED_FILE);
-    match tokio::fs::read(&path).await {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        read => {
-            let unstored = read.map_err(anyhow::Error::from).and_then(|bytes| Ok(skiff_json::from_slice(&bytes)?));
-            unstored.map(Some).with_context(|| format!("reading {}", path.display()))
-        }
-    }
-}
-
-/// `None` removes the file. This does not return while the disk hangs.
-pub async fn write_unstored(server: Arc<ServerState>, unstored: Option<Unstored>) -> anyhow::Result<()> {
-    let write = move || match unstored {
-        Some(unstored) => server.files.write_secret(UNSTORED_FILE, &skiff_json::to_string(&unstored)?),
-        None => match std::fs::remove_file(server.options.data_dir.join("server").join(UNSTORED_FILE)) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            removed => removed.with_context(|| format!("removing {UNSTORED_FILE}")),
-        },
-    };
-    tokio::task::spawn_blocking(write).await?
 }

@@ -1,16 +1,17 @@
 //! The task that turns this server's reports into requests to the receivers.
 //!
-//! Its loop never waits for a receiver, another server, the quorum or the disk. All of those are jobs that run beside it.
+//! Its loop never waits for a receiver, another server, the quorum or the disk. Those are jobs that run beside it.
 
 use super::endpoint::Endpoint;
+use super::local_copy::LocalCopy;
 use super::peers;
-use super::stored::{self, Receivers, Unstored};
+use super::stored::{self, Receivers};
 use crate::ServerState;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use jiff::Timestamp;
-use skiff_alerts::{Batch, Claim, Delivery, Format, Ledger, Rejection, Role, RoleClock, Sender, Tracker};
+use skiff_alerts::{Batch, Claim, Delivery, Format, Rejection, Role, RoleClock, Sender, Tracker};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_health::{Kind, Report};
 use skiff_store::Revision;
@@ -28,8 +29,8 @@ const WRITE_BACKOFF: Duration = Duration::from_secs(3);
 /// Runs for the life of the process.
 pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
     let mut reports = server.health.subscribe();
-    let unstored = tasks::report(stored::read_unstored(&server).await).flatten();
-    let mut task = AlertTask::new(server, unstored);
+    let copy = tasks::report(LocalCopy::read(&server).await).unwrap_or_default();
+    let mut task = AlertTask::new(server, copy);
 
     loop {
         let period = if task.has_waiting_messages() { DELIVERY_PERIOD } else { IDLE_PERIOD };
@@ -70,11 +71,9 @@ struct AlertTask {
     jobs: FuturesUnordered<BoxFuture<'static, Done>>,
     /// By the receiver's name.
     outlets: BTreeMap<String, Outlet>,
-    /// Those of the receivers and of `base`.
+    /// Those of the receivers and the ledger in `copy`. `None` until they are read from the store.
     revisions: Option<[Revision; 2]>,
-    /// The stored ledger, and this server's copy of it.
-    base: Ledger,
-    ledger: Ledger,
+    copy: LocalCopy,
     tracker: Tracker,
 
     reported_at: Option<Instant>,
@@ -90,23 +89,20 @@ struct AlertTask {
     is_writing: bool,
     write_error: Option<String>,
     is_saving: bool,
-    /// The ledger in this server's file.
-    saved: Option<Ledger>,
+    /// The content of the file.
+    saved: LocalCopy,
 }
 
 impl AlertTask {
-    fn new(server: Arc<ServerState>, unstored: Option<Unstored>) -> AlertTask {
-        let saved = unstored.as_ref().map(|unstored| unstored.ledger.clone());
-        let Unstored { base, ledger } = unstored.unwrap_or_default();
-
+    fn new(server: Arc<ServerState>, copy: LocalCopy) -> AlertTask {
         AlertTask {
             server,
             started: Instant::now(),
             jobs: FuturesUnordered::new(),
             outlets: BTreeMap::new(),
             revisions: None,
-            base,
-            ledger,
+            saved: copy.clone(),
+            copy,
             tracker: Tracker::default(),
             reported_at: None,
             has_quorum: false,
@@ -118,12 +114,11 @@ impl AlertTask {
             is_writing: false,
             write_error: None,
             is_saving: false,
-            saved,
         }
     }
 
     fn has_waiting_messages(&self) -> bool {
-        self.is_sender && self.outlets.keys().any(|name| self.ledger.waiting_for(name).next().is_some())
+        self.is_sender && self.outlets.keys().any(|name| self.copy.ledger.waiting_for(name).next().is_some())
     }
 
     /// Reads what has changed in this server's copy of the store.
@@ -133,21 +128,28 @@ impl AlertTask {
             return Ok(());
         }
 
-        let receivers = stored::receivers(&server).await?;
-        let stored = stored::ledger(&server).await?;
-        self.revisions = Some([receivers.revision, stored.revision]);
-
-        if server.store.leadership().borrow().leader.is_some() {
-            self.ledger.withdraw_isolated(&self.base, &stored.value, &server.options.name);
+        if self.copy.is_ahead_of_store(&server) && !*server.is_ready.borrow() {
+            self.set_receivers(stored::decrypt(&server, &self.copy.receivers)?);
+            return Ok(());
         }
-        self.ledger = if receivers.value.is_empty() {
-            stored.value.clone()
-        } else {
-            self.ledger.rebase(&self.base, &stored.value)
-        };
-        self.base = stored.value;
 
-        self.set_receivers(receivers.value);
+        let encrypted = stored::encrypted_receivers(&server).await?;
+        let receivers = stored::decrypt(&server, &encrypted.value)?;
+        let stored = stored::ledger(&server).await?;
+        self.revisions = Some([encrypted.revision, stored.revision]);
+
+        let LocalCopy { base, mut ledger, .. } = std::mem::take(&mut self.copy);
+        if server.store.leadership().borrow().leader.is_some() {
+            ledger.withdraw_isolated(&base, &stored.value, &server.options.name);
+        }
+        self.copy = LocalCopy {
+            receivers: encrypted.value,
+            revision: encrypted.revision.max(stored.revision),
+            ledger: if receivers.is_empty() { stored.value.clone() } else { ledger.rebase(&base, &stored.value) },
+            base: stored.value,
+        };
+
+        self.set_receivers(receivers);
         Ok(())
     }
 
@@ -175,7 +177,7 @@ impl AlertTask {
         if let Some(report) = report {
             // The stored ledger does not change while a flapping server's incident stays open.
             if report.has_quorum && !self.has_quorum {
-                self.ledger.withdraw_isolated(&self.base, &self.base, &self.server.options.name);
+                self.copy.ledger.withdraw_isolated(&self.copy.base, &self.copy.base, &self.server.options.name);
             }
             self.reported_at = Some(Instant::now());
             self.has_quorum = report.has_quorum;
@@ -191,21 +193,21 @@ impl AlertTask {
                     (outlet.endpoint.receiver.format != Format::Heartbeat).then(|| name.clone())
                 };
                 let names = self.outlets.iter().filter_map(with_messages).collect();
-                self.tracker.decide(report, now, &mut self.ledger, &names);
+                self.tracker.decide(report, now, &mut self.copy.ledger, &names);
             }
             Some(report) if !self.outlets.is_empty() => self.tracker.observe(report, now),
             _ => {}
         }
 
         if self.is_sender {
-            self.ledger.retain_receivers(|name| self.outlets.contains_key(name));
+            self.copy.ledger.retain_receivers(|name| self.outlets.contains_key(name));
             self.start_requests(is_fresh && self.has_quorum && !self.is_quorum_lost, now);
         } else {
             self.outlets.values_mut().for_each(|outlet| outlet.delivery.stand_by());
         }
         self.persist();
 
-        let problems = self.ledger.problems();
+        let problems = self.copy.ledger.problems();
         if *self.server.alert_problems.borrow() != problems {
             self.server.alert_problems.send_replace(problems);
         }
@@ -221,10 +223,12 @@ impl AlertTask {
             is_failing: self.outlets.values().any(|outlet| outlet.delivery.is_failing()),
         };
 
-        let role = self.role_clock.role(&claim, self.base.term == leadership.term, now);
+        // Without receivers, no leader records its term.
+        let is_term_recorded = self.outlets.is_empty() || self.copy.base.term == leadership.term;
+        let role = self.role_clock.role(&claim, is_term_recorded, now);
         let role = if self.outlets.is_empty() { Role::Standby } else { role };
         if role == Role::Sender {
-            self.ledger.term = leadership.term;
+            self.copy.ledger.term = leadership.term;
         }
 
         if role != Role::Candidate {
@@ -245,7 +249,7 @@ impl AlertTask {
 
     fn start_requests(&mut self, is_healthy: bool, now: Duration) {
         for (name, outlet) in &mut self.outlets {
-            let Some(batch) = outlet.delivery.start(&mut self.ledger, is_healthy, now) else { continue };
+            let Some(batch) = outlet.delivery.start(&mut self.copy.ledger, is_healthy, now) else { continue };
             let name = name.clone();
             let endpoint = outlet.endpoint.clone();
 
@@ -256,9 +260,9 @@ impl AlertTask {
         }
     }
 
-    /// Stores a changed ledger. Without a quorum it goes into a file, so that a restart or `skiff recover` loses nothing.
+    /// Writes what has changed to the store and to this server's file.
     fn persist(&mut self) {
-        let is_changed = self.ledger != self.base;
+        let is_changed = self.copy.ledger != self.copy.base;
         if !is_changed || !self.has_quorum {
             self.write_error = None;
         }
@@ -269,7 +273,7 @@ impl AlertTask {
             && let Some(revisions) = self.revisions
         {
             let server = self.server.clone();
-            let ledger = self.ledger.clone();
+            let ledger = self.copy.ledger.clone();
             self.is_writing = true;
             self.jobs.push(Box::pin(async move {
                 let written = stored::write_ledger(&server, &ledger, revisions).await;
@@ -280,14 +284,11 @@ impl AlertTask {
             }));
         }
 
-        let needs_file = is_changed && (!self.has_quorum || self.write_error.is_some() || self.saved.is_some());
-        let wanted = needs_file.then_some(&self.ledger);
-        if !self.is_saving && wanted != self.saved.as_ref() {
-            let server = self.server.clone();
-            let unstored = wanted.map(|ledger| Unstored { base: self.base.clone(), ledger: ledger.clone() });
-            self.saved = wanted.cloned();
+        if !self.is_saving && self.copy != self.saved {
+            let write = self.copy.clone().write(self.server.clone());
+            self.saved = self.copy.clone();
             self.is_saving = true;
-            self.jobs.push(Box::pin(async move { Done::Saved(stored::write_unstored(server, unstored).await) }));
+            self.jobs.push(Box::pin(async move { Done::Saved(write.await) }));
         }
     }
 
@@ -302,7 +303,9 @@ impl AlertTask {
             Done::Saved(saved) => {
                 self.is_saving = false;
                 if let Err(error) = saved {
-                    tracing::warn!("a restart of this server may repeat alerts: {error:#}");
+                    tracing::warn!(
+                        "after a restart without a quorum, this server may repeat or miss alerts: {error:#}"
+                    );
                 }
             }
             Done::Sent { name, endpoint, batch, outcome } => {
@@ -312,7 +315,7 @@ impl AlertTask {
 
                 let sender =
                     Sender { server: &self.server.options.name, now: self.started.elapsed(), time: Timestamp::now() };
-                outlet.delivery.finish(&mut self.ledger, &batch, outcome, &sender);
+                outlet.delivery.finish(&mut self.copy.ledger, &batch, outcome, &sender);
             }
         }
     }
