@@ -160,7 +160,7 @@ class Slice:
 
 
 def slices_of_slow_files() -> dict[str, Slice]:
-    """These files do not fit into the shard of their topic. The soak tests spread their steps over three seeds."""
+    """These files do not fit into the shard of their topic. The soak tests spread their steps over several seeds."""
 
     def of(name: str, keyword: str = "", *variables: str) -> Slice:
         return Slice((MACHINES / name,), keyword, variables)
@@ -169,6 +169,7 @@ def slices_of_slow_files() -> dict[str, Slice]:
     cgroup_v2 = "nodes/test_cgroup_v2.py"
     slices = {
         "soak": of("failover/test_soak.py"),
+        "alerts": of("diagnostics/test_alerts.py"),
         "storage-data": of("storage/test_storage_data.py"),
         "storage-vm": of("storage/test_storage_vm.py"),
         "systemd-debian12": of(systemd, "debian12"),
@@ -182,6 +183,8 @@ def slices_of_slow_files() -> dict[str, Slice]:
         faults = (f"SKIFF_FAULT_SEED={seed}", "SKIFF_FAULTS=36")
         slices[f"soak-data-{seed}"] = of("failover/test_soak_data.py", "", *soak)
         slices[f"storage-faults-{seed}"] = of("storage/test_storage_faults.py", "", *faults)
+    for seed in range(1, 6):
+        slices[f"verdict-{seed}"] = of("diagnostics/test_verdict_soak.py", "", f"SKIFF_SOAK_SEED={seed}")
 
     return slices
 

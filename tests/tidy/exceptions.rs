@@ -53,6 +53,8 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/reconcile/src/deploy/edits.rs", &["f:stringData"]),
     // The output of `skiff backup`, and the responses of the backup API.
     ("cli/src/commands/backup/", &[]),
+    // The requests and responses of alert receivers.
+    ("controller/alerts/src/format.rs", &[]),
     // Compose files.
     ("cli/compose/", &[]),
     ("cli/src/commands/compose/config.rs", &["services", "profiles"]),
@@ -68,6 +70,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     // The Gateway API, whose kinds are defined on demand.
     ("controller/reconcile/src/external/gateway", &[]),
     ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
+    ("controller/reconcile/src/external/sites.rs", &["spec.hostnames"]),
     // A kubeconfig, and the agent's servers.json.
     ("cli/src/commands/up/user_kubeconfig.rs", &[]),
     ("cli/src/commands/service/health.rs", &["servers"]),

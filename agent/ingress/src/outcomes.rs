@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A pod serves nothing once this many requests in a row have failed.
+/// A pod serves nothing once this many requests in a row have failed, and has recovered once as many have not.
 const FAILURES_IN_A_ROW: u32 = 5;
 /// Without a further failure, the verdict expires after this time, because the traffic may have moved elsewhere.
 const VERDICT_LIFETIME: Duration = Duration::from_secs(15);
@@ -58,6 +58,7 @@ impl Outcomes {
         match history.trailing_ones() {
             _ if now.duration_since(last_failure) > VERDICT_LIFETIME => None,
             FAILURES_IN_A_ROW.. => Some(Failures::All),
+            _ if history.trailing_zeros() >= FAILURES_IN_A_ROW => None,
             _ => (history.count_ones() >= u16::BITS / 2).then_some(Failures::Half),
         }
     }
@@ -105,6 +106,7 @@ mod tests {
         assert_eq!(after(&[500; 5], 2 * VERDICT_LIFETIME), None);
         assert_eq!(after(&[500, 500, 500, 500, 500, 200], now), None);
         assert_eq!(after(&[500, 200].repeat(8), now), Some(Failures::Half));
+        assert_eq!(after(&[[500; 5], [500; 5], [200; 5]].concat(), now), None);
         assert_eq!(after(&[404, 401, 501, 505, 429].repeat(4), now), None);
     }
 }

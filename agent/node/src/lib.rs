@@ -27,6 +27,7 @@ mod dns;
 mod encryption;
 mod enrol;
 mod flags_check;
+mod health;
 pub mod identity;
 mod images;
 mod ingress_args;

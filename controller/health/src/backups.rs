@@ -11,8 +11,8 @@ use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
 const NEW_FOR: SignedDuration = SignedDuration::from_hours(1);
 /// A weekly manual backup may be a day late.
 const MANUAL_AGE_MAX: SignedDuration = SignedDuration::from_hours(8 * 24);
-const ADD_VOLUMES: &str = "Run `skiff install server --backup-incremental` on one server";
-const ADD_BUCKET: &str = "Copy backups to a bucket with `skiff install server --backup-s3 URL --backup-recipient KEY`";
+const ADD_VOLUMES: &str = "run `skiff install server --backup-incremental` on one server";
+const ADD_BUCKET: &str = "copy backups to a bucket with `skiff install server --backup-s3 URL --backup-recipient KEY`";
 
 /// `status.now` is the current time.
 pub fn problems(status: &ClusterStatus) -> Vec<Problem> {
@@ -33,17 +33,17 @@ fn of_server(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
     let legacy = legacy.map(|message| Failure::after(None, server.last.unwrap_or(status.now), message));
 
     if let Some(failure) = server.failure.clone().or(legacy) {
-        let summary = format!("The backups of server {name} fail");
-        let next_step = format!("Fix the cause, and check the result with `skiff backup create` on {name}");
+        let summary = format!("the backups of server {name} fail");
+        let next_step = format!("fix the cause, and check the result with `skiff backup create` on {name}");
         let problem =
             Problem::new(Kind::BackupFailing, backups(name), Severity::Warning, failure.since, summary, next_step);
-        let action = Some("The server keeps trying, and keeps the last good copies".into());
+        let action = Some("keeps trying, and keeps the last good copies".into());
         return Some(Problem { action, ..problem.with_evidence([failure.message]) });
     }
 
     let deadline = server.deadline.filter(|_| server.is_overdue(status.now))?;
-    let summary = format!("The scheduled backup of server {name} is overdue");
-    let next_step = format!("Check that {name} is running, and read its log");
+    let summary = format!("the scheduled backup of server {name} is overdue");
+    let next_step = format!("check that {name} is running, and read its log");
     let problem = Problem::new(Kind::BackupOverdue, backups(name), Severity::Warning, deadline, summary, next_step);
     let last = server.last.map(|last| format!("its last scheduled backup was at {last:.0}"));
     Some(Problem { cause: Some(Subject::machine(name)), ..problem.with_evidence(last) })
@@ -53,8 +53,8 @@ fn of_images(server: &ServerStatus) -> Option<Problem> {
     let failure = server.failed_copies.get(IMAGES)?;
     let name = &server.server;
 
-    let summary = format!("The newest backup of server {name} lacks the registry's images");
-    let next_step = format!("Fix the cause and run `skiff backup create` on {name}, or set --backup-no-images");
+    let summary = format!("the newest backup of server {name} lacks the registry's images");
+    let next_step = format!("fix the cause and run `skiff backup create` on {name}, or set --backup-no-images");
     let problem = Problem::new(Kind::NotBackedUp, backups(name), Severity::Warning, failure.since, summary, next_step);
     Some(problem.with_evidence([failure.message.clone()]))
 }
@@ -67,8 +67,8 @@ fn of_objects(status: &ClusterStatus) -> Option<Problem> {
     }
 
     if status.servers.len() == status.server_count && !status.servers.iter().any(ServerStatus::is_scheduled) {
-        let summary = "No server takes scheduled backups";
-        let next_step = "Run `skiff install server --backup-interval 6h`";
+        let summary = "no server takes scheduled backups";
+        let next_step = "run `skiff install server --backup-interval 6h`";
         return Some(Problem::new(Kind::NotBackedUp, backups(""), Severity::Notice, status.now, summary, next_step));
     }
 
@@ -76,7 +76,7 @@ fn of_objects(status: &ClusterStatus) -> Option<Problem> {
     let is_alone = status.server_count == 1 && !server.schedule()?.is_remote && server.last.is_some();
     let since = server.files.iter().map(|file| file.modified).min().filter(|_| is_alone)?;
 
-    let summary = format!("The cluster's backups are only on {}, its only server", server.server);
+    let summary = format!("the cluster's backups are only on {}, its only server", server.server);
     let next_step =
         format!("{ADD_BUCKET}. To accept the risk: kubectl annotate namespace kube-system skiff.dev/no-backup=true");
     Some(Problem::new(Kind::BackupOnSameMachine, backups(""), Severity::Warning, since, summary, next_step))
@@ -137,7 +137,7 @@ impl Data<'_> {
 
         // A global service has the same path on each node.
         let name = if self.item.is_folder { format!("{node}:{name}") } else { name.clone() };
-        let summary = format!("The {noun} {} {predicate}", self.item);
+        let summary = format!("the {noun} {} {predicate}", self.item);
         let next_step = format!("{fix}. If it needs no backup: {opt_out}");
         let problem =
             Problem::new(kind, Subject::new(subject, namespace, &name), Severity::Warning, since, summary, next_step);
@@ -155,7 +155,7 @@ impl Data<'_> {
     fn unsupported(&self) -> Option<Problem> {
         let reason = self.item.unsupported.as_ref()?;
         let fix =
-            "Move the data to a local-path volume, or back it up with another tool and mark it as needing no backup";
+            "move the data to a local-path volume, or back it up with another tool and mark it as needing no backup";
         Some(self.unprotected(fix).with_evidence([format!("Skiff cannot copy it: {reason}")]))
     }
 
@@ -167,7 +167,7 @@ impl Data<'_> {
             return None;
         }
 
-        let fix = format!("Fix the cause, and run `skiff backup create` on {}", server.server);
+        let fix = format!("fix the cause, and run `skiff backup create` on {}", server.server);
         let problem = self.problem(Kind::BackupFailing, failure.since, "has no good copy in the newest backup", &fix);
         if server.failure.is_some() {
             // The reason names the bucket, which is not the tenant's to know.
@@ -199,7 +199,7 @@ impl Data<'_> {
                 Problem { cause: Some(fault.incident().clone()), ..problem.with_evidence([fault.summary.clone()]) }
             }
             _ => {
-                let fix = "Wait for the next scheduled backup, or run `skiff backup create`";
+                let fix = "wait for the next scheduled backup, or run `skiff backup create`";
                 let problem = self.problem(Kind::NotBackedUp, self.item.since, "awaits its first backup", fix);
                 Problem { severity: Severity::Notice, cause: None, ..problem }
             }

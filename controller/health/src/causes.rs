@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Problems that begin within this time of each other may have one cause, because each is noticed after its own delay.
 const TOGETHER: SignedDuration = SignedDuration::from_secs(30);
 
-pub(crate) fn link(findings: &Findings<'_>) -> Vec<Problem> {
+pub(crate) fn link(findings: &mut Findings<'_>) -> Vec<Problem> {
     let mut problems = findings.problems.clone();
     let subjects: BTreeSet<_> = findings.problems.iter().map(|problem| &problem.subject).collect();
 
@@ -22,6 +22,8 @@ pub(crate) fn link(findings: &Findings<'_>) -> Vec<Problem> {
             problem.cause = likely_cause(problem, findings).filter(|cause| *cause != problem.subject);
         }
     }
+
+    problems.iter_mut().for_each(|problem| keep_cause(problem, findings));
 
     // The cluster and a machine have unrelated problems, so a chain ends there.
     let links = problems.iter().filter(|one| !one.subject.is_machine() && one.subject != Subject::cluster());
@@ -40,6 +42,24 @@ pub(crate) fn link(findings: &Findings<'_>) -> Vec<Problem> {
 
     sort(&mut problems);
     problems
+}
+
+/// An outage outlasts its cause while pods restart, and stays part of that incident for a short time.
+fn keep_cause(problem: &mut Problem, findings: &mut Findings<'_>) {
+    use Kind::{SiteDegraded, SiteDown, TaskFailing, WorkloadDegraded, WorkloadDown};
+
+    if !matches!(problem.kind, WorkloadDown | WorkloadDegraded | SiteDown | SiteDegraded | TaskFailing) {
+        return;
+    }
+
+    let now = findings.now;
+    let earlier = findings.before.causes.get(&problem.subject).cloned();
+    let earlier = earlier.map(|(cause, seen)| if findings.is_broken(&cause) { (cause, now) } else { (cause, seen) });
+    let earlier = earlier.filter(|(_, seen)| now.duration_since(*seen) < TOGETHER);
+
+    let Some((cause, seen)) = problem.cause.clone().map(|cause| (cause, now)).or(earlier) else { return };
+    problem.cause = Some(cause.clone());
+    findings.after.causes.insert(problem.subject.clone(), (cause, seen));
 }
 
 fn likely_cause(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {

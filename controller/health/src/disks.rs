@@ -56,7 +56,7 @@ pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
 fn of_fault(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
     let state = match disk.fault? {
         DiskFault::Stalled => "completes no writes",
-        DiskFault::Slow => "takes seconds for each write",
+        DiskFault::Slow => "is busy, but completes only a few writes",
         DiskFault::ReadOnly => "has become read-only",
         DiskFault::Failing => "returns errors",
     };

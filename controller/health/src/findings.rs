@@ -4,10 +4,15 @@ use jiff::{SignedDuration, Timestamp};
 use skiff_health::{Kind, Problem, Severity, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A lost machine's pods are evicted within this time. What fails later has another cause.
+const AFTERMATH: SignedDuration = SignedDuration::from_mins(8);
+
 /// A server holds this in memory only. After a restart, start times come from the objects where these have one.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     pub(crate) since: BTreeMap<(Kind, Subject), Timestamp>,
+    /// The cause of each subject's outage, and when that cause last had a problem of its own.
+    pub(crate) causes: BTreeMap<Subject, (Subject, Timestamp)>,
     /// The workloads and sites that have served, whose users therefore notice an outage.
     pub(crate) has_served: BTreeSet<Subject>,
     /// The UIDs of the young pods that have served, and so are no longer starting.
@@ -15,7 +20,7 @@ pub struct Memory {
 }
 
 pub(crate) struct Findings<'m> {
-    now: Timestamp,
+    pub now: Timestamp,
     pub before: &'m Memory,
     pub after: Memory,
     pub problems: Vec<Problem>,
@@ -61,10 +66,12 @@ impl<'m> Findings<'m> {
         self.troubled.contains_key(subject)
     }
 
-    /// The machine whose critical problem began last, if it began before `time`.
+    /// The machine whose critical problem began last, if that was shortly before `time`.
     pub fn machine_broken_before(&self, time: Timestamp) -> Option<Subject> {
         let machines = self.troubled.range(Subject::machine("")..).take_while(|(one, _)| one.is_machine());
-        let broken = machines.filter(|(_, (severity, since))| *severity == Severity::Critical && *since <= time);
+        let broken = machines.filter(|(_, (severity, since))| {
+            *severity == Severity::Critical && *since <= time && time.duration_since(*since) < AFTERMATH
+        });
         broken.max_by_key(|(_, (_, since))| *since).map(|(subject, _)| subject.clone())
     }
 

@@ -12,6 +12,7 @@ mod certificates;
 mod clocks;
 mod disks;
 mod findings;
+mod jobs;
 mod machines;
 pub mod network;
 pub mod observations;
@@ -52,12 +53,13 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
     report.workloads = workloads::evaluate(seen, &pods, &groups, &mut findings);
     sites::SiteRules { seen, pods: &pods, backends: &backends, groups: &groups }.evaluate(&mut report, &mut findings);
 
+    jobs::evaluate(seen, &mut findings);
     certificates::evaluate(seen, &mut findings);
     for problem in of_backups(seen).into_iter().chain(of_tasks(seen)) {
         findings.add(problem);
     }
 
-    report.problems = causes::link(&findings);
+    report.problems = causes::link(&mut findings);
     (report.with_verdict(), findings.after)
 }
 

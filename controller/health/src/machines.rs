@@ -4,8 +4,9 @@ use crate::findings::{Findings, ago};
 use crate::observations::{Contact, Observations};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
-use skiff_health::text::count;
+use skiff_api::ingress;
 use skiff_health::{Kind, Problem, Severity, Subject};
+use skiff_types::plural::count;
 use skiff_types::suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -155,6 +156,15 @@ fn of_present(seen: &Observations, name: &str, node: &Node) -> Vec<Problem> {
         let next_step = "find the largest pods with `kubectl top pods -A`, and give them limits or add a machine";
         let problem = new(Kind::NodePressure, Severity::Warning, since(pressure, seen.now), summary, next_step);
         problems.push(Problem { action: Some("evicts pods while the shortage lasts".into()), ..problem });
+    }
+
+    let has_ingresses = seen.view.served_ingresses().next().is_some() && !ingress::ports(node).is_empty();
+    if let Some(ingress) = condition(node, ingress::READY).filter(|one| one.status == "False" && has_ingresses) {
+        let summary = format!("node {name} serves no Ingress, because it cannot open the ports");
+        let next_step = "stop the program that has the port, or give the node the label \
+                         node-restriction.kubernetes.io/no-ingress";
+        let problem = new(Kind::IngressPortTaken, Severity::Warning, since(ingress, seen.now), summary, next_step);
+        problems.push(problem.with_evidence(ingress.message.clone()));
     }
 
     if let Some(faults) = report.map(|report| &report.faults).filter(|faults| !faults.is_empty()) {

@@ -7,9 +7,9 @@ use crate::machines::{Absence, Absent};
 use crate::observations::Observations;
 use crate::storage;
 use jiff::{SignedDuration, Timestamp};
-use skiff_health::text::count;
 use skiff_health::{Subject, SubjectKind};
 use skiff_types::local_volumes::LocalVolume;
+use skiff_types::plural::count;
 use skiff_types::replicated::image_of;
 use skiff_view::{Key, Pod, Trouble};
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ impl<'o> PodRules<'o> {
     /// A pod that is being deleted counts only while a lost node holds that up.
     pub fn is_active(&self, pod: &Pod) -> bool {
         let is_held = pod.node.as_deref().is_some_and(|node| self.absent.contains_key(node));
-        !pod.is_finished() && (!pod.is_deleting() || is_held)
+        !pod.is_finished() && !pod.has_completed && (!pod.is_deleting() || is_held)
     }
 
     /// `has_served` is whether the pod's workload or site has.
@@ -175,10 +175,7 @@ fn describe(trouble: &Trouble) -> String {
         Trouble::Crashing { container, exit_code, is_out_of_memory, restarts, .. } => {
             let end =
                 if *is_out_of_memory { "ran out of memory".into() } else { format!("exited with code {exit_code}") };
-            format!(
-                "crashes: its container {container} {end}, after {}",
-                count(restarts.unsigned_abs() as usize, "restart")
-            )
+            format!("crashes: its container {container} {end}, after {}", count(restarts, "restart"))
         }
     }
 }

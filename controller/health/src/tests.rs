@@ -502,3 +502,39 @@ fn a_cron_job_fails_until_a_run_succeeds() {
     };
     check(fail_and_run_again, &failing);
 }
+
+#[test]
+fn an_outage_stays_part_of_its_incident_for_a_while_after_the_machine_returns() {
+    let recover = |world: &mut World, seconds| {
+        world.power_off(&["a1"]);
+        world.evaluate();
+
+        world.power_off(&[]);
+        world.report("a1", |_| {});
+        world.pod(1, json!({"status": unready()}));
+        world.wait(seconds);
+    };
+    check(|world| recover(world, 10), &["Warning WorkloadDegraded Deployment shop/web <- Machine a1"]);
+    check(|world| recover(world, 40), &["Warning WorkloadDegraded Deployment shop/web"]);
+}
+
+#[test]
+fn a_compose_service_may_exit_with_zero() {
+    let exit = |world: &mut World, code: i32| {
+        let mut status = unready();
+        status["containerStatuses"] = json!([{"name": "web", "state": {"terminated": {"exitCode": code}}}]);
+        let metadata = json!({"annotations": {skiff_types::compose::RESTART: "web=no"}});
+        [1, 2].into_iter().for_each(|number| world.pod(number, json!({"metadata": metadata, "status": status})));
+    };
+    assert_eq!(check(|world| exit(world, 0), &[]).sites[0].state, SiteState::Stopped);
+    check(|world| exit(world, 1), &ALL_DOWN);
+}
+
+#[test]
+fn a_failed_job_is_a_problem() {
+    let end = |world: &mut World, kind| {
+        world.put("batch/jobs", "shop", "migrate", json!({"status": {"conditions": conditions(&[(kind, "True")])}}));
+    };
+    check(|world| end(world, "Complete"), &[]);
+    check(|world| end(world, "Failed"), &["Warning JobFailing Job shop/migrate"]);
+}

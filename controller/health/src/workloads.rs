@@ -1,4 +1,4 @@
-//! Problems of workloads: down, degraded, or with a rollout or a scheduled job that fails.
+//! Problems of workloads: down, degraded, or with a rollout that fails.
 
 use crate::findings::Findings;
 use crate::observations::Observations;
@@ -7,6 +7,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind, Workload};
+use skiff_types::plural::count;
 use skiff_view::{Key, Labels, Pod, View};
 
 const OUTAGES: [Kind; 2] = [Kind::WorkloadDown, Kind::WorkloadDegraded];
@@ -49,6 +50,10 @@ pub(crate) fn groups(seen: &Observations) -> Vec<Group<'_>> {
         groups.push(Group { subject, desired: 1, labels: Some(&pod.labels), pods: vec![pod], stall: None });
     }
 
+    for group in &mut groups {
+        let completed = group.pods.iter().filter(|pod| pod.has_completed && !pod.is_deleting()).count();
+        group.desired = group.desired.saturating_sub(completed);
+    }
     groups.retain(|group| !seen.is_terminating(&group.subject.namespace));
     groups
 }
@@ -119,7 +124,6 @@ pub(crate) fn evaluate(
         }
     }
 
-    of_cron_jobs(seen, findings);
     workloads
 }
 
@@ -133,7 +137,7 @@ fn problem(seen: &Observations, group: &Group<'_>, tally: &Tally, findings: &Fin
 
     let lacks_pods = tally.starting.is_empty() && findings.age(&OUTAGES, subject) >= RESTART;
     let is_expected = tally.failing.is_empty() && stall.is_none() && !lacks_pods;
-    let serving = format!("{} of {desired} pods serve", tally.serving);
+    let serving = format!("{} of {} serving", tally.serving, count(desired, "pod"));
     let (kind, severity, state) = match tally.serving {
         _ if has_all => (Kind::RolloutFailing, Severity::Warning, "serves, but its new pods fail".into()),
         0 if is_expected => (Kind::WorkloadDown, Severity::Notice, "is down while its pods start".into()),
@@ -165,36 +169,4 @@ fn began(seen: &Observations, group: &Group<'_>) -> jiff::Timestamp {
     let unready = group.pods.iter().filter(|pod| !pod.is_finished() && !pod.is_ready());
     let times = unready.filter_map(|pod| pod.ready.as_ref().map_or(pod.created, |ready| ready.since));
     times.max().unwrap_or(seen.now)
-}
-
-fn of_cron_jobs(seen: &Observations, findings: &mut Findings<'_>) {
-    for (key, cron_job) in seen.view.cron_jobs.iter().filter(|(key, _)| !seen.is_terminating(&key.namespace)) {
-        let Some(status) = &cron_job.status else { continue };
-        let Some(scheduled) = status.last_schedule_time.as_ref().map(|time| time.0) else { continue };
-        let succeeded = status.last_successful_time.as_ref().map(|time| time.0);
-        let subject = Subject::new(SubjectKind::CronJob, &key.namespace, &key.name);
-
-        // While the next run is active, the verdict on the previous one stands.
-        let has_failed = match status.active.as_ref().is_some_and(|active| !active.is_empty()) {
-            true => findings
-                .before
-                .since
-                .get(&(Kind::JobFailing, subject.clone()))
-                .is_some_and(|since| succeeded < Some(*since)),
-            false => succeeded < Some(scheduled),
-        };
-        let is_suspended = cron_job.spec.suspend == Some(true);
-        if !has_failed || is_suspended {
-            continue;
-        }
-
-        let summary = format!("the last run of {subject} did not succeed");
-        let next_step = format!("find the Job with `skiff get jobs -n {}`, and read its log", key.namespace);
-        let evidence =
-            succeeded.map_or("no run has succeeded".into(), |time| format!("the last success was at {time:.0}"));
-        findings.add(
-            Problem::new(Kind::JobFailing, subject, Severity::Warning, scheduled, summary, next_step)
-                .with_evidence([evidence]),
-        );
-    }
 }

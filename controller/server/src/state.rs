@@ -58,8 +58,11 @@ pub(crate) struct ServerState {
     pub backups: watch::Sender<skiff_backup::ServerStatus>,
     /// This server's list of problems. `None` until the first evaluation.
     pub health: watch::Sender<Option<Arc<skiff_health::Report>>>,
+    pub health_inputs: crate::health::inputs::Inputs,
     /// The receivers that alerts do not reach, for that list.
     pub alert_problems: watch::Sender<Vec<skiff_health::Problem>>,
+    /// Whether this server could send alerts, for the others.
+    pub alert_claim: watch::Sender<skiff_alerts::Claim>,
     /// The state of replicated storage, while this server leads.
     pub storage: watch::Sender<Option<skiff_storage::status::Status>>,
     /// When the certificate in each ACME Secret expires, while this server leads.

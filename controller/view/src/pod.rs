@@ -13,6 +13,7 @@ use serde::Deserialize;
 use skiff_api::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
 use skiff_api::quantity::Quantity;
 use skiff_api::suspicion::SUSPECTED;
+use skiff_types::compose;
 use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,6 +65,8 @@ pub struct Pod {
     /// Whether `PodScheduled` is false.
     pub is_unschedulable: bool,
     pub trouble: Option<Box<Trouble>>,
+    /// Whether its containers have exited with 0, and their Compose restart policy leaves them so.
+    pub has_completed: bool,
     /// Whether it has the condition `skiff.dev/Suspected`: its node has probably failed.
     pub is_suspected: bool,
     /// Whether a container mounts a `hostPath` volume for writing.
@@ -178,6 +181,14 @@ impl Status {
         self.containers().filter_map(of).max_by_key(Trouble::rank)
     }
 
+    fn has_completed(&self, policies: &str) -> bool {
+        let is_done = |one: &ContainerJson| {
+            let has_succeeded = one.state.terminated.as_ref().is_some_and(|exit| exit.exit_code == 0);
+            has_succeeded && compose::stays_exited(policies, &one.name, 0, one.restart_count.unsigned_abs().into())
+        };
+        !self.container_statuses.is_empty() && self.container_statuses.iter().all(is_done)
+    }
+
     fn end(&self) -> Option<Box<Termination>> {
         if !is_terminal(&self.phase) {
             return None;
@@ -250,6 +261,10 @@ impl Row for Pod {
             spec.preemption_policy = Some("Never".into());
         }
         Pod {
+            has_completed: rest
+                .annotations
+                .get(compose::RESTART)
+                .is_some_and(|policies| status.has_completed(policies)),
             failover: rest.annotations.get(FAILOVER).map(|policy| shared.strings.intern(policy.clone())),
             lease: status.lease(rest.annotations.get(LEASE)),
             spare_for,

@@ -10,9 +10,15 @@ use tokio::task::JoinHandle;
 
 /// A disk that completes nothing for this long has stalled.
 const STALL: Duration = Duration::from_secs(8);
-/// A disk is slow if its writes take this long on average in consecutive samples.
-const SLOW_WRITE_MS: u64 = 2000;
+/// A disk is slow if in consecutive samples it is this busy, and yet completes less than a worn memory card. Latency
+/// would not do: a deep queue raises it on a sound disk.
+const BUSY_PERCENT: u64 = 70;
+const REQUESTS_PER_SECOND_MIN: u64 = 15;
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+const SECTOR_BYTES: u64 = 512;
 const SLOW_SAMPLES: u32 = 2;
+/// A shorter interval says little about a disk.
+const SAMPLE_MIN_MS: u64 = 2000;
 /// The time for which a caller waits for a reading. A later one counts for the next sample.
 const READ_WAIT: Duration = Duration::from_millis(500);
 
@@ -84,9 +90,10 @@ pub struct DiskHealth {
 /// The counters of a block device. Source: the kernel's `Documentation/block/stat.rst`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Counters {
-    reads: u64,
-    writes: u64,
-    write_ms: u64,
+    /// The reads, writes and discards that it has completed.
+    requests: u64,
+    sectors: u64,
+    busy_ms: u64,
     in_flight: u64,
 }
 
@@ -110,38 +117,51 @@ fn read(dir: &Path) -> std::io::Result<Reading> {
 }
 
 fn parse(stat: &str) -> Option<Counters> {
-    let field = |index| stat.split_whitespace().nth(index)?.parse().ok();
-    Some(Counters { reads: field(0)?, writes: field(4)?, write_ms: field(7)?, in_flight: field(8)? })
+    let fields: Vec<u64> = stat.split_whitespace().map(|field| field.parse().ok()).collect::<Option<_>>()?;
+    let sum = |indexes: [usize; 3]| indexes.iter().filter_map(|index| fields.get(*index)).sum();
+    Some(Counters {
+        requests: sum([0, 4, 11]),
+        sectors: sum([2, 6, 13]),
+        in_flight: *fields.get(8)?,
+        busy_ms: *fields.get(9)?,
+    })
 }
 
 /// Compares successive counters of a device.
 #[derive(Default)]
 struct Progress {
-    before: Counters,
+    before: Option<(Duration, Counters)>,
     /// Since when requests have been waiting while none has completed.
     waiting_since: Option<Duration>,
     slow_samples: u32,
+    fault: Option<DiskFault>,
 }
 
 impl Progress {
     fn record(&mut self, now: Counters, uptime: Duration) -> Option<DiskFault> {
-        let before = std::mem::replace(&mut self.before, now);
-        let writes = now.writes.saturating_sub(before.writes);
-        let has_completed = writes > 0 || now.reads != before.reads;
+        let (then, before) = *self.before.get_or_insert((uptime, now));
+        let elapsed_ms = uptime.saturating_sub(then).as_millis() as u64;
+        if elapsed_ms < SAMPLE_MIN_MS {
+            return self.fault;
+        }
+        self.before = Some((uptime, now));
 
-        let since = self.waiting_since.filter(|_| !has_completed).unwrap_or(uptime);
+        let requests = now.requests.saturating_sub(before.requests);
+        let waited_before = self.waiting_since.or((before.in_flight > 0).then_some(then));
+        let since = waited_before.filter(|_| requests == 0).unwrap_or(uptime);
         self.waiting_since = (now.in_flight > 0).then_some(since);
 
-        match now.write_ms.saturating_sub(before.write_ms).checked_div(writes) {
-            Some(SLOW_WRITE_MS..) => self.slow_samples += 1,
-            None if now.in_flight > 0 => {}
-            _ => self.slow_samples = 0,
-        }
+        let bytes = now.sectors.saturating_sub(before.sectors) * SECTOR_BYTES;
+        let is_slow = now.busy_ms.saturating_sub(before.busy_ms) * 100 >= BUSY_PERCENT * elapsed_ms
+            && requests * 1000 < REQUESTS_PER_SECOND_MIN * elapsed_ms
+            && bytes * 1000 < BYTES_PER_SECOND_MIN * elapsed_ms;
+        self.slow_samples = if is_slow { self.slow_samples + 1 } else { 0 };
 
-        if self.waiting_since.is_some_and(|since| uptime >= since + STALL) {
-            return Some(DiskFault::Stalled);
-        }
-        (self.slow_samples >= SLOW_SAMPLES).then_some(DiskFault::Slow)
+        self.fault = match self.waiting_since {
+            Some(since) if uptime >= since + STALL => Some(DiskFault::Stalled),
+            _ => (self.slow_samples >= SLOW_SAMPLES).then_some(DiskFault::Slow),
+        };
+        self.fault
     }
 }
 
@@ -201,30 +221,41 @@ impl DiskMonitor {
 mod tests {
     use super::*;
 
-    /// Each sample is 5 s after the one before, and has the total writes, their milliseconds, and those in flight.
-    fn verdict(samples: &[(u64, u64, u64)]) -> Option<DiskFault> {
+    /// Each interval of 5 s has its completed requests, their KiB, its busy seconds, and the requests left in flight.
+    fn verdict(intervals: &[[u64; 4]]) -> Option<DiskFault> {
         let mut progress = Progress::default();
-        let record = |(&(writes, write_ms, in_flight), turn)| {
-            progress.record(Counters { reads: 0, writes, write_ms, in_flight }, Duration::from_secs(5) * turn)
-        };
-        samples.iter().zip(0_u32..).map(record).fold(None, |_, latest| latest)
+        let mut total = Counters::default();
+        let mut fault = progress.record(total, Duration::ZERO);
+
+        for (&[requests, kib, busy_seconds, in_flight], turn) in intervals.iter().zip(1_u32..) {
+            total.requests += requests;
+            total.sectors += 2 * kib;
+            total.busy_ms += 1000 * busy_seconds;
+            fault = progress.record(Counters { in_flight, ..total }, Duration::from_secs(5) * turn);
+        }
+        fault
     }
 
     #[test]
-    fn a_disk_is_judged_by_the_writes_that_it_completes() {
-        assert_eq!(verdict(&[(9, 9, 0), (9, 9, 0), (9, 9, 0)]), None, "idle");
-        assert_eq!(verdict(&[(9, 9, 4), (900, 900, 4), (2000, 2000, 4)]), None, "busy");
-        assert_eq!(verdict(&[(9, 9, 0), (9, 9, 0), (9, 9, 1)]), None, "a write has just begun");
-        assert_eq!(verdict(&[(9, 9, 1), (9, 9, 1), (9, 9, 2)]), Some(DiskFault::Stalled));
-        assert_eq!(verdict(&[(9, 9, 1), (9, 9, 1), (9, 9, 2), (11, 20_000, 0)]), None, "released");
-        assert_eq!(verdict(&[(9, 9, 1), (11, 6000, 1), (13, 12_000, 1)]), Some(DiskFault::Slow));
-        assert_eq!(verdict(&[(9, 9, 1), (11, 6000, 1), (13, 12_000, 1), (13, 12_000, 0)]), None, "idle again");
+    fn a_disk_is_judged_by_the_requests_that_it_completes() {
+        let idle = [0, 0, 0, 0];
+        let hung = [0, 0, 5, 2];
+        let slow = [6, 24, 5, 1];
+
+        assert_eq!(verdict(&[idle; 3]), None);
+        assert_eq!(verdict(&[[400, 1600, 5, 32]; 3]), None, "a saturated hard disk");
+        assert_eq!(verdict(&[[50, 50_000, 5, 32]; 3]), None, "a memory card with a large file");
+        assert_eq!(verdict(&[idle, idle, [0, 0, 0, 1]]), None, "a write has just begun");
+        assert_eq!(verdict(&[hung; 3]), Some(DiskFault::Stalled));
+        assert_eq!(verdict(&[hung, hung, hung, [9, 36, 1, 0]]), None, "released");
+        assert_eq!(verdict(&[idle, slow]), None);
+        assert_eq!(verdict(&[slow, slow]), Some(DiskFault::Slow));
     }
 
     #[test]
     fn reads_the_kernels_counters() {
-        let stat = "  10 1 80 7 20 2 160 900 3 50 60 0 0 0 0 4 5\n";
-        assert_eq!(parse(stat), Some(Counters { reads: 10, writes: 20, write_ms: 900, in_flight: 3 }));
+        let stat = "  10 1 80 7 20 2 160 900 3 50 60 1 0 8 0 4 5\n";
+        assert_eq!(parse(stat), Some(Counters { requests: 31, sectors: 248, busy_ms: 50, in_flight: 3 }));
         assert_eq!(parse(""), None);
     }
 }

@@ -103,6 +103,7 @@ pub enum Kind {
     NodeUnreachable,
     NodePressure,
     HostFault,
+    IngressPortTaken,
     DiskStalled,
     DiskFull,
     DiskFilling,

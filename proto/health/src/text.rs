@@ -1,10 +1,5 @@
 //! Phrases that the texts of problems share.
 
-/// For example `1 pod` or `3 pods`.
-pub fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 /// A duration in its largest unit of which there are at least two.
 pub fn duration(seconds: u64) -> String {
     match seconds {

@@ -24,7 +24,7 @@ def test_status_names_a_site_whose_ready_pods_do_not_serve(bench):
 
     wait_for("both pods serve", lambda report: [one["serving"] for one in report["sites"]] == [2])
     wait_for("every machine reports", lambda report: all(one["kind"] != "NotObserved" for one in report["problems"]))
-    assert "Up        http://web.test  2 of 2 pods serve" in status().stdout
+    assert "Up        http://web.test  2 of 2 pods serving" in status().stdout
     assert status("-n", "default", "--fail-on=warning").returncode == 0
 
     cluster.patch(SERVICE, {"spec": {"ports": [{"port": 80, "targetPort": 9090}]}})

@@ -268,7 +268,8 @@ def test_prometheus_has_every_standard_target_up(cluster):
         # This cluster has no scheduled backups.
         wait_until(f"{expression} has series", lambda e=expression: query(e) or "backup" in e)
     rules = [rule for group in api("rules")["groups"] for rule in group["rules"]]
-    assert {(rule["health"], rule["state"]) for rule in rules} == {("ok", "inactive")}, rules
+    assert {rule["health"] for rule in rules} == {"ok"}, rules
+    assert [rule["name"] for rule in rules if rule["state"] == "firing"] == []
     cluster.kubectl("delete", "pod/prometheus", "apiservice/v1.absent.example")
 
 

@@ -1,6 +1,7 @@
 //! Measures this node for the list of problems, and hands the result to the heartbeats. It judges nothing, and writes
 //! nothing.
 
+mod latest;
 mod listeners;
 mod paths;
 mod volumes;
@@ -8,6 +9,7 @@ mod volumes;
 use crate::context::Agent;
 use crate::diagnostics;
 use futures_util::FutureExt as _;
+use latest::publish;
 use listeners::ListenerChecks;
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
@@ -85,14 +87,6 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
 
 fn bounded<T: Clone>(entries: &[T]) -> Vec<T> {
     entries.iter().take(ENTRIES_MAX).cloned().collect()
-}
-
-fn publish<T: PartialEq>(to: &watch::Sender<T>, value: T) {
-    to.send_if_modified(|known| {
-        let has_changed = *known != value;
-        *known = value;
-        has_changed
-    });
 }
 
 async fn check_listeners(agent: &Agent, pods: PodDirectory, latest: &Latest) -> anyhow::Result<Infallible> {

@@ -1,6 +1,6 @@
 //! Finds the nodes whose pods this node cannot reach, with one packet to each of a few peers in every round.
 
-use super::publish;
+use super::latest::publish;
 use crate::context::Agent;
 use skiff_daemon::polling::next_round;
 use skiff_health::observed::INTERVAL;

@@ -89,7 +89,9 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
         for (name, port) in new.iter().filter(|(_, port)| port.1.ip().is_loopback() || is_served(port.1.ip())) {
             if held.iter().flatten().any(|taken| taken == port || (overlaps(port, taken) && is_served(taken.1.ip()))) {
                 let number = u64::from(port.1.port());
-                if let Some((_, hosts)) = ingresses.as_ref().filter(|(ports, _)| ports.contains(&number) && port.0 == "TCP") {
+                if let Some((_, hosts)) =
+                    ingresses.as_ref().filter(|(ports, _)| ports.contains(&number) && port.0 == "TCP")
+                {
                     let problem = sites::port_is_taken(name, number, hosts);
                     if !problems.contains(&problem) {
                         problems.push(problem);

@@ -5,8 +5,9 @@ use super::target::encode;
 use anyhow::anyhow;
 use skiff_client::{Api, ApiError};
 use skiff_daemon::escape::Escape as _;
-use skiff_health::text::{count, duration};
+use skiff_health::text::duration;
 use skiff_health::{Kind, PATH, Problem, Report, Severity, SiteState};
+use skiff_types::plural::count;
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -145,7 +146,7 @@ fn site_lines(report: &Report) -> Vec<String> {
         row(
             "Site",
             &format!(
-                "{state:<9} {:width$}  {} of {} serve in {name}",
+                "{state:<9} {:width$}  {} of {} serving in {name}",
                 site.address,
                 site.serving,
                 count(site.pods, "pod")

@@ -41,6 +41,8 @@ pub(super) async fn load(server: &ServerState) -> anyhow::Result<Records> {
 
 pub(crate) async fn run(leader: Leader) -> TaskResult {
     let server = &leader.server;
+    leader.leading.wait_for_view().await?;
+    server.is_ready.subscribe().wait_for(|is_ready| *is_ready).await?;
     let mut changes = server.changes.subscribe();
 
     loop {

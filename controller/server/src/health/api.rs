@@ -1,6 +1,6 @@
 //! Serves the list of problems, limited to what the requester may read in the API. It needs no quorum.
 
-use super::PAUSE_MIN;
+use super::inputs::PAUSE_MIN;
 use crate::ServerState;
 use crate::admin::error_response;
 use axum::Json;

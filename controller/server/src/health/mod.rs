@@ -3,6 +3,7 @@
 
 mod api;
 mod certificates;
+pub mod inputs;
 mod observer;
 pub mod own;
 pub mod peers;
@@ -10,6 +11,7 @@ pub mod peers;
 pub use api::service;
 
 use crate::ServerState;
+use inputs::PAUSE_MIN;
 use observer::Observer;
 use skiff_daemon::metrics::{family, labels};
 use skiff_daemon::polling::next_round;
@@ -17,24 +19,11 @@ use skiff_daemon::tasks::TaskResult;
 use skiff_health::observed::INTERVAL;
 use skiff_health_controller::{Memory, evaluate};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch};
+use std::time::Instant;
 
-/// Requests share an evaluation that is this recent.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// In a large cluster, evaluations take at most this share of the time.
 const PAUSE_PER_COST: u32 = 20;
 const SERIES_MAX: usize = 500;
-
-/// The inputs of the list that other tasks of this server provide.
-#[derive(Default)]
-pub struct Inputs {
-    pub own: own::Measurements,
-    peers: watch::Sender<peers::Peers>,
-    /// Requests an evaluation before the next round.
-    refresh: Notify,
-    evaluated: watch::Sender<Option<Instant>>,
-}
 
 pub async fn run(server: Arc<ServerState>) -> TaskResult {
     let inputs = &server.health_inputs;

@@ -1,10 +1,12 @@
 //! Collects what this server knows into the observations for one evaluation.
 
 use super::certificates::Certificates;
+use super::inputs::Peer;
 use super::own;
-use super::peers::Peer;
 use crate::{ServerState, backup, virtual_ip};
+use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
+use skiff_daemon::tasks;
 use skiff_health::observed::{INTERVAL, ServerHealth};
 use skiff_health_controller::observations::{Contact, Node, Observations, Role, Server};
 use skiff_reconcile::sites::Site;
@@ -42,8 +44,7 @@ impl Observer {
     /// Leaves out the sites, which may take long to list. The certificates are those of the last evaluation's sites.
     pub async fn observe(&mut self, server: &Arc<ServerState>) -> Observations {
         let backups = tokio::time::timeout(BACKUPS_TIMEOUT, backup::cluster_status(server)).await;
-        let backups = backups.map_err(anyhow::Error::from).flatten();
-        let backups = backups.inspect_err(|error| tracing::debug!("cannot read the state of backups: {error:#}")).ok();
+        let backups = tasks::report(backups.context("no response").flatten().context("reading the state of backups"));
 
         let view = server.view.read();
         let secrets = self.sites.iter().flat_map(|(_, sites)| sites.values()).flat_map(|site| &site.secrets).collect();

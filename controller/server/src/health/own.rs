@@ -4,22 +4,12 @@ use crate::ServerState;
 use jiff::Timestamp;
 use skiff_daemon::polling::next_round;
 use skiff_daemon::tasks::{self, TaskResult};
-use skiff_health::disk::{DiskHealth, DiskMonitor};
-use skiff_health::observed::{ENTRIES_MAX, FailedOrder, FailingTask, INTERVAL, ServerHealth};
+use skiff_health::disk::DiskMonitor;
+use skiff_health::observed::{ENTRIES_MAX, FailingTask, INTERVAL, ServerHealth};
 use skiff_health::{Kind, Problem, Severity};
 use skiff_health_controller::{SILENCE, storage};
 use std::sync::Arc;
 use std::time::Instant;
-use tokio::sync::watch;
-
-#[derive(Default)]
-pub struct Measurements {
-    disk: watch::Sender<Option<DiskHealth>>,
-    /// Where this server differs from the cluster's settings.
-    pub settings: watch::Sender<Vec<String>>,
-    /// Current only while this server leads.
-    pub failed_orders: watch::Sender<Vec<FailedOrder>>,
-}
 
 pub async fn monitor_disk(server: Arc<ServerState>) -> TaskResult {
     let mut monitor = DiskMonitor::new(server.options.data_dir.clone());

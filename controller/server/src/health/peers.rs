@@ -1,5 +1,6 @@
 //! Polls the other servers for their measurements of themselves.
 
+use super::inputs::{Peer, Peers};
 use crate::ServerState;
 use anyhow::Context as _;
 use futures_util::future::join_all;
@@ -11,7 +12,7 @@ use skiff_health::observed::{INTERVAL, ServerHealth};
 use skiff_health::received::Received;
 use skiff_health_controller::SILENCE;
 use skiff_proto::fleet as pb;
-use skiff_store::{Member, MemberId};
+use skiff_store::Member;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,16 +21,6 @@ use tonic::transport::Channel;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// While a server is newly silent, so that one lost request does not make it count as down.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-pub type Peers = BTreeMap<MemberId, Peer>;
-
-#[derive(Clone)]
-pub enum Peer {
-    Reports(Received<ServerHealth>),
-    /// It responds, but runs a release without these measurements.
-    Older,
-    SilentSince(Instant),
-}
 
 pub async fn run(server: Arc<ServerState>) -> TaskResult {
     let inputs = &server.health_inputs;

@@ -3,6 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 import { ApiError, send } from "../../api";
 import { Cell, useCell } from "../../cell";
 import { age, count, plain } from "../../format";
+import { type Report, useReport } from "../../health";
 import type { Node, State, Tone } from "../../kube";
 import { useConnection } from "../../session";
 import { usePoll, useWatch, type Remote } from "../../store";
@@ -140,28 +141,29 @@ function Certificates() {
 }
 
 interface BackupStatus {
-  now: string;
   servers: { server: string; last: string | null; deadline: string | null; error: string | null }[];
 }
 
-function backupState({ last, deadline, error }: BackupStatus["servers"][0], now: string): State {
-  if (error) return { label: "Failed", tone: "bad" };
+function backupState({ server, last, deadline }: BackupStatus["servers"][0], report?: Report): State {
+  if (!report) return { label: "Unknown", tone: "muted" };
+  const problem = report.problems.find(({ subject }) => subject.kind === "Backups" && subject.name === server);
+  if (problem) return { label: problem.kind === "BackupOverdue" ? "Overdue" : "Failed", tone: "bad" };
   if (!deadline) return { label: "Disabled", tone: "warn" };
-  if (Date.parse(deadline) < Date.parse(now)) return { label: "Overdue", tone: "bad" };
   return last ? { label: "On schedule", tone: "ok" } : { label: "Scheduled", tone: "info" };
 }
 
 function Backups() {
+  const report = useReport("").data;
   return (
     <Card title="Backups">
       <Load remote={usePoll<BackupStatus>("/skiff/admin/backup/status", 10_000)} what="backups">
-        {({ now, servers }) => (
+        {({ servers }) => (
           <Table label="Backups" columns={["Server", "Status", "Last scheduled backup"]}>
             {servers.map((one) => (
               <tr>
                 <td class="nowrap">{plain(one.server)}</td>
                 <td>
-                  <StateBadge state={backupState(one, now)} />
+                  <StateBadge state={backupState(one, report)} />
                 </td>
                 <td class="prose">
                   {one.last ? `${age(one.last)} ago, ${new Date(one.last).toLocaleString()}` : "None yet"}

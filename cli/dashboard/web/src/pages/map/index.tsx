@@ -1,6 +1,7 @@
-// The cluster map: servers, nodes with their pods and volumes, and Services with their endpoints.
+// The first page: the list of problems, then servers, nodes with their pods and volumes, and Services with their endpoints.
 import { useMemo, useState } from "preact/hooks";
 import { count } from "../../format";
+import { type Report, useReport } from "../../health";
 import { isNodeUp, type EndpointSlice, type KubeObject, type Node, type Pod, type Service } from "../../kube";
 import { href } from "../../router";
 import { useNamespace } from "../../session";
@@ -10,6 +11,7 @@ import { matchesVolume, useVolumes } from "../volumes/model";
 import "./map.css";
 import { failoverOf, isLost, type NodeView, viewNodes, viewPod, viewServices } from "./model";
 import { NodeCard } from "./nodes";
+import { Overview } from "./overview";
 import { Servers } from "./servers";
 import { ServiceCard } from "./services";
 
@@ -44,7 +46,7 @@ function filterNodes(nodes: NodeView[], text: string): NodeView[] {
   });
 }
 
-function useMap(namespace: string) {
+function useMap(namespace: string, report?: Report) {
   const nodes = useWatch<Node>("nodes");
   const pods = useWatch<Pod>("pods", namespace);
   const services = useWatch<Service>("services", namespace);
@@ -57,9 +59,14 @@ function useMap(namespace: string) {
   );
   const lost = nodeViews.filter(isLost);
   const lostNames = lost.map(({ name }) => name).join();
+  const notServing = [...podViews.filter(({ tone }) => tone !== "ok"), ...(report?.failingPods ?? [])];
+  const notServingKeys = notServing.map(({ namespace, name }) => `${namespace ?? ""}/${name}`).join();
   const serviceViews = useMemo(
-    () => services.data && slices.data && viewServices(services.data, slices.data, new Set(lostNames.split(","))),
-    [services.data, slices.data, lostNames],
+    () =>
+      services.data &&
+      slices.data &&
+      viewServices(services.data, slices.data, new Set(lostNames.split(",")), new Set(notServingKeys.split(","))),
+    [services.data, slices.data, lostNames, notServingKeys],
   );
   const groups = lost.length > MAX_NOTICES ? [lost] : lost.map((view) => [view]);
   const failovers = groups.map((group) => failoverOf(group, podViews, serviceViews ?? []));
@@ -111,7 +118,9 @@ function Nodes({ map, text }: { map: ReturnType<typeof useMap>; text: string }) 
 }
 
 export function ClusterMap() {
-  const map = useMap(useNamespace());
+  const namespace = useNamespace();
+  const report = useReport(namespace);
+  const map = useMap(namespace, report.data);
   const [filter, setFilter] = useState("");
   const text = filter.trim().toLowerCase();
   const services = map.services.data?.filter(
@@ -124,6 +133,7 @@ export function ClusterMap() {
       <PageHeader title="Cluster map">
         <Search label="Filter by name or state" value={filter} onInput={setFilter} />
       </PageHeader>
+      <Overview report={report} />
       <div class="map-notices" role="status">
         {map.failovers.map((failover) => (
           <Failover key={failover.name} {...failover} />

@@ -100,8 +100,16 @@ const viewEndpoints = cached((slice: EndpointSlice) =>
 
 const isBuiltIn = ({ metadata }: Service) => metadata.namespace === "kube-system" || metadata.name === "kubernetes";
 
-/** The user's Services come before the cluster's own. */
-export function viewServices(services: Service[], slices: EndpointSlice[], lostNodes: Set<string>): ServiceView[] {
+/**
+ * The user's Services come before the cluster's own. `notServing` has pods as `NAMESPACE/NAME`: a Service may publish a
+ * pod that crashes or does not listen.
+ */
+export function viewServices(
+  services: Service[],
+  slices: EndpointSlice[],
+  lostNodes: Set<string>,
+  notServing: Set<string>,
+): ServiceView[] {
   const slicesOf = groupBy(slices, ({ metadata }) => {
     return `${metadata.namespace}/${metadata.labels?.["kubernetes.io/service-name"]}`;
   });
@@ -112,7 +120,12 @@ export function viewServices(services: Service[], slices: EndpointSlice[], lostN
   return [...services.filter((service) => !isBuiltIn(service)), ...services.filter(isBuiltIn)].map((service) => {
     const all = slicesOf.get(`${service.metadata.namespace}/${service.metadata.name}`)?.flatMap(viewEndpoints) ?? [];
     // A dual-stack pod is in one slice for each family.
-    const endpoints = [...new Map(all.map((endpoint) => [endpoint.id, endpoint])).values()].map(markWithdrawn);
+    const distinct = [...new Map(all.map((endpoint) => [endpoint.id, endpoint])).values()];
+    const markFailing = (endpoint: EndpointView): EndpointView =>
+      endpoint.tone === "ok" && notServing.has(`${service.metadata.namespace}/${endpoint.name}`)
+        ? { ...endpoint, label: "Not serving", tone: "bad" }
+        : endpoint;
+    const endpoints = distinct.map(markWithdrawn).map(markFailing);
     return { service, endpoints, serving: endpoints.filter(({ tone }) => tone === "ok").length };
   });
 }

@@ -5,14 +5,16 @@ import { StateBadge } from "../workloads/parts";
 import { stateOf, type StorageMachine, type StorageStatus } from "./storage";
 import { Warning } from "./warning";
 
-function MachineRow({ node, state, monitor, disk, sizeBytes, usedBytes }: StorageMachine) {
+function MachineRow(props: StorageMachine & Pick<StorageStatus, "isUnobserved">) {
+  const { node, state, monitor, disk, sizeBytes, usedBytes, isUnobserved } = props;
+  const inQuorum = isUnobserved ? "Unknown" : "In quorum";
   return (
     <tr data-machine={node}>
       <td>{plain(node)}</td>
       <td>
-        <StateBadge state={stateOf(state)} />
+        <StateBadge state={stateOf(isUnobserved && state === "Up" ? "Unknown" : state)} />
       </td>
-      <td class="nowrap">{monitor === null ? "–" : monitor ? "In quorum" : "Out of quorum"}</td>
+      <td class="nowrap">{monitor === null ? "–" : monitor ? inQuorum : "Out of quorum"}</td>
       <td>{plain(disk ?? "File")}</td>
       <td class="nowrap">{state === "Up" ? `${bytes(usedBytes)} of ${bytes(sizeBytes)}` : "–"}</td>
     </tr>
@@ -42,7 +44,7 @@ export function StorageCard({ status }: { status: StorageStatus }) {
       {status.capacityBytes > 0 && <Meters {...status} />}
       <Table label="Storage machines" columns={["Machine", "State", "Monitor", "Disk", "Used"]}>
         {status.machines.map((machine) => (
-          <MachineRow key={machine.node} {...machine} />
+          <MachineRow key={machine.node} {...machine} isUnobserved={status.isUnobserved} />
         ))}
       </Table>
     </Card>

@@ -28,6 +28,8 @@ export interface StorageMachine {
 export interface StorageStatus {
   health: string;
   summary: string;
+  /** Ceph did not respond, so a machine that is "Up" only sends heartbeats. */
+  isUnobserved?: boolean;
   /** Of the least protected data. */
   copies: number;
   rebuiltPercent: number | null;

@@ -1,0 +1,41 @@
+//! What the server's other tasks and its request handlers pass to the evaluation.
+
+use skiff_health::disk::DiskHealth;
+use skiff_health::observed::{FailedOrder, ServerHealth};
+use skiff_health::received::Received;
+use skiff_store::MemberId;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+
+/// Requests share an evaluation that is this recent.
+pub const PAUSE_MIN: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub struct Inputs {
+    pub own: Measurements,
+    pub peers: watch::Sender<Peers>,
+    /// Requests an evaluation before the next round.
+    pub refresh: Notify,
+    /// When the last evaluation began.
+    pub evaluated: watch::Sender<Option<Instant>>,
+}
+
+#[derive(Default)]
+pub struct Measurements {
+    pub disk: watch::Sender<Option<DiskHealth>>,
+    /// Where this server differs from the cluster's settings.
+    pub settings: watch::Sender<Vec<String>>,
+    /// Current only while this server leads.
+    pub failed_orders: watch::Sender<Vec<FailedOrder>>,
+}
+
+pub type Peers = BTreeMap<MemberId, Peer>;
+
+#[derive(Clone)]
+pub enum Peer {
+    Reports(Received<ServerHealth>),
+    /// It responds, but runs a release without these measurements.
+    Older,
+    SilentSince(Instant),
+}
