@@ -480,6 +480,9 @@ fn what_was_not_observed_is_unknown() {
         |world| world.seen.servers.get_mut("s2").unwrap().contact = Contact::Unobserved,
         &["Unknown NotObserved Machine s2"],
     );
+    let disconnected = json!({"status": {"conditions": conditions(&[("skiff.dev/Suspected", "Unknown")])}});
+    let expected = ["Critical NodeNotReady Machine a1", "Unknown NotObserved Deployment shop/web <- Machine a1"];
+    check(|world| world.node("a1", disconnected), &expected);
     check(|world| world.seen.backups = None, &["Unknown NotObserved Backups"]);
 }
 

@@ -132,7 +132,16 @@ fn problem(seen: &Observations, group: &Group<'_>, tally: &Tally, findings: &Fin
     let has_all = tally.serving + tally.unknown >= *desired;
     let fails_by_itself = tally.failing.iter().any(|reason| reason.cause.is_none());
     if has_all && !fails_by_itself && stall.is_none() {
-        return None;
+        let summary = format!("some pods of {subject} are on a node that sends no heartbeats");
+        let problem =
+            Problem::new(Kind::NotObserved, subject.clone(), Severity::Unknown, seen.now, summary, "check that node");
+        let cause = group
+            .pods
+            .iter()
+            .filter_map(|pod| pod.node.as_deref())
+            .map(Subject::machine)
+            .find(|node| findings.is_broken(node));
+        return (tally.serving < *desired).then_some(Problem { cause, ..problem });
     }
 
     let lacks_pods = tally.starting.is_empty() && findings.age(&OUTAGES, subject) >= RESTART;

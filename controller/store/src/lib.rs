@@ -57,6 +57,7 @@ pub use offline::{
     restore_alone, snapshot_range, snapshot_status, verify,
 };
 pub use peers::tls::{PeerPem, PeerTls};
+pub use raft::write_timer::WriteLatency;
 pub use serving::hub::{CatchUp, Feed, FeedBatch, PublishedEvents, RangeToken, Watcher};
 pub use serving::memo::Memo;
 pub use serving::store::Store;

@@ -194,6 +194,7 @@ fn initial_state(id: MemberId, cluster_id: u64, disk: Arc<dyn Disk>, machine: Ma
         pending_changed: Notify::new(),
         reads: Mutex::default(),
         disk_full: AtomicBool::new(false),
+        write_timer: Default::default(),
         read_numbers: AtomicU64::new(Shared::first_read(rand::rng().random())),
         origin: rand::rng().random(),
         sizes: Sizes::default(),

@@ -15,6 +15,7 @@ const STALL: Duration = Duration::from_secs(8);
 const BUSY_PERCENT: u64 = 70;
 const REQUESTS_PER_SECOND_MIN: u64 = 15;
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+const SLOW_WRITE: Duration = Duration::from_millis(900);
 const SECTOR_BYTES: u64 = 512;
 const SLOW_SAMPLES: u32 = 2;
 /// A shorter interval says little about a disk.
@@ -85,6 +86,15 @@ pub struct DiskHealth {
     pub device: u64,
     pub space: Space,
     pub fault: Option<DiskFault>,
+}
+
+impl DiskHealth {
+    /// Adds what a program has seen of its own synced writes: how long the current one has taken, and the last few.
+    pub fn with_writes(self, pending: Duration, recent: Duration) -> DiskHealth {
+        let stalled = (pending >= STALL).then_some(DiskFault::Stalled);
+        let slow = (recent >= SLOW_WRITE).then_some(DiskFault::Slow);
+        DiskHealth { fault: stalled.or(self.fault).or(slow), ..self }
+    }
 }
 
 /// The counters of a block device. Source: the kernel's `Documentation/block/stat.rst`.
@@ -250,6 +260,14 @@ mod tests {
         assert_eq!(verdict(&[hung, hung, hung, [9, 36, 1, 0]]), None, "released");
         assert_eq!(verdict(&[idle, slow]), None);
         assert_eq!(verdict(&[slow, slow]), Some(DiskFault::Slow));
+    }
+
+    #[test]
+    fn a_programs_own_writes_show_what_the_device_does_not() {
+        let fault = |pending, recent| {
+            DiskHealth::default().with_writes(Duration::from_secs(pending), Duration::from_secs(recent)).fault
+        };
+        assert_eq!([fault(2, 0), fault(0, 1), fault(9, 1)], [None, Some(DiskFault::Slow), Some(DiskFault::Stalled)]);
     }
 
     #[test]

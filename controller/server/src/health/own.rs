@@ -30,6 +30,9 @@ pub fn health(server: &ServerState) -> ServerHealth {
     let names = view.nodes.iter().map(|(key, _)| &key.name);
     let silent = names.filter(|name| server.heartbeats.absence(name, Instant::now()) >= SILENCE / 2);
 
+    let writes = server.store.write_latency();
+    let disk = own.disk.borrow().clone().map(|disk| disk.with_writes(writes.pending, writes.recent));
+
     let mut problems = server.alert_problems.borrow().clone();
     if is_leader && !view.storage_machines().is_empty() {
         problems.extend(of_storage(server, now));
@@ -41,7 +44,7 @@ pub fn health(server: &ServerState) -> ServerHealth {
         committed_index: status.committed_index,
         applied_index: status.applied_index,
         out_of_space: server.store.out_of_space_reason().map(String::from),
-        disks: Vec::from_iter(own.disk.borrow().clone()),
+        disks: Vec::from_iter(disk),
         silent_nodes: silent.cloned().collect(),
         failing_tasks: FailingTask::among("server", &tasks::statuses()),
         settings: own.settings.borrow().clone(),

@@ -231,6 +231,11 @@ fn compaction_due(
 }
 
 impl Store {
+    /// How long this member's writes to its log take.
+    pub fn write_latency(&self) -> crate::raft::write_timer::WriteLatency {
+        self.shared().write_timer.latency()
+    }
+
     /// Why this member rejects new data, if it does.
     pub fn out_of_space_reason(&self) -> Option<&'static str> {
         if self.shared().disk_full.load(Ordering::Acquire) {

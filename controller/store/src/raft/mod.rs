@@ -10,4 +10,5 @@ pub mod replica;
 pub mod shared;
 #[cfg(test)]
 mod slow_disk_tests;
+pub mod write_timer;
 pub mod writer;

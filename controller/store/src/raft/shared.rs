@@ -74,6 +74,7 @@ pub struct Shared {
     pub origin: u64,
     /// The last attempt to allocate log space failed because the disk is full.
     pub disk_full: AtomicBool,
+    pub write_timer: super::write_timer::WriteTimer,
     /// Segment, snapshot and batch sizes.
     pub sizes: Sizes,
     /// Incoming and outgoing snapshot transfers.

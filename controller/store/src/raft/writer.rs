@@ -54,13 +54,14 @@ enum Step {
 pub const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub fn disk_thread(mut writer: DiskWriter, queue: &Receiver<DiskTask>) -> Result<(), String> {
+    let shared = writer.shared.clone();
     loop {
         let first = match writer.is_waiting() {
             false => skiff_daemon::memory::receive(queue).ok_or(RecvTimeoutError::Disconnected),
             true => queue.recv_timeout(DISK_FULL_POLL_INTERVAL),
         };
         match first {
-            Ok(first) => writer.round(Some(first), queue)?,
+            Ok(first) => shared.write_timer.time(|| writer.round(Some(first), queue))?,
             Err(RecvTimeoutError::Timeout) => writer.round(None, queue)?,
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
