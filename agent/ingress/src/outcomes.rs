@@ -1,6 +1,7 @@
 //! The outcomes of the latest requests to one pod, which show whether it really serves.
 
 use http::StatusCode;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -23,7 +24,14 @@ pub enum Failures {
 pub struct Outcomes {
     /// One bit for each request, the newest lowest; 1 is a failure. A lost update only delays the verdict.
     history: AtomicU16,
-    last_failure: Mutex<Option<Instant>>,
+    last_failure: Mutex<Option<Failure>>,
+}
+
+#[derive(Clone, Copy)]
+struct Failure {
+    at: Instant,
+    /// The hash of the path, while all failures in a row are error responses for one path other than `/`.
+    only_path: Option<u64>,
 }
 
 /// A request to a pod. If it is dropped unfinished, its client has given up.
@@ -38,7 +46,7 @@ impl Outcomes {
         Attempt { outcomes: self, started: Some(Instant::now()) }
     }
 
-    fn record(&self, has_failed: bool) {
+    fn record(&self, has_failed: bool, path: Option<&str>) {
         let before = self.history.load(Ordering::Relaxed);
         let after = before << 1 | u16::from(has_failed);
 
@@ -47,7 +55,11 @@ impl Outcomes {
             self.history.store(after, Ordering::Relaxed);
         }
         if has_failed {
-            *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            let mut last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+            let path =
+                path.filter(|path| *path != "/").map(|path| BuildHasherDefault::<DefaultHasher>::new().hash_one(path));
+            let is_same = before & 1 == 0 || last.is_some_and(|last| last.only_path == path);
+            *last = Some(Failure { at: Instant::now(), only_path: path.filter(|_| is_same) });
         }
     }
 
@@ -56,8 +68,9 @@ impl Outcomes {
         let history = self.history.load(Ordering::Relaxed);
 
         match history.trailing_ones() {
-            _ if now.duration_since(last_failure) > VERDICT_LIFETIME => None,
-            FAILURES_IN_A_ROW.. => Some(Failures::All),
+            _ if now.duration_since(last_failure.at) > VERDICT_LIFETIME => None,
+            // One broken page does not show that the others are.
+            FAILURES_IN_A_ROW.. if last_failure.only_path.is_none() => Some(Failures::All),
             _ if history.trailing_zeros() >= FAILURES_IN_A_ROW => None,
             _ => (history.count_ones() >= u16::BITS / 2).then_some(Failures::Half),
         }
@@ -66,9 +79,10 @@ impl Outcomes {
 
 impl Attempt<'_> {
     /// `status` is `None` if the pod did not respond. Any client can cause the statuses 501 and 505.
-    pub fn finish(mut self, status: Option<StatusCode>) {
+    pub fn finish(mut self, status: Option<StatusCode>, path: &str) {
         self.started = None;
-        self.outcomes.record(status.is_none_or(|code| code.is_server_error() && !matches!(code.as_u16(), 501 | 505)));
+        let has_failed = status.is_none_or(|code| code.is_server_error() && !matches!(code.as_u16(), 501 | 505));
+        self.outcomes.record(has_failed, status.map(|_| path));
     }
 
     /// The client's own request was at fault.
@@ -80,7 +94,7 @@ impl Attempt<'_> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if self.started.is_some_and(|started| started.elapsed() >= CLIENT_PATIENCE_MIN) {
-            self.outcomes.record(true);
+            self.outcomes.record(true, None);
         }
     }
 }
@@ -93,7 +107,7 @@ mod tests {
     fn after(statuses: &[u16], wait: Duration) -> Option<Failures> {
         let outcomes = Outcomes::default();
         for status in statuses {
-            outcomes.begin().finish(StatusCode::from_u16(*status).ok());
+            outcomes.begin().finish(StatusCode::from_u16(*status).ok(), "/");
         }
         outcomes.failures(Instant::now() + wait)
     }
@@ -108,5 +122,18 @@ mod tests {
         assert_eq!(after(&[500, 200].repeat(8), now), Some(Failures::Half));
         assert_eq!(after(&[[500; 5], [500; 5], [200; 5]].concat(), now), None);
         assert_eq!(after(&[404, 401, 501, 505, 429].repeat(4), now), None);
+    }
+
+    #[test]
+    fn one_broken_page_is_no_outage() {
+        let after = |paths: &[&str]| {
+            let outcomes = Outcomes::default();
+            paths.iter().for_each(|path| outcomes.begin().finish(Some(StatusCode::INTERNAL_SERVER_ERROR), path));
+            outcomes.failures(Instant::now())
+        };
+
+        assert_eq!(after(&["/bug"; 5]), None);
+        assert_eq!(after(&["/bug"; 20]), Some(Failures::Half));
+        assert_eq!(after(&["/a", "/b", "/b", "/b", "/b"]), Some(Failures::All));
     }
 }

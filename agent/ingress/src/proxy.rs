@@ -383,6 +383,7 @@ impl Proxy {
         terms: &ProxyOptions,
     ) -> Result<(Response<PodBody>, InFlightGuard), LocalReply> {
         let mut attempts = Attempts::new(request.method().is_idempotent() && request.body().is_repeatable());
+        let uri = request.uri().clone();
         loop {
             let busy = attempts.next_pod(&self.pool, to)?;
             let attempt = busy.pod.outcomes.begin();
@@ -390,7 +391,7 @@ impl Proxy {
                 progress.with_idle_timeout(terms.answer_timeout, pin!(busy.pod.send(request, to.app_protocol))).await;
             let error = match sent {
                 Some(Ok(response)) => {
-                    attempt.finish(Some(response.status()));
+                    attempt.finish(Some(response.status()), uri.path());
                     return Ok((response, busy));
                 }
                 Some(Err(error)) => error,
@@ -401,7 +402,7 @@ impl Proxy {
                 attempt.discard();
                 return Err(body_failed(fault, terms));
             }
-            attempt.finish(None);
+            attempt.finish(None, uri.path());
             attempts.failed(&busy.pod, error, to)?;
         }
     }

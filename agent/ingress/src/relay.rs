@@ -81,7 +81,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         client.input.bytes.advance(request.length);
         let counter = proxy.count_response();
         let mut exchange = Exchange { proxy, method: routable.request.method(), hsts, request, output: &mut output };
-        let (mut response, _busy) = match exchange.run(&route, &mut client).await? {
+        let (mut response, _busy) = match exchange.run(&route, target.path.path(), &mut client).await? {
             Ok((response, busy)) => (response, Some(busy)),
             Err(reply) => {
                 log_failure(route.service, target, &reply);
@@ -102,6 +102,7 @@ impl Exchange<'_> {
     async fn run<S: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         route: &PlainRoute<'_>,
+        path: &str,
         client: &mut Client<S>,
     ) -> io::Result<Result<(Relayed, InFlightGuard), LocalReply>> {
         let limit = route.terms.answer_timeout;
@@ -126,7 +127,7 @@ impl Exchange<'_> {
                 .await?
             };
 
-            attempt.finish(sent.as_ref().ok().map(|response| response.status));
+            attempt.finish(sent.as_ref().ok().map(|response| response.status), path);
             let error = match sent {
                 Ok(response) => return Ok(Ok((response, busy))),
                 Err(error) => error,

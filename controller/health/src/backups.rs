@@ -125,9 +125,11 @@ impl Data<'_> {
     fn problem(&self, kind: Kind, since: Timestamp, predicate: &str, fix: &str) -> Problem {
         let DataItem { namespace, name, node, .. } = self.item;
         let (subject, noun, opt_out) = match self.item.is_folder {
-            true => {
-                (SubjectKind::Folder, "folder", "give its pods the annotation skiff.dev/no-backup: \"true\"".into())
-            }
+            true => (
+                SubjectKind::Folder,
+                "folder",
+                "delete it, or give its pods the annotation skiff.dev/no-backup: \"true\"".into(),
+            ),
             false => (
                 SubjectKind::Volume,
                 "volume",

@@ -47,6 +47,8 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
         findings.add(problem.clone());
     }
 
+    certificates::evaluate(seen, &mut findings);
+
     let backends = backends::resolve(seen);
     let pods = pods::PodRules::new(seen, &absent, &backends);
     let groups = workloads::groups(seen);
@@ -54,7 +56,6 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
     sites::SiteRules { seen, pods: &pods, backends: &backends, groups: &groups }.evaluate(&mut report, &mut findings);
 
     jobs::evaluate(seen, &mut findings);
-    certificates::evaluate(seen, &mut findings);
     for problem in of_backups(seen).into_iter().chain(of_tasks(seen)) {
         findings.add(problem);
     }

@@ -96,6 +96,7 @@ impl<'o> PodRules<'o> {
         let (state, is_starting) = match (self.absent.get(node), trouble) {
             (Some(Absence::Disconnected), _) => return PodState::Unknown,
             (Some(absence), _) => (format!("is on {node}, which is lost"), *absence == Absence::Maintenance),
+            (None, Some(Trouble::Resting)) => (describe(&Trouble::Resting), true),
             (None, Some(trouble)) => (describe(trouble), is_young && may_pass(trouble, age, has_served)),
             (None, None) if pod.is_suspected => (format!("is on {node}, which was lost"), false),
             (None, None) if !pod.is_ready() && pod.was_ready => ("fails its readiness probe".into(), false),
@@ -109,11 +110,10 @@ impl<'o> PodRules<'o> {
         let key = &pod.identity.key;
         let next_step = match trouble {
             _ if self.absent.contains_key(node) => format!("bring {node} back"),
-            Some(Trouble::Crashing { .. }) => {
-                format!("read its log: `skiff logs -n {} {} --previous`", key.namespace, key.name)
+            Some(Trouble::Crashing { .. } | Trouble::Resting) | None => {
+                format!("read its logs: `skiff logs -n {} {} --all --tail 50`", key.namespace, key.name)
             }
             Some(_) => format!("read its events: `skiff describe pod -n {} {}`", key.namespace, key.name),
-            None => format!("read its log: `skiff logs -n {} {}`", key.namespace, key.name),
         };
         let evidence = format!("pod {} {state}", key.name);
         PodState::Idle { reason: Reason { evidence, next_step, cause: self.cause(pod, findings) }, is_starting }
@@ -160,7 +160,7 @@ impl<'o> PodRules<'o> {
 
 fn may_pass(trouble: &Trouble, age: SignedDuration, has_served: bool) -> bool {
     match trouble {
-        Trouble::Preparing { .. } => true,
+        Trouble::Preparing { .. } | Trouble::Resting => true,
         Trouble::Unschedulable { .. } | Trouble::Blocked { .. } | Trouble::Crashing { .. } => {
             !has_served && age < SETTLING
         }
@@ -170,6 +170,7 @@ fn may_pass(trouble: &Trouble, age: SignedDuration, has_served: bool) -> bool {
 fn describe(trouble: &Trouble) -> String {
     match trouble {
         Trouble::Unschedulable { message } => format!("fits on no node: {message}"),
+        Trouble::Resting => "has finished a run, and waits for the next".into(),
         Trouble::Preparing { message } => format!("has not started: {message}"),
         Trouble::Blocked { container, message } => format!("cannot start its container {container}: {message}"),
         Trouble::Crashing { container, exit_code, is_out_of_memory, restarts, .. } => {

@@ -42,6 +42,8 @@ struct Progress<'o> {
     pods: BTreeSet<&'o str>,
     serving: BTreeSet<&'o str>,
     has_proven_pod: bool,
+    /// Whether one of its pods serves at least another site.
+    serves_elsewhere: bool,
     /// The names of the pods that get requests, but do not serve.
     failing: BTreeSet<Subject>,
 }
@@ -58,14 +60,20 @@ impl<'o> SiteRules<'_, 'o> {
 
             let verdicts =
                 spec.backends.iter().map(|target| self.of_backend(target, &mut progress, findings)).collect();
-            let verdict = combine(spec, verdicts);
+            let verdict = self.without_certificate(spec, findings).unwrap_or_else(|| combine(spec, verdicts));
+            let is_unused =
+                spec.resource == "services" && !has_served && progress.serves_elsewhere && progress.serving.is_empty();
             findings.note_serving(&subject, progress.has_proven_pod && spec.obstacle.is_none());
 
             let is_vouched_for = self.seen.has_quorum() || verdict.state == SiteState::Down;
             report.sites.push(Site {
                 subject: subject.clone(),
                 address: spec.address.clone(),
-                state: if is_vouched_for { verdict.state } else { SiteState::Unknown },
+                state: match verdict.state {
+                    SiteState::Starting if is_unused => SiteState::Down,
+                    state if is_vouched_for => state,
+                    _ => SiteState::Unknown,
+                },
                 services: spec
                     .backends
                     .iter()
@@ -73,32 +81,52 @@ impl<'o> SiteRules<'_, 'o> {
                     .collect::<BTreeSet<_>>()
                     .into_iter()
                     .collect(),
-                serving: if spec.obstacle.is_some() { 0 } else { progress.serving.len() },
+                serving: if spec.obstacle.is_some() && !spec.has_open_rule { 0 } else { progress.serving.len() },
                 pods: progress.pods.len(),
             });
 
-            if verdict.state != SiteState::Up {
+            if !is_unused {
                 failing_pods.extend(progress.failing);
             }
-            if let Some(problem) = self.problem(subject, spec, verdict) {
+            if let Some(problem) = self.problem(subject, spec, verdict, is_unused) {
                 findings.add(problem);
             }
         }
         report.failing_pods = failing_pods.into_iter().collect();
     }
 
-    fn problem(&self, subject: Subject, spec: &Spec, verdict: Verdict) -> Option<Problem> {
+    /// Clients are redirected to HTTPS, so a site without any usable certificate serves none of them.
+    fn without_certificate(&self, spec: &Spec, findings: &Findings<'_>) -> Option<Verdict> {
+        let is_unusable = |key| {
+            let validity = self.seen.certificates.get(key);
+            validity.is_some_and(|validity| validity.as_ref().is_none_or(|validity| validity.end <= self.seen.now))
+        };
+        let secret =
+            spec.secrets.first().filter(|_| spec.obstacle.is_none() && spec.secrets.iter().all(is_unusable))?;
+
+        let cause = Subject::new(SubjectKind::Certificate, &secret.namespace, &secret.name);
+        let state = if findings.is_broken(&cause) { SiteState::Down } else { SiteState::Starting };
+        Some(Verdict { cause: Some(cause), evidence: vec!["it has no valid certificate".into()], ..Verdict::of(state) })
+    }
+
+    /// `is_unused` for a published port that has never served, while its pods serve on another: charts and Compose
+    /// files often publish more ports than their program opens.
+    fn problem(&self, subject: Subject, spec: &Spec, mut verdict: Verdict, is_unused: bool) -> Option<Problem> {
         let (kind, severity, state) = match verdict.state {
+            _ if is_unused => (Kind::PortUnused, Severity::Notice, "has never served, unlike another port"),
             SiteState::Down => (Kind::SiteDown, Severity::Critical, "is down"),
-            SiteState::Starting => (Kind::SiteDown, Severity::Notice, "waits for its pods"),
+            SiteState::Starting => (Kind::SiteDown, Severity::Notice, "does not serve yet"),
             SiteState::Degraded => (Kind::SiteDegraded, Severity::Warning, "fails some requests"),
-            SiteState::Up | SiteState::Stopped | SiteState::Unknown => return None,
+            SiteState::Up | SiteState::Stopped | SiteState::Unknown => {
+                verdict.evidence = vec![spec.detour.clone()?];
+                verdict.next_step = Some(format!("use {}, or publish another port", spec.address));
+                (Kind::PortTaken, Severity::Notice, "is only at its node port")
+            }
         };
 
         let summary = format!("site {} in namespace {} {state}", subject.name, subject.namespace);
-        let kinds = if spec.is_service { "services" } else { "ingresses" };
-        let next_step =
-            verdict.next_step.unwrap_or(format!("read the events: `skiff describe {kinds} -n {}`", subject.namespace));
+        let events = format!("read the events: `skiff describe {} -n {}`", spec.resource, subject.namespace);
+        let next_step = verdict.next_step.unwrap_or(events);
         let problem = Problem::new(kind, subject, severity, self.seen.now, summary, next_step);
         Some(Problem { cause: verdict.cause, ..problem }.with_evidence(verdict.evidence))
     }
@@ -119,7 +147,8 @@ impl<'o> SiteRules<'_, 'o> {
             let key = &pod.identity.key;
             let state = self.pods.state_at_port(pod, *fault, progress.has_served, findings);
             let gets_requests = !pod.is_suspected && pod.ip.is_some() && (pod.is_ready() || publishes_unready(service));
-            progress.pods.insert(&pod.identity.uid);
+            progress.pods.insert(pod.replica_id());
+            progress.serves_elsewhere |= self.pods.state(pod, progress.has_served, findings) == PodState::Serving;
             progress.has_proven_pod |= self.pods.is_proven(pod, &state);
 
             let loss = match &state {
@@ -128,7 +157,7 @@ impl<'o> SiteRules<'_, 'o> {
                 _ => None,
             };
             if state == PodState::Serving {
-                progress.serving.insert(&pod.identity.uid);
+                progress.serving.insert(pod.replica_id());
             } else if gets_requests {
                 progress.failing.insert(Subject::new(SubjectKind::Pod, &key.namespace, &key.name));
             }
@@ -146,6 +175,14 @@ impl<'o> SiteRules<'_, 'o> {
             0 if tally.unknown > 0 => SiteState::Unknown,
             0 if !tally.failing.is_empty() || troubled.is_some() => SiteState::Down,
             0 if groups.iter().any(|group| group.desired > 0) || !tally.starting.is_empty() => SiteState::Starting,
+            0 if pods.iter().any(|(pod, _)| pod.has_completed && !pod.is_deleting()) => {
+                let next_step = Some("run `skiff compose start`, and give the service `restart: always`".into());
+                return Verdict {
+                    evidence: vec!["its program has exited".into()],
+                    next_step,
+                    ..Verdict::of(SiteState::Down)
+                };
+            }
             0 if !groups.is_empty() => SiteState::Stopped,
             0 => return absent(progress, format!("the Service {} selects no pod", target.service)),
         };
@@ -179,20 +216,20 @@ fn absent(progress: &Progress<'_>, evidence: String) -> Verdict {
     Verdict { evidence: vec![evidence], ..Verdict::of(state) }
 }
 
-/// A published Service is as good as its best port. A host is down if all its backends are, and degraded if one is.
+/// A site is down if all its backends are, and degraded if one is.
 fn combine(spec: &Spec, mut verdicts: Vec<Verdict>) -> Verdict {
     use SiteState::{Degraded, Down, Starting, Stopped, Unknown, Up};
 
     if let Some(obstacle) = &spec.obstacle {
-        return Verdict { evidence: vec![obstacle.clone()], ..Verdict::of(Down) };
+        let state = if spec.has_open_rule { Degraded } else { Down };
+        return Verdict { evidence: vec![obstacle.clone()], ..Verdict::of(state) };
     }
 
     let best_first = [Up, Stopped, Unknown, Starting, Degraded, Down];
     verdicts.sort_by_key(|verdict| best_first.iter().position(|state| *state == verdict.state));
     let serves = verdicts.iter().any(|verdict| matches!(verdict.state, Up | Degraded));
-    let chosen = if spec.is_service { verdicts.into_iter().next() } else { verdicts.pop() };
 
-    match chosen {
+    match verdicts.pop() {
         Some(verdict) if verdict.state == Down && serves => Verdict { state: Degraded, ..verdict },
         Some(verdict) => verdict,
         // It only redirects.

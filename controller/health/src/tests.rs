@@ -522,14 +522,14 @@ fn an_outage_stays_part_of_its_incident_for_a_while_after_the_machine_returns() 
 }
 
 #[test]
-fn a_compose_service_may_exit_with_zero() {
+fn a_compose_service_may_exit_with_zero_unless_it_is_a_site() {
     let exit = |world: &mut World, code: i32| {
         let mut status = unready();
         status["containerStatuses"] = json!([{"name": "web", "state": {"terminated": {"exitCode": code}}}]);
         let metadata = json!({"annotations": {skiff_types::compose::RESTART: "web=no"}});
         [1, 2].into_iter().for_each(|number| world.pod(number, json!({"metadata": metadata, "status": status})));
     };
-    assert_eq!(check(|world| exit(world, 0), &[]).sites[0].state, SiteState::Stopped);
+    check(|world| exit(world, 0), &["Critical SiteDown Site shop/shop.example"]);
     check(|world| exit(world, 1), &ALL_DOWN);
 }
 
@@ -538,6 +538,105 @@ fn a_failed_job_is_a_problem() {
     let end = |world: &mut World, kind| {
         world.put("batch/jobs", "shop", "migrate", json!({"status": {"conditions": conditions(&[(kind, "True")])}}));
     };
+    let without_pods =
+        |world: &mut World| world.put("batch/jobs", "shop", "migrate", json!({"spec": {"template": {}}}));
+    check(without_pods, &["Warning JobFailing Job shop/migrate"]);
     check(|world| end(world, "Complete"), &[]);
     check(|world| end(world, "Failed"), &["Warning JobFailing Job shop/migrate"]);
+}
+
+#[test]
+fn each_published_port_is_a_site() {
+    let publish = |world: &mut World| {
+        let ports = json!([{"port": 81, "targetPort": 9090, "nodePort": 30081}, {"port": 80, "targetPort": 8080, "nodePort": 30080}]);
+        world.service("shop", "web", json!({"spec": {"type": "NodePort", "ports": ports}}));
+    };
+    let close = |world: &mut World| {
+        for number in [1, 2] {
+            let closed = ClosedPort {
+                namespace: "shop".into(),
+                pod: format!("web-{number}"),
+                port: 9090,
+                is_loopback_only: false,
+            };
+            world.report(&format!("a{number}"), |health| health.closed_ports = vec![closed]);
+        }
+    };
+
+    let unused = |world: &mut World| {
+        publish(world);
+        close(world);
+    };
+    let report = check(unused, &["Notice PortUnused Site shop/service/web:81"]);
+    assert_eq!(
+        report.sites.iter().map(|site| site.state).collect::<Vec<_>>(),
+        [SiteState::Up, SiteState::Down, SiteState::Up]
+    );
+
+    let stop_listening = |world: &mut World| {
+        publish(world);
+        world.wait(1);
+        close(world);
+    };
+    check(stop_listening, &["Critical SiteDown Site shop/service/web:81"]);
+}
+
+#[test]
+fn a_service_whose_port_is_taken_serves_at_its_node_port() {
+    let publish = |world: &mut World| {
+        let ports = json!([{"port": 80, "targetPort": 8080, "nodePort": 30080}]);
+        world.service("shop", "web", json!({"spec": {"type": "LoadBalancer", "ports": ports}}));
+    };
+    let report = check(publish, &["Notice PortTaken Site shop/service/web:80"]);
+
+    assert!(report.sites[0].address.ends_with(":30080"), "{report:?}");
+}
+
+#[test]
+fn a_site_that_rejects_every_client_is_down() {
+    let edit = |world: &mut World, patch: Value| {
+        let mut ingress = json!(**world.seen.view.ingresses.get(&Key::new("shop", "shop")).unwrap());
+        merge(&mut ingress, &patch);
+        world.put("networking.k8s.io/ingresses", "shop", "shop", ingress);
+    };
+    let annotate = |annotations: &[(&str, &str)]| {
+        let mut patch = json!({});
+        for (name, value) in annotations {
+            patch["metadata"]["annotations"][format!("nginx.ingress.kubernetes.io/{name}").as_str()] = json!(value);
+        }
+        check(|world| edit(world, patch), &["Critical SiteDown Site shop/shop.example"]);
+    };
+    annotate(&[("denylist-source-range", "0.0.0.0/0,::/0")]);
+    annotate(&[("auth-type", "basic"), ("auth-secret", "absent")]);
+
+    let lack_certificate = |world: &mut World| {
+        edit(world, json!({"spec": {"tls": [{"secretName": "tls"}]}}));
+        world.seen.certificates.insert(Key::new("shop", "tls"), None);
+        world.wait(301);
+    };
+    check(
+        lack_certificate,
+        &[
+            "Critical CertificateExpiring Certificate shop/tls",
+            "Critical SiteDown Site shop/shop.example <- Certificate shop/tls",
+        ],
+    );
+
+    let route = json!({"kind": "HTTPRoute", "spec": {"parentRefs": [{"name": "absent"}]}});
+    check(
+        |world| world.put("gateway.networking.k8s.io/httproutes", "shop", "web", route),
+        &["Critical SiteDown Site shop/httproute/web"],
+    );
+}
+
+#[test]
+fn a_worker_may_finish_and_start_again() {
+    let rest = |world: &mut World, started| {
+        let mut status = crashing();
+        let exit = json!({"exitCode": 0, "startedAt": started, "finishedAt": NOW});
+        status["containerStatuses"][0]["lastState"]["terminated"] = exit;
+        world.pod(1, json!({"status": status}));
+    };
+    check(|world| rest(world, YESTERDAY), &["Notice WorkloadDegraded Deployment shop/web"]);
+    check(|world| rest(world, NOW), &["Warning WorkloadDegraded Deployment shop/web"]);
 }

@@ -88,7 +88,7 @@ fn next_step(pod: &Pod) -> Step {
 /// Leaves out messages, which are long and change often.
 fn failure_of(pod: &Pod) -> Option<String> {
     Some(match pod.trouble.as_deref()? {
-        Trouble::Preparing { .. } => return None,
+        Trouble::Preparing { .. } | Trouble::Resting => return None,
         Trouble::Unschedulable { .. } => "a new pod cannot be scheduled".into(),
         Trouble::Blocked { container, message } => {
             let reason: String = message.chars().take_while(char::is_ascii_alphanumeric).collect();

@@ -9,6 +9,7 @@ const LOOP_RESTARTS: i32 = 2;
 /// A container that ran for longer was not in a crash loop.
 const LOOP_RUN_MAX: SignedDuration = SignedDuration::from_mins(5);
 const STABLE_MARGIN: SignedDuration = SignedDuration::from_secs(5);
+const WORK_MIN: SignedDuration = SignedDuration::from_secs(2);
 const MESSAGE_CHARS_MAX: usize = 400;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -25,6 +26,8 @@ pub enum Trouble {
     Preparing {
         message: String,
     },
+    /// A container has worked for a while and exited with 0, as a periodic worker does. It will restart.
+    Resting,
     Crashing {
         container: String,
         exit_code: i32,
@@ -68,6 +71,14 @@ struct Running {
     started_at: Option<Timestamp>,
 }
 
+impl Terminated {
+    /// A program that detaches into the background also exits with 0, but at once.
+    fn is_by_design(&self) -> bool {
+        let ran_for = self.finished_at.zip(self.started_at).map(|(end, start)| end.duration_since(start));
+        self.exit_code == 0 && ran_for >= Some(WORK_MIN)
+    }
+}
+
 fn shortened(message: &str) -> String {
     message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
@@ -90,7 +101,8 @@ impl Trouble {
             return (exit.exit_code != 0).then(|| crash(exit, None));
         }
         if let Some(running) = &state.running {
-            let exit = last.terminated.as_ref().filter(|_| restarts >= LOOP_RESTARTS)?;
+            let exit =
+                last.terminated.as_ref().filter(|_| restarts >= LOOP_RESTARTS).filter(|exit| !exit.is_by_design())?;
             let ran_for = exit.finished_at?.duration_since(exit.started_at?);
             let stable_at = running.started_at?.checked_add(ran_for + ran_for / 4 + STABLE_MARGIN).ok();
             return (ran_for <= LOOP_RUN_MAX).then(|| crash(exit, stable_at));
@@ -98,6 +110,7 @@ impl Trouble {
 
         let Waiting { reason, message } = state.waiting.as_ref()?;
         match (reason.as_str(), &last.terminated) {
+            ("CrashLoopBackOff", Some(exit)) if exit.is_by_design() => Some(Trouble::Resting),
             ("CrashLoopBackOff", Some(exit)) => Some(crash(exit, None)),
             ("" | "ContainerCreating" | "PodInitializing", _) => {
                 (!message.is_empty()).then(|| Trouble::Preparing { message: shortened(message) })
@@ -114,6 +127,6 @@ impl Trouble {
     /// Orders the troubles of a pod's containers: the one that lasts longest is the greatest.
     pub(crate) fn rank(&self) -> (bool, Timestamp) {
         let end = if let Trouble::Crashing { stable_at, .. } = self { *stable_at } else { None };
-        (!matches!(self, Trouble::Preparing { .. }), end.unwrap_or(Timestamp::MAX))
+        (!matches!(self, Trouble::Preparing { .. } | Trouble::Resting), end.unwrap_or(Timestamp::MAX))
     }
 }

@@ -119,6 +119,8 @@ pub enum Kind {
     JobFailing,
     SiteDown,
     SiteDegraded,
+    PortUnused,
+    PortTaken,
     VolumeFull,
     VolumeFilling,
     CertificateExpiring,

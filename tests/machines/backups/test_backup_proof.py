@@ -19,7 +19,8 @@ def deploy_database(cluster, node):
     script = f"[ -e /d/rows ] || echo fresh >/d/rows; {IDLE}"
     mounts = [f"{DATA}:/d", f"{CACHE}:/cache", f"{SETTINGS}:/settings.ini"]
     keys = {"volumes": mounts, "annotations": {"skiff.dev/no-backup": "/cache"}}
-    project = Project(cluster, "shop", {"db": service(script, restart="always", **keys)})
+    reader = service(IDLE, restart="always", volumes=[f"{DATA}:/d:ro"])
+    project = Project(cluster, "shop", {"db": service(script, restart="always", **keys), "reader": reader})
 
     cluster[node].sh(f"install -D -m 640 -o 33 /dev/null {SETTINGS}; echo tuned >{SETTINGS}")
     project("up", "--node", node)
@@ -98,6 +99,7 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         project.sh("db", "echo mistake >/d/rows")
         s1.skiff("backup", "restore", backup, "--volume", FOLDER, *source)
         wait_for_rows(project, "precious")
+        wait_until("the reader has the restored folder", lambda: project.sh("reader", "cat /d/rows") == "precious")
         assert a1.sh(f"cat {DATA}.before-restore-1/rows").stdout == "mistake\n"
 
         # The replacement knows nothing of the folder, and the database still waits for it.

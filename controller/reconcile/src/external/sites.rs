@@ -3,30 +3,38 @@
 
 use super::ingress_problems::missing_class;
 use super::ports::{Grants, grants, ingress_points};
-use super::{addresses, claims, condition, gateway, harmless, ingresses};
+use super::{addresses, claims, condition, gateway, harmless, ingresses, is_local, nodes_with_pods};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use skiff_api::ingress::{READY, is_pooled, ports};
 use skiff_api::meta::{list_at, str_at};
+use skiff_json::Value;
 use skiff_routing::{Port, Target, covers};
-use skiff_view::{Key, View};
+use skiff_view::{Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+
+const DENYLIST: &str = "nginx.ingress.kubernetes.io/denylist-source-range";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Site {
     /// A URL, or `HOST:PORT`.
     pub address: String,
     pub backends: BTreeSet<Target>,
-    /// A Service often publishes ports that nothing uses, so one port that serves is enough.
-    pub is_service: bool,
+    /// The resource of the objects that define it, such as `ingresses`.
+    pub resource: String,
     /// The Secrets with its certificates.
     pub secrets: BTreeSet<Key>,
     /// Why requests do not reach the backends.
     pub obstacle: Option<String>,
+    /// Whether other rules of its host have no obstacle.
+    pub has_open_rule: bool,
+    /// Why a Service is at its node port instead of the port that it requests.
+    pub detour: Option<String>,
 }
 
-/// The sites by namespace and name. The name is a host, `*` for any host, or `KIND/NAME`.
+/// The sites by namespace and name. The name is a host, `*` for any host, `KIND/NAME` for a route without a
+/// host, or `service/NAME:PORT`.
 pub fn sites(view: &View) -> BTreeMap<Key, Site> {
     let grants = grants(view, gateway::ports(view));
     let mut sites = BTreeMap::new();
@@ -34,8 +42,8 @@ pub fn sites(view: &View) -> BTreeMap<Key, Site> {
     add_ingresses(&mut sites, view, &grants);
     add_routes(&mut sites, view);
     for (key, service) in view.services.iter() {
-        let key = Key::new(&key.namespace, format!("service/{}", key.name));
-        sites.extend(of_service(view, service, &grants).map(|site| (key, site)));
+        let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+        sites.extend(ports.filter_map(|port| of_service_port(view, (key, service), port, &grants)));
     }
     sites
 }
@@ -51,7 +59,8 @@ fn url(is_secure: bool, host: &str, port: Option<u16>) -> String {
 }
 
 fn any_node_address(view: &View) -> String {
-    view.nodes.values().flat_map(|node| addresses(node)).next().unwrap_or_default()
+    let present = view.nodes.values().filter(|node| !skiff_api::suspicion::is_silent(node));
+    present.chain(view.nodes.values()).flat_map(|node| addresses(node)).next().unwrap_or_default()
 }
 
 /// Why the nodes serve no Ingress.
@@ -76,10 +85,11 @@ fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'
     let owners: BTreeMap<_, _> = rejected.iter().map(|(claim, owner)| ((&*claim.by.key, claim.host), owner)).collect();
     let node_ports = view.nodes.values().map(|node| ports(node)).find(|ports| ports.len() == 2).unwrap_or_default();
 
+    let mut closed = Vec::new();
     for (key, ingress) in view.ingresses.iter() {
         let is_served = view.is_served(ingress);
         let obstacle = match is_served {
-            true => common.clone().or_else(|| Some(harmless::settings(view, &key.namespace, ingress).denial?.message)),
+            true => common.clone().or_else(|| own_obstacle(view, key, ingress)),
             false => missing_class(view, ingress).map(|(_, message)| message),
         };
 
@@ -88,16 +98,45 @@ fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'
             let ip = ingresses::status_addresses(ingress).into_iter().next().unwrap_or_else(|| any_node_address(view));
             let taken = owners.get(&(key, host)).map(|owner| format!("the host belongs to the namespace {owner}"));
 
-            let site = sites.entry(Key::new(&key.namespace, if host.is_empty() { "*" } else { host })).or_default();
+            let name = Key::new(&key.namespace, if host.is_empty() { "*" } else { host });
+            let site = sites.entry(name.clone()).or_default();
             site.secrets.extend(secrets);
             site.backends.extend(backends_of(ingress, host).filter_map(|backend| target(&key.namespace, backend)));
-            site.obstacle = site.obstacle.take().or(taken).or_else(|| obstacle.clone());
+            site.resource = "ingresses".into();
+            match taken.or_else(|| obstacle.clone()) {
+                Some(obstacle) => site.obstacle = Some(obstacle),
+                None if is_served && denies_all(ingress) => closed.push(name),
+                None => site.has_open_rule = true,
+            }
 
             let is_secure = !site.secrets.is_empty();
             let port = node_ports.get(usize::from(is_secure)).copied().filter(|_| is_served);
             site.address = url(is_secure, if host.is_empty() { &ip } else { host }, port);
         }
     }
+
+    // Closing one path of a host is a choice.
+    for name in closed {
+        if let Some(site) = sites.get_mut(&name).filter(|site| !site.has_open_rule) {
+            let message = "its Ingress denies every client, as `compose up` arranges for a middleware that it lacks";
+            site.obstacle.get_or_insert(message.into());
+        }
+    }
+}
+
+/// Why the nodes reject every request for an Ingress.
+fn own_obstacle(view: &View, key: &Key, ingress: &Ingress) -> Option<String> {
+    let settings = harmless::settings(view, &key.namespace, ingress);
+    let passwords = settings.behavior.access.basic.as_ref().map(|basic| &basic.secret);
+    let missing = passwords.filter(|name| view.secrets.get(&Key::new(&key.namespace, *name)).is_none());
+
+    let missing = missing.map(|name| format!("the Secret {name} with its passwords does not exist"));
+    missing.or(settings.denial.map(|denial| denial.message))
+}
+
+fn denies_all(ingress: &Ingress) -> bool {
+    let denied = ingress.metadata.annotations.as_ref().and_then(|all| all.get(DENYLIST));
+    denied.is_some_and(|ranges| ranges.split(',').any(|range| range.trim() == "0.0.0.0/0"))
 }
 
 fn secrets_of(ingress: &Ingress, namespace: &str, host: &str) -> Vec<Key> {
@@ -132,7 +171,7 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
     let (gateways, routes) = gateway::evaluate(view);
     let listeners: Vec<_> = gateways.iter().flat_map(gateway::Gateway::served).collect();
 
-    for route in routes.iter().filter(|route| !route.parents.is_empty()) {
+    for route in routes.iter().filter(|route| !route.parents.is_empty() || is_orphaned(view, route.object)) {
         let identity = &route.object.identity;
         let kind = str_at(&route.object.json, &["kind"]).to_lowercase();
         let own_name = format!("{kind}/{}", identity.key.name);
@@ -141,14 +180,20 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
             let fault = route.parents.iter().find_map(|(_, verdict)| verdict.as_ref().err());
             let host = list_at(&route.object.json, &["spec", "hostnames"]).first().and_then(|host| host.as_str());
             let site = sites.entry(Key::new(&identity.key.namespace, own_name)).or_default();
+            site.resource.clone_from(&identity.resource.plural);
             site.address = host.unwrap_or_default().into();
-            site.obstacle = Some(fault.map_or("no listener serves it".into(), |fault| fault.message.clone()));
+            site.obstacle =
+                Some(fault.map_or("its Gateway does not exist, or has no listener for it".into(), |fault| {
+                    fault.message.clone()
+                }));
             continue;
         };
 
         let shares = || served.rules.iter().flat_map(|rule| &rule.action.shares).filter(|share| share.weight > 0);
-        let is_unresolved = shares().next().is_some() && shares().all(|share| share.target.is_none());
-        let obstacle = route.resolved.as_ref().err().filter(|_| is_unresolved).map(|fault| fault.message.clone());
+        let redirects = served.rules.iter().any(|rule| rule.action.filters.redirect.is_some());
+        let has_backend = shares().any(|share| share.target.is_some() || share.filters.redirect.is_some());
+        let fault = route.resolved.as_ref().err().map(|fault| fault.message.clone());
+        let obstacle = (!redirects && !has_backend).then(|| fault.unwrap_or("no backend has a weight".into()));
 
         for (attachment, host) in served.attachments.iter().flat_map(|to| to.hosts.iter().map(move |host| (to, host))) {
             let listener =
@@ -158,6 +203,8 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
             let name = if host.is_empty() { &own_name } else { host };
             let site = sites.entry(Key::new(&identity.key.namespace, name)).or_default();
             site.backends.extend(shares().filter_map(|share| share.target.clone()));
+            site.resource.clone_from(&identity.resource.plural);
+            site.has_open_rule |= obstacle.is_none() && has_backend;
             site.obstacle = site.obstacle.take().or_else(|| obstacle.clone());
 
             let had_tls = !site.secrets.is_empty();
@@ -173,33 +220,59 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
     }
 }
 
-fn of_service(view: &View, service: &Service, grants: &Grants<'_>) -> Option<Site> {
-    let spec = service.spec.as_ref()?;
-    let first = spec.ports.as_ref()?.first()?;
+/// Whether a route names only Gateways that do not exist.
+fn is_orphaned(view: &View, route: &Document) -> bool {
+    let is_missing = |parent: &Value| {
+        let namespace = parent["namespace"].as_str().unwrap_or(&route.identity.key.namespace);
+        let is_gateway = parent["kind"].as_str().is_none_or(|kind| kind == "Gateway");
+        is_gateway && view.gateways.get(&Key::new(namespace, str_at(parent, &["name"]))).is_none()
+    };
+    let parents = list_at(&route.json, &["spec", "parentRefs"]);
+    !parents.is_empty() && parents.iter().all(is_missing)
+}
+
+fn of_service_port(
+    view: &View,
+    (key, service): (&Key, &Service),
+    port: &ServicePort,
+    grants: &Grants<'_>,
+) -> Option<(Key, Site)> {
+    let kind = service.spec.as_ref()?.type_.as_deref().filter(|kind| ["LoadBalancer", "NodePort"].contains(kind))?;
     let point = ingress_points(service).first().and_then(|point| point.ip.clone().or(point.hostname.clone()));
-    let port = match spec.type_.as_deref()? {
-        "LoadBalancer" => first.port,
-        "NodePort" => first.node_port?,
-        _ => return None,
-    };
-
-    let granted = grants.services.iter().find(|(_, granted, _)| granted.metadata.uid == service.metadata.uid);
+    let granted = grants.services.iter().find(|(granted, ..)| *granted == key);
     let conflict = granted.and_then(|(.., outcome)| outcome.as_ref().err()).map(ToString::to_string);
-    let lacks_address = is_pooled(service) && point.is_none();
 
-    let target = |port: &ServicePort| {
-        let number = u16::try_from(port.port).ok()?;
-        Some(Target {
-            namespace: service.metadata.namespace.clone()?,
-            service: service.metadata.name.clone()?,
-            port: if port.protocol.as_deref() == Some("UDP") { Port::Udp(number) } else { Port::Number(number) },
-        })
+    let node_port = port.node_port.filter(|_| kind == "NodePort" || conflict.is_some());
+    let (obstacle, detour) = match node_port {
+        Some(_) => (None, conflict),
+        None if is_pooled(service) && point.is_none() => (Some("it has no address from the pool".into()), None),
+        None => (conflict, None),
     };
-    Some(Site {
-        address: with_port(&point.unwrap_or_else(|| any_node_address(view)), port.try_into().ok()?),
-        backends: spec.ports.iter().flatten().filter_map(target).collect(),
-        is_service: true,
-        secrets: BTreeSet::new(),
-        obstacle: conflict.or(lacks_address.then(|| "it has no address from the pool".into())),
-    })
+    let host = point.filter(|_| node_port.is_none()).unwrap_or_else(|| node_address_of(view, key, service));
+
+    let number = u16::try_from(port.port).ok()?;
+    let is_udp = port.protocol.as_deref() == Some("UDP");
+    let suffix = if is_udp { "/udp" } else { "" };
+    let target = Target {
+        namespace: key.namespace.clone(),
+        service: key.name.clone(),
+        port: if is_udp { Port::Udp(number) } else { Port::Number(number) },
+    };
+
+    let site = Site {
+        address: with_port(&host, node_port.unwrap_or(port.port).try_into().ok()?) + suffix,
+        backends: BTreeSet::from([target]),
+        resource: "services".into(),
+        obstacle,
+        detour,
+        ..Site::default()
+    };
+    Some((Key::new(&key.namespace, format!("service/{}:{number}{suffix}", key.name)), site))
+}
+
+/// With `externalTrafficPolicy: Local`, only a node with one of its pods serves a Service.
+fn node_address_of(view: &View, key: &Key, service: &Service) -> String {
+    let names = if is_local(service) { nodes_with_pods(view, key) } else { BTreeSet::new() };
+    let mut nodes = names.iter().filter_map(|name| view.nodes.get(&Key::new("", name)));
+    nodes.find_map(|node| addresses(node).into_iter().next()).unwrap_or_else(|| any_node_address(view))
 }

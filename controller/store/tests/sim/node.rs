@@ -142,6 +142,7 @@ impl Node {
             pending_changed: Notify::new(),
             reads: Mutex::new(HashMap::new()),
             disk_full: AtomicBool::new(false),
+            write_timer: Default::default(),
             read_numbers: AtomicU64::new(Shared::first_read(rng.next())),
             origin: rng.next() | 1,
             sizes,

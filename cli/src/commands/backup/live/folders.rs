@@ -9,6 +9,7 @@ use crate::commands::backup::folders;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{is_missing, volumes};
 use anyhow::{Context as _, ensure};
+use k8s_openapi::api::core::v1::Pod;
 use skiff_backup::{Backup, Volume, VolumeCopy};
 use skiff_client::Api;
 use skiff_folders::{Action, Folder, Request, Response};
@@ -145,7 +146,7 @@ impl FolderPlan<'_> {
                 response
                     .set_aside
                     .inspect(|aside| tell!("moved the former data of {folder} to {}", aside.escape_debug()));
-                return Ok(());
+                return restart_readers(api, folder).await;
             }
 
             // Only once: the pods that replace these wait for the folder.
@@ -156,6 +157,34 @@ impl FolderPlan<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// A pod that only reads the folder still has the replaced one mounted.
+async fn restart_readers(api: &Api, folder: &Folder) -> anyhow::Result<()> {
+    let path = format!("/api/v1/namespaces/{}/pods", folder.namespace);
+    let list = api.get(&format!("{path}?fieldSelector=spec.nodeName%3D{},status.phase%3DRunning", folder.node)).await?;
+    let pods: Vec<Pod> = skiff_json::from_value(list["items"].clone())?;
+
+    for pod in pods.iter().filter(|pod| only_reads(pod, folder)) {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        if pod.metadata.owner_references.as_ref().is_none_or(Vec::is_empty) {
+            eprintln!("warning: the pod {name} reads the former data of {folder} until you create it again");
+            continue;
+        }
+
+        match api.delete(&format!("{path}/{name}"), &json!({})).await {
+            Err(error) if !is_missing(&error) => return Err(error.context(format!("deleting the pod {name}"))),
+            _ => tell!("restarted the pod {name}, which reads {folder}"),
+        }
+    }
+    Ok(())
+}
+
+fn only_reads(pod: &Pod, folder: &Folder) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut mounted = volumes.filter_map(|volume| volume.host_path.as_ref());
+    let writes = skiff_folders::written_by(pod).iter().any(|mount| skiff_folders::overlaps(&mount.path, &folder.path));
+    !writes && mounted.any(|source| std::path::Path::new(&source.path).starts_with(&folder.path))
 }
 
 /// Returns the longest grace period.
