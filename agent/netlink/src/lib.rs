@@ -10,12 +10,14 @@
 //! - [`nft`]: nftables objects, expressions and batches.
 //! - [`monitor`]: change notifications for all of these.
 //! - [`conntrack`]: finding and deleting tracked flows.
+//! - [`diag`]: listening sockets.
 //! - [`wireguard`]: keys and peers of kernel WireGuard devices.
 //! - [`cidr`]: address ranges.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod conntrack;
+pub mod diag;
 pub mod monitor;
 pub mod netns;
 pub mod nft;

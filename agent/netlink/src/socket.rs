@@ -89,6 +89,11 @@ impl Socket {
         Socket::open(SockProtocol::NetlinkGeneric, "open a generic netlink socket")
     }
 
+    /// The state of other sockets.
+    pub fn diagnostics() -> Result<Socket> {
+        Socket::open(SockProtocol::NetlinkSockDiag, "open a socket diagnostics netlink socket")
+    }
+
     fn open(protocol: SockProtocol, what: &str) -> Result<Socket> {
         Socket::open_at(protocol, what, std::iter::once(0))
     }

@@ -1,5 +1,6 @@
-//! Lists the ports that programs of this machine listen on, from `/proc/net` (proc_net(5)).
+//! Lists the ports that programs of this machine or of a pod listen on, from `/proc/net` (proc_net(5)).
 
+use skiff_netlink::{diag, netns};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,16 +11,32 @@ const UDP_UNCONNECTED: &str = "07";
 pub fn read() -> io::Result<Vec<(&'static str, SocketAddr)>> {
     let mut listeners = Vec::new();
     for (protocol, state) in [("TCP", TCP_LISTEN), ("UDP", UDP_UNCONNECTED)] {
-        for family in ["", "6"] {
-            let table = match std::fs::read_to_string(format!("/proc/net/{}{family}", protocol.to_lowercase())) {
-                // The kernel has no IPv6.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                table => table?,
-            };
-            listeners.extend(table.lines().filter_map(|line| parse(line, state)).map(|address| (protocol, address)));
-        }
+        let found = from_tables(&format!("/proc/net/{}", protocol.to_lowercase()), state)?;
+        listeners.extend(found.into_iter().map(|address| (protocol, address)));
     }
     Ok(listeners)
+}
+
+/// The listening TCP sockets in the network namespace of a process.
+pub fn tcp_of(pid: i32) -> io::Result<Vec<SocketAddr>> {
+    let namespace = std::fs::File::open(format!("/proc/{pid}/ns/net"))?;
+
+    match netns::inside_file(&namespace, diag::tcp_listeners).flatten() {
+        Ok(listeners) if !listeners.is_empty() => Ok(listeners),
+        // Every kernel has the slower tables.
+        _ => from_tables(&format!("/proc/{pid}/net/tcp"), TCP_LISTEN),
+    }
+}
+
+/// Reads a table, and its counterpart for IPv6.
+fn from_tables(path: &str, state: &str) -> io::Result<Vec<SocketAddr>> {
+    let four = std::fs::read_to_string(path)?;
+    let six = match std::fs::read_to_string(format!("{path}6")) {
+        // The kernel has no IPv6.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        table => table?,
+    };
+    Ok(four.lines().chain(six.lines()).filter_map(|line| parse(line, state)).collect())
 }
 
 fn parse(line: &str, state: &str) -> Option<SocketAddr> {

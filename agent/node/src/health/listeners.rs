@@ -1,7 +1,7 @@
 //! Finds the Ready pods that do not listen on a port to which a site sends their traffic.
 //!
-//! It reads the pod's socket table, because a test connection would fill the logs of many programs, and some block the
-//! address that makes it. Reading a table walks a hash table of the kernel, so a round reads only a few.
+//! It lists the pod's sockets, because a test connection would fill the logs of many programs, and some block the
+//! address that makes it. Each pod costs a thread, so a round checks only a few.
 
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -9,15 +9,12 @@ use skiff_health::observed::ClosedPort;
 use skiff_pods::{Key, PodDirectory, PodSnapshot};
 use skiff_routing::Part;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufRead as _, BufReader};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// A round checks this many pods that are new, have restarted or had a closed port, and this many others.
 const SUSPECTS_PER_ROUND: usize = 16;
 const OTHERS_PER_ROUND: usize = 4;
-/// The kernel produces only the lines that are read, and the listening sockets come first.
-const LINE_BYTES: usize = 150;
-const LISTEN: &str = "0A";
 
 pub struct ListenerChecks {
     pods: PodDirectory,
@@ -55,7 +52,7 @@ impl ListenerChecks {
         let due = self.due();
 
         if !due.is_empty() {
-            // A pod whose table cannot be read is stopping.
+            // A pod whose sockets cannot be listed is stopping.
             let check = move |(key, pod, ports): (Key, PodSnapshot, BTreeSet<u16>)| {
                 let closed = closed_in(&pod, &ports).unwrap_or_default();
                 (key, Checked { round, started_ms: newest_start(&pod), ports, closed })
@@ -152,48 +149,17 @@ fn wanted_ports(tables: &Tables, node: &str) -> BTreeMap<Key, BTreeSet<u16>> {
 
 fn closed_in(pod: &PodSnapshot, ports: &BTreeSet<u16>) -> Option<BTreeMap<u16, bool>> {
     let pid = pod.sandbox.as_ref()?.helper_pid().ok()?;
-    let mut closed = ports.iter().map(|port| (*port, false)).collect();
-
-    for name in ["tcp6", "tcp"] {
-        match std::fs::File::open(format!("/proc/{pid}/net/{name}")) {
-            Ok(table) => remove_open(&mut closed, table).ok()?,
-            // The kernel has no IPv6.
-            Err(_) if name == "tcp6" => {}
-            Err(_) => return None,
-        }
-    }
-    Some(closed)
+    Some(closed_among(ports, &skiff_network::listeners::tcp_of(pid).ok()?))
 }
 
-/// Removes the ports on which a socket of the table listens. Source: the kernel's `proc_net_tcp.rst`.
-fn remove_open(closed: &mut BTreeMap<u16, bool>, table: impl io::Read) -> io::Result<()> {
-    let mut lines = BufReader::with_capacity(LINE_BYTES, table).lines().skip(1);
-
-    while !closed.is_empty()
-        && let Some(line) = lines.next().transpose()?
-    {
-        let [_, local, _, LISTEN, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { break };
-        let Some((ip, port)) = local.split_once(':') else { break };
-        let port = u16::from_str_radix(port, 16).map_err(io::Error::other)?;
-
-        if !is_loopback(ip) {
-            closed.remove(&port);
-        } else if let Some(is_loopback_only) = closed.get_mut(&port) {
-            *is_loopback_only = true;
-        }
-    }
-    Ok(())
-}
-
-/// The table shows an address as 32-bit words in the host's byte order.
-fn is_loopback(hex: &str) -> bool {
-    let words = hex.as_bytes().chunks(8).filter_map(|word| u32::from_str_radix(str::from_utf8(word).ok()?, 16).ok());
-    let bytes: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
-
-    match <[u8; 16]>::try_from(&bytes[..]) {
-        Ok(six) => std::net::Ipv6Addr::from(six).to_canonical().is_loopback(),
-        Err(_) => bytes.first() == Some(&127),
-    }
+/// The ports that no other machine can connect to, and whether each is open on a loopback address.
+fn closed_among(ports: &BTreeSet<u16>, listeners: &[SocketAddr]) -> BTreeMap<u16, bool> {
+    let state = |port: &u16| {
+        let mut bound = listeners.iter().filter(|address| address.port() == *port).peekable();
+        let is_bound = bound.peek().is_some();
+        bound.all(|address| address.ip().is_loopback()).then_some((*port, is_bound))
+    };
+    ports.iter().filter_map(state).collect()
 }
 
 #[cfg(test)]
@@ -202,13 +168,13 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn finds_closed_ports_in_the_kernels_table() {
+    fn finds_the_closed_ports_of_a_process() {
         let open = TcpListener::bind("0.0.0.0:0").unwrap();
         let hidden = TcpListener::bind("127.0.0.1:0").unwrap();
         let [open_port, hidden_port] = [&open, &hidden].map(|listener| listener.local_addr().unwrap().port());
 
-        let mut closed = BTreeMap::from([(open_port, false), (hidden_port, false), (4, false)]);
-        remove_open(&mut closed, std::fs::File::open("/proc/self/net/tcp").unwrap()).unwrap();
+        let listeners = skiff_network::listeners::tcp_of(std::process::id().cast_signed()).unwrap();
+        let closed = closed_among(&[open_port, hidden_port, 4].into(), &listeners);
 
         assert_eq!(closed, BTreeMap::from([(hidden_port, true), (4, false)]));
     }
