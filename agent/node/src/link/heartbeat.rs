@@ -126,8 +126,17 @@ impl Link {
         usage.mark_changed();
         let mut health = self.inner.health.subscribe();
         health.mark_changed();
+        let mut trusted = self.inner.trust.pem();
+        let mut stance = skiff_identity::trust_fingerprint(&trusted, certificate);
         let mut sequence = 0;
         loop {
+            // Parsing the certificates costs more than the rest of a heartbeat.
+            let trusted_now = self.inner.trust.pem();
+            if trusted_now != trusted {
+                stance = skiff_identity::trust_fingerprint(&trusted_now, certificate);
+                trusted = trusted_now;
+            }
+
             sequence += 1;
             let has_new_usage = usage.has_changed().unwrap_or(false);
             let has_new_health = health.has_changed().unwrap_or(false);
@@ -137,7 +146,7 @@ impl Link {
                 sequence,
                 shutting_down: self.inner.stopping.load(Ordering::Acquire),
                 applied: self.inner.applied.load(Ordering::Acquire),
-                stance: skiff_identity::trust_fingerprint(&self.inner.trust.pem(), certificate),
+                stance: stance.clone(),
                 usage: has_new_usage.then(|| usage.borrow_and_update().clone()).flatten(),
                 health_json: if has_new_health { health.borrow_and_update().clone() } else { Default::default() },
                 // The pod manager holds one receiver; each additional one belongs to a fenced pod.
