@@ -25,7 +25,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
 /// Files of `server/` that belong to this machine and not to the cluster.
-const MACHINE_FILES: [&str; 9] = [
+const MACHINE_FILES: [&str; 10] = [
     "server.key",
     "machine.json",
     "settings.json",
@@ -35,6 +35,7 @@ const MACHINE_FILES: [&str; 9] = [
     "restored.json",
     "last-ran",
     "last-ran.tmp",
+    "alerts.json",
 ];
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const REST_MAX: Duration = Duration::from_millis(200);
