@@ -79,10 +79,20 @@ fn likely_cause(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
             let own = broken_machine(machine).or(of_backups.then_some(backups));
             own.or(quorum.map(|quorum| quorum.subject.clone())).or_else(|| findings.machine_broken_before(soon_after))
         }
-        SubjectKind::Backups => broken_machine(&problem.subject.name),
+        SubjectKind::Backups => {
+            broken_machine(&problem.subject.name).or_else(|| first_failing_backups(problem, findings))
+        }
         SubjectKind::Storage | SubjectKind::VirtualIp => findings.machine_broken_before(soon_after),
         _ => None,
     }
+}
+
+/// The servers share one bucket, so their failing backups belong to the incident of the first one.
+fn first_failing_backups(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
+    let is_of_server = |one: &Problem| one.kind == Kind::BackupFailing && one.subject.kind == SubjectKind::Backups;
+    let failing = findings.problems.iter().filter(|one| is_of_server(one));
+    let first = failing.min_by_key(|one| (one.since, &one.subject))?;
+    is_of_server(problem).then(|| first.subject.clone())
 }
 
 /// The worst incident first, and in each the cause before its consequences.

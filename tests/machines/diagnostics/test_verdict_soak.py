@@ -186,7 +186,7 @@ class Soak:
 
         cleared = self.settle(name)
         alerts = [subject_of(one) for one in self.alerts_since(started)]
-        if not set(alerts) <= subjects:
+        if not set(alerts) <= subjects or len(set(alerts)) > 1:
             self.violations.append(f"{name}: alerts about {alerts}")
         return {"event": name, "felt": is_felt, "named": named, "alerted": alerted, "cleared": cleared}
 

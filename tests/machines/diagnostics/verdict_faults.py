@@ -247,7 +247,7 @@ def rejecting_bucket(scene):
     server = scene.random.choice(scene.cluster.servers)
     scene.bucket.is_rejecting = True
     assert server.skiff("backup", "create", check=False).returncode == 1
-    yield {("Backups", server.name)}
+    yield {("Backups", any_server.name) for any_server in scene.cluster.servers}
     scene.bucket.is_rejecting = False
 
 
