@@ -7,6 +7,7 @@ use crate::machines::{Absence, Absent};
 use crate::observations::Observations;
 use crate::storage;
 use jiff::{SignedDuration, Timestamp};
+use skiff_health::observed::FailingBackend;
 use skiff_health::{Subject, SubjectKind};
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::plural::count;
@@ -149,6 +150,11 @@ impl<'o> PodRules<'o> {
             suspects.extend(LocalVolume::of(volume).map(|local| Subject::machine(local.node)));
             suspects.extend(image_of(volume).map(|_| storage::subject()));
         }
+
+        // Requests from a machine that is cut off fail although the pod works.
+        let is_of_pod = |backend: &FailingBackend| pod.ips().any(|ip| ip.parse() == Ok(backend.address.ip()));
+        let senders = self.seen.node_reports().filter(|(_, report)| report.failing_backends.iter().any(is_of_pod));
+        suspects.extend(senders.map(|(node, _)| Subject::machine(node)));
 
         // A pod that finds no node after a machine broke probably replaces one of that machine.
         let is_displaced = pod.node.is_none() || pod.spare_for.is_some();

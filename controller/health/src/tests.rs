@@ -630,6 +630,17 @@ fn a_site_that_rejects_every_client_is_down() {
 }
 
 #[test]
+fn repeated_power_cuts_are_no_crash_loop() {
+    let exit = json!({
+        "exitCode": 137, "reason": "ContainerStatusUnknown",
+        "startedAt": "2026-01-01T23:59:00Z", "finishedAt": "2026-01-01T23:59:20Z",
+    });
+    let container =
+        json!({"restartCount": 2, "state": {"running": {"startedAt": NOW}}, "lastState": {"terminated": exit}});
+    check(|world| world.pod(1, json!({"status": {"containerStatuses": [container]}})), &[]);
+}
+
+#[test]
 fn a_worker_may_finish_and_start_again() {
     let rest = |world: &mut World, started| {
         let mut status = crashing();
@@ -652,4 +663,20 @@ fn failing_backups_of_several_servers_are_one_incident() {
         }
     };
     check(fail, &["Warning BackupFailing Backups s3", "Warning BackupFailing Backups s1 <- Backups s3"]);
+}
+
+#[test]
+fn requests_that_fail_across_a_broken_path_belong_to_that_incident() {
+    let cut = |health: &mut NodeHealth| {
+        health.unreachable = vec!["a1".into()];
+        health.failing_backends = vec![FailingBackend { address: "10.0.0.1:8080".parse().unwrap(), all_fail: true }];
+    };
+    check(
+        |world| world.report("a2", cut),
+        &[
+            "Critical NodeUnreachable Machine a2",
+            "Warning WorkloadDegraded Deployment shop/web <- Machine a2",
+            "Warning SiteDegraded Site shop/shop.example <- Machine a2",
+        ],
+    );
 }

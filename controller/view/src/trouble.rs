@@ -77,6 +77,11 @@ impl Terminated {
         let ran_for = self.finished_at.zip(self.started_at).map(|(end, start)| end.duration_since(start));
         self.exit_code == 0 && ran_for >= Some(WORK_MIN)
     }
+
+    /// The node found the container gone, as it does after a power cut.
+    fn is_with_machine(&self) -> bool {
+        self.reason == "ContainerStatusUnknown"
+    }
 }
 
 fn shortened(message: &str) -> String {
@@ -101,8 +106,8 @@ impl Trouble {
             return (exit.exit_code != 0).then(|| crash(exit, None));
         }
         if let Some(running) = &state.running {
-            let exit =
-                last.terminated.as_ref().filter(|_| restarts >= LOOP_RESTARTS).filter(|exit| !exit.is_by_design())?;
+            let exit = last.terminated.as_ref().filter(|_| restarts >= LOOP_RESTARTS);
+            let exit = exit.filter(|exit| !exit.is_by_design() && !exit.is_with_machine())?;
             let ran_for = exit.finished_at?.duration_since(exit.started_at?);
             let stable_at = running.started_at?.checked_add(ran_for + ran_for / 4 + STABLE_MARGIN).ok();
             return (ran_for <= LOOP_RUN_MAX).then(|| crash(exit, stable_at));
