@@ -187,7 +187,7 @@ impl<'o> SiteRules<'_, 'o> {
             0 => return absent(progress, format!("the Service {} selects no pod", target.service)),
         };
 
-        let log = format!("read the logs: `skiff logs -n {} service/{}`", target.namespace, target.service);
+        let log = format!("read the logs: `skiff logs -n {} service/{} --all`", target.namespace, target.service);
         Verdict {
             state,
             evidence: if tally.serving > 0 { losses.into_iter().take(3).collect() } else { tally.evidence().collect() },

@@ -42,10 +42,11 @@ def test_runs_and_replaced_pods_are_merged_and_outlast_a_reboot(cluster):
     for node, script, lines in [("a1", crash_once, "first second"), ("s1", "", "third"), ("a1", "", "fourth")]:
         cluster.apply(workload("Deployment", "web", spec(script or f"echo {lines}; {IDLE}", node)))
         expected += f" {lines}"
-        wait_for_lines(cluster, expected, "deployment/web")
+        wait_for_lines(cluster, expected, "deployment/web", "--all")
     [name] = cluster.wait_for_pods(1, "web")
     assert logs(cluster, name).stdout == "fourth\n"
-    assert logs(cluster, "deployment/web", "--tail=2", "--since=1d").stdout == "third\nfourth\n"
+    assert logs(cluster, "deployment/web").stdout == "fourth\n", "a script gets one run"
+    assert logs(cluster, "deployment/web", "--all", "--tail=2", "--since=1d").stdout == "third\nfourth\n"
 
     cluster.kubectl("delete", "deployment", "web", "--cascade=foreground")
     assert logs(cluster, name).stdout == "fourth\n"
@@ -100,7 +101,7 @@ def test_a_follower_continues_through_restarts_replacements_and_a_lost_agent(clu
     s1, a1 = cluster["s1"], cluster["a1"]
     counting = "echo >>/scratch/runs; n=$(wc -l </scratch/runs); echo run$n; [ $n = 3 ] || exit 1"
     cluster.apply(workload("Deployment", "api", spec(f"{counting}; {IDLE}", "a1")))
-    s1.spawn("sh", "-c", f"exec {BINARY} logs -f deployment/api >/run/followed 2>/run/warnings")
+    s1.spawn("sh", "-c", f"exec {BINARY} logs -f --all deployment/api >/run/followed 2>/run/warnings")
 
     def wait_for_followed(expected):
         wait_until(f"it prints {expected}", lambda: s1.sh("cat /run/followed").stdout.split() == expected.split())
@@ -110,7 +111,7 @@ def test_a_follower_continues_through_restarts_replacements_and_a_lost_agent(clu
     cluster.apply(workload("Deployment", "api", spec(f"echo next; {IDLE}", "a1")))
     wait_for_followed("run1 run2 run3 next")
     assert "a1 may be missing" in s1.sh("cat /run/warnings").stdout
-    wait_for_lines(cluster, "run1 run2 run3 next", "deployment/api")
+    wait_for_lines(cluster, "run1 run2 run3 next", "deployment/api", "--all")
 
 
 @pytest.mark.long

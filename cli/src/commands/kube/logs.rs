@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Print the logs of a container, or of all pods of a workload
 ///
 /// POD prints the current run of a pod, or the kept logs of a deleted one. TYPE/NAME and --selector print all replicas
-/// with their earlier runs and replaced pods, in the order of time.
+/// with their earlier runs and replaced pods, in the order of time. In a pipe, TYPE/NAME needs --all for that.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// POD, or TYPE/NAME of a workload or Service
@@ -27,10 +27,10 @@ pub struct Options {
     /// Select pods by label, also deleted ones
     #[arg(short = 'l', long, conflicts_with_all = ["pod", "previous", "current"])]
     selector: Option<String>,
-    /// Include a POD's earlier runs and other containers, and earlier pods of its name
+    /// Include all replicas, earlier runs, replaced pods and other containers
     #[arg(short, long, conflicts_with_all = ["previous", "current"])]
     all: bool,
-    /// Print only the current run of one pod of TYPE/NAME
+    /// Print only the current run of one pod of TYPE/NAME [default: in a pipe]
     #[arg(long)]
     current: bool,
     /// Start each line with its pod and container [default: for several pods on a terminal]
@@ -81,6 +81,14 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     wanted.tail_lines = usize::try_from(options.tail).ok();
 
     let is_one_pod = !wanted.pod.is_empty();
+    let is_for_script = !options.all && !options.prefix && !std::io::stdout().is_terminal();
+    if is_for_script && !is_one_pod && options.selector.is_none() {
+        let pod = names::pod(&api, word).await?;
+        eprintln!("This is the current run of the pod {pod}. Add --all for all replicas and earlier runs.");
+        print_run(&api, &pod, &options, since_seconds).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
     let mut missing = None;
     if is_one_pod && !options.all && !options.prefix {
         match print_run(&api, &wanted.pod, &options, since_seconds).await {
