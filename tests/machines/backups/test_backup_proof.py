@@ -108,7 +108,9 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         new = replace(cluster, a1)
         new.start("agent", "--server", s1.address, "--token", cluster.token())
         wait_until("the pod waits", lambda: "had data, which is missing" in str(cluster.events("FailedMount")))
-        new.sh(f"test ! -e {DATA}")
+        # The reader may have started, and created an empty folder.
+        new.sh(f"test ! -e {DATA}/rows")
 
         s1.skiff("backup", "restore", backup, "--namespace", "shop", *source)
         wait_for_rows(project, "precious")
+        wait_until("the reader has it too", lambda: project.sh("reader", "cat /d/rows") == "precious")
