@@ -69,7 +69,7 @@ async fn clients() -> anyhow::Result<()> {
             .map(str::to_owned)
     };
     let args = save(&ca, "alice");
-    holds(&store(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?, &["saved 1 keys"])?;
+    holds(&store(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?, &["saved 1 key "])?;
     let args = save(&theirs.file(&dir), "alice");
     holds(&store_fails(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?, &[&url, "UnknownIssuer"])?;
     let args = save(&ca, "mallory");
