@@ -186,7 +186,9 @@ class Soak:
 
         cleared = self.settle(name)
         alerts = [subject_of(one) for one in self.alerts_since(started)]
-        if not set(alerts) <= subjects or len(set(alerts)) > 1:
+        # Two lost servers are two incidents if the quorum returns before its alert is due.
+        incidents = 2 if fault.__name__ == "lost_quorum" else 1
+        if not set(alerts) <= subjects or len(set(alerts)) > incidents:
             self.violations.append(f"{name}: alerts about {alerts}")
         return {"event": name, "felt": is_felt, "named": named, "alerted": alerted, "cleared": cleared}
 
