@@ -1,61 +1,81 @@
 # Prometheus alert rules for Skiff's own metrics. See docs/tasks/monitoring.md.
 groups:
-  # The list of problems decides these, and their severity.
   - name: skiff-problems
     rules:
-      - alert: SkiffNoLeader
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="QuorumLost"})
+      - alert: SkiffProblem
+        expr: |
+          max without (instance) (skiff_problem{severity=~"critical|warning", subject!="Storage",
+            kind!~"QuorumLost|BackupFailing|BackupOverdue|TaskFailing"})
         for: 1m
         annotations: &problem
           summary: "{{ $labels.subject }}: {{ $labels.kind }}."
           description: "`skiff status` shows the evidence and the next step."
-      - alert: SkiffMemberBehind
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="ServerDown"})
+      # The others have a name and a fixed severity of their own. A new cause or severity does not restart their `for`.
+      - record: skiff:problem
+        expr: max without (instance, cause, severity) (skiff_problem)
+      - alert: SkiffNodeSilent
+        expr: |
+          label_replace(max without (kind) (skiff:problem{kind=~"MachineLost|NodeNotReady"}), "node", "$1", "subject", "Machine (.*)")
+            and on (node) min by (node) (skiff_node_silence_seconds) > 30
         for: 1m
+        labels: &warning {severity: warning}
+        annotations:
+          summary: No server receives heartbeats from node {{ $labels.node }}.
+          description: Run `skiff status` on the node.
+      - alert: SkiffTaskFailing
+        expr: label_replace(skiff:problem{kind="TaskFailing"}, "task", "$1", "subject", `Task [^/]+/[^/]+/(.*?)( \(.*\))?`)
+        for: 5m
+        labels: *warning
         annotations: *problem
       - alert: SkiffBackupFailed
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="BackupFailing"})
-        for: 1m
+        expr: skiff:problem{kind="BackupFailing"}
+        for: 5m
+        labels: *warning
         annotations: *problem
       - alert: SkiffBackupOverdue
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="BackupOverdue"})
-        for: 1m
-        annotations: *problem
-      - alert: SkiffCertificateExpiring
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="CertificateExpiring"})
-        for: 1m
-        annotations: *problem
-      - alert: SkiffTaskFailing
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="TaskFailing"})
-        for: 1m
-        annotations: *problem
-      - alert: SkiffNodeSilent
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="MachineLost"})
-        for: 1m
-        annotations: *problem
-      - alert: SkiffIngressErrors
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind=~"SiteDown|SiteDegraded"})
-        for: 1m
+        expr: skiff:problem{kind="BackupOverdue"}
+        for: 15m
+        labels: *warning
         annotations: *problem
       - alert: SkiffStorageUnavailable
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="StorageUnavailable"})
+        expr: skiff:problem{kind="StorageUnavailable"}
         for: 1m
+        labels: {severity: critical}
         annotations: *problem
+      # The list has only the worst problem of storage, so its metrics select the alert.
       - alert: SkiffStorageDegraded
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="StorageDegraded"})
-        for: 1m
-        annotations: *problem
+        expr: max without (kind) (skiff:problem{subject="Storage"}) and on () skiff_storage_copies == 2
+        for: 10m
+        labels: *warning
+        annotations:
+          summary: Replicated volumes have two of three copies, and stop if another machine fails.
+          description: &storage "`skiff storage status` shows the cause and the next step."
+      - alert: SkiffStorageProblem
+        expr: skiff:problem{kind="StorageDegraded"} and on () (skiff_storage_problems > 0 and skiff_storage_copies >= 3)
+        for: 15m
+        labels: *warning
+        annotations:
+          summary: Replicated storage has all its copies, but reports a problem.
+          description: *storage
       - alert: SkiffStorageAlmostFull
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", kind="VolumeFull", subject="Storage"})
-        for: 1m
-        annotations: *problem
-      - alert: SkiffProblem
-        expr: max without (instance) (skiff_problem{severity=~"critical|warning", subject!="Storage", kind!~"QuorumLost|ServerDown|BackupFailing|BackupOverdue|CertificateExpiring|TaskFailing|MachineLost|SiteDown|SiteDegraded"})
-        for: 1m
-        annotations: *problem
-  # These watch trends and events that the list does not have.
+        expr: |
+          max without (kind) (skiff:problem{subject="Storage"})
+            and on () skiff_storage_used_bytes / (skiff_storage_capacity_bytes > 0) >= 0.85
+        for: 5m
+        labels: *warning
+        annotations:
+          summary: Replicated storage is at least 85% full.
+          description: Delete claims or snapshots, or run `skiff storage add`.
+  # These watch single processes, trends and events, which the list does not have.
   - name: skiff-store
     rules:
+      - alert: SkiffNoLeader
+        expr: skiff_store_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Server {{ $labels.instance }} has no Raft leader.
+          description: Its API is unavailable until a majority of the servers is reachable. Run `skiff status` on each server.
       - alert: SkiffFrequentElections
         expr: sum without (instance) (increase(skiff_store_elections_won_total[15m])) > 3
         labels: {severity: warning}
@@ -69,6 +89,13 @@ groups:
         annotations:
           summary: The store on {{ $labels.instance }} has raised an alarm.
           description: Writes may be rejected. `kubectl get --raw '/readyz?verbose'` names the cause.
+      - alert: SkiffMemberBehind
+        expr: max without (instance) (skiff_store_revision offset 5m) > min without (instance) (skiff_store_revision)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A server is more than 5 minutes behind the others.
+          description: Compare skiff_store_revision between the servers, and read the log of the one that lags.
   - name: skiff-servers
     rules:
       - alert: SkiffControllerBacklog
@@ -89,6 +116,17 @@ groups:
         annotations:
           summary: Server {{ $labels.instance }} lost audit events.
           description: Check the disk of the audit log and the audit webhook.
+  - name: skiff-nodes
+    rules:
+      - alert: SkiffIngressErrors
+        expr: |
+          sum without (status) (rate(skiff_ingress_answers_total{status="5xx"}[5m]))
+            / sum without (status) (rate(skiff_ingress_answers_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 5% of the Ingress responses on {{ $labels.instance }} are server errors.
+          description: Look for Services without ready endpoints.
   # Only the leader reports these metrics. Without the instance label, an election does not restart `for`.
   - name: skiff-storage
     rules:

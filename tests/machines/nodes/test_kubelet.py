@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from harness.bench import IMAGE, ROOT, SUBNET, Cluster, network_of, wait_until, web_pod, workload
+from harness.bench import IMAGE, ROOT, SUBNET, Cluster, network_of, run, wait_until, web_pod, workload
 from harness.tools import require_variable
 
 MONITORING = ROOT / "manifests/monitoring"
@@ -221,6 +221,68 @@ def scrape_job(name, role, path):
         labels = [f"__meta_kubernetes_{label}" for label in ("namespace", "service_name", "endpoint_port_name")]
         job["relabel_configs"] = [{"action": "keep", "source_labels": labels, "regex": "default;kubernetes;https"}]
     return job
+
+
+def problem(kind, subject, severity):
+    return f'skiff_problem{{kind="{kind}",subject="{subject}",severity="{severity}"}}'
+
+
+# Each case has the series of a server, and the alerts that then fire with their severity and their own labels.
+ALERTS = [
+    ({problem("SiteDown", "Site d/a", "notice"): 1}, []),
+    ({problem("SiteDown", "Site d/a", "critical"): 1}, [("SkiffProblem", "critical", "")]),
+    (
+        {problem("QuorumLost", "Cluster", "critical"): 1, "skiff_store_has_leader{}": 0},
+        [("SkiffNoLeader", "critical", ',instance="s1"')],
+    ),
+    (
+        {problem("MachineLost", "Machine a1", "critical"): 1, 'skiff_node_silence_seconds{node="a1"}': 99},
+        [("SkiffNodeSilent", "warning", ',node="a1"'), ("SkiffProblem", "critical", "")],
+    ),
+    (
+        {problem("NodeNotReady", "Machine a1", "critical"): 1, 'skiff_node_silence_seconds{node="a1"}': 1},
+        [("SkiffProblem", "critical", "")],
+    ),
+    (
+        {problem("TaskFailing", "Task a1/agent/mounts (d/p)", "warning"): 1},
+        [("SkiffTaskFailing", "warning", ',task="mounts"')],
+    ),
+    ({problem("BackupFailing", "Backups s1", "warning"): 1}, [("SkiffBackupFailed", "warning", "")]),
+    ({problem("BackupOverdue", "Backups s1", "warning"): 1}, [("SkiffBackupOverdue", "warning", "")]),
+    (
+        {problem("StorageUnavailable", "Storage", "critical"): 1, "skiff_storage_copies{}": 1},
+        [("SkiffStorageUnavailable", "critical", "")],
+    ),
+    (
+        {problem("StorageDegraded", "Storage", "notice"): 1, "skiff_storage_copies{}": 2},
+        [("SkiffStorageDegraded", "warning", "")],
+    ),
+    (
+        {problem("StorageDegraded", "Storage", "warning"): 1, "skiff_storage_copies{}": 3}
+        | {"skiff_storage_problems{}": 1, "skiff_storage_used_bytes{}": 9, "skiff_storage_capacity_bytes{}": 10},
+        [("SkiffStorageProblem", "warning", ""), ("SkiffStorageAlmostFull", "warning", "")],
+    ),
+]
+
+
+@pytest.mark.long
+def test_alerts_keep_their_names_and_labels(tmp_path):
+    def case(series, alerts):
+        inputs = [
+            {"series": name.replace("{", '{instance="s1",'), "values": f"{value}+0x20"}
+            for name, value in series.items()
+        ]
+        firing = 'count by (alertname, severity, instance, node, task) (ALERTS{alertstate="firing"})'
+        expected = [
+            {"labels": f'{{alertname="{name}",severity="{severity}"{labels}}}', "value": 1}
+            for name, severity, labels in alerts
+        ]
+        test = {"expr": firing, "eval_time": "20m", "exp_samples": expected}
+        return {"interval": "1m", "input_series": inputs, "promql_expr_test": [test]}
+
+    cases = {"rule_files": [str(MONITORING / "rules.yaml")], "tests": [case(*row) for row in ALERTS]}
+    (tmp_path / "cases.json").write_text(json.dumps(cases))
+    run(require_variable("SKIFF_PROMTOOL"), "test", "rules", tmp_path / "cases.json")
 
 
 @pytest.mark.long
