@@ -302,6 +302,23 @@ def test_a_server_that_is_cut_off_is_one_incident(bench, receiver):
 
 @pytest.mark.long
 @pytest.mark.alone
+def test_a_leader_that_cannot_reach_the_receiver_sends_through_another_server(bench, receiver):
+    cluster = Cluster(bench, servers=3, agents=1)
+    leader = leader_of(cluster)
+    receiver.add_to(cluster)
+
+    chain = f"chain out {{ type filter hook output priority 0; tcp dport {receiver.port} drop; }}"
+    leader.run("nft", f"table inet offline {{ {chain}; }}")
+    cluster["a1"].power_off()
+    wait_for(receiver, "firing", "a1")
+
+    request = receiver.at(JSON_PATH)[-1]
+    assert request.json()["server"] == leader.name and request.sender != leader.address
+    assert history(receiver) == [("firing", "a1")]
+
+
+@pytest.mark.long
+@pytest.mark.alone
 def test_harmless_events_send_nothing(module_bench, release):
     cluster = test_upgrade_command.start_cluster(module_bench, release, servers=3)
     cluster.apply(workload("Deployment", "app", web_pod("a1"), replicas=2), service("app", "10.43.0.80"))

@@ -2,7 +2,7 @@
 
 use super::endpoint;
 use super::local_copy::LocalCopy;
-use super::peers::{self, TestError};
+use super::peers::{self, PeerError};
 use super::stored::{self, Receiver, Receivers};
 use crate::ServerState;
 use axum::Json;
@@ -28,6 +28,9 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resu
         (Method::POST, admin::REMOVE) => Json(remove(server, decode(body).await?).await?).into_response(),
         (Method::POST, admin::TEST) => Json(test(server, decode(body).await?).await?).into_response(),
         (Method::POST, peers::PROBE) => Json(peers::probe(server, decode(body).await?).await).into_response(),
+        (Method::POST, peers::FORWARD) => {
+            Json(peers::send_forwarded(server, decode(body).await?).await).into_response()
+        }
         (Method::POST, peers::CLAIM) => Json(server.alert_claim.borrow().clone()).into_response(),
         _ => return Err(Status::no_such_resource()),
     })
@@ -93,8 +96,8 @@ async fn test_from_sender(server: &ServerState, receiver: &Receiver) -> Result<S
     for member in members {
         match peers::test_from(server, &member.name, receiver).await {
             Ok(()) => return Ok(member.name),
-            Err(TestError::OlderRelease) => {}
-            Err(TestError::NoResponse(_)) if Some(member.id) != leader => {}
+            Err(PeerError::OlderRelease) => {}
+            Err(PeerError::NoResponse(_)) if Some(member.id) != leader => {}
             Err(error) => {
                 let format = receiver.format.name();
                 let message = format!(

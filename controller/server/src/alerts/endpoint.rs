@@ -133,14 +133,15 @@ fn innermost(error: &reqwest::Error) -> String {
 
 fn unreachable(error: reqwest::Error, url: &Url) -> Rejection {
     const NETWORK: &str = "check the address, and that firewalls and the proxy let the servers reach it";
+    let rejection = if error.is_connect() { Rejection::NoConnection } else { Rejection::Unreachable };
     if error.is_timeout() {
-        return Rejection::Unreachable(format!("the receiver did not respond in time; {NETWORK}"));
+        return rejection(format!("the receiver did not respond in time; {NETWORK}"));
     }
 
     let cause = innermost(&error.without_url()).replace(url.host_str().unwrap_or(url.as_str()), "HOST");
     let advice =
         if cause.contains("certificate") { "for a private CA, add the receiver with --ca-file" } else { NETWORK };
-    Rejection::Unreachable(format!("cannot reach the receiver: {cause}; {advice}"))
+    rejection(format!("cannot reach the receiver: {cause}; {advice}"))
 }
 
 #[cfg(test)]

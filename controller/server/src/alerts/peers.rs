@@ -1,34 +1,80 @@
-//! Requests to the other servers: for their claims to send, and for test messages. They need no quorum.
+//! Requests to the other servers: for their claims to send, and to send messages. They need no quorum.
 
 use super::endpoint::Endpoint;
 use super::stored::Receiver;
 use crate::ServerState;
 use crate::admin::relay;
+use crate::health::inputs::Peer;
 use axum::body::{Body, to_bytes};
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
-use skiff_alerts::Claim;
+use serde::{Deserialize, Serialize};
+use skiff_alerts::{Claim, Message, Rejection};
 use std::time::Duration;
 
 /// POST returns the server's [`Claim`].
 pub const CLAIM: &str = "/skiff/admin/alerts/claim";
 /// POST takes a [`Receiver`], sends it a test message, and returns the error or null.
 pub const PROBE: &str = "/skiff/admin/alerts/probe";
+/// POST takes a [`Forwarded`], sends it, and returns the error or null.
+pub const FORWARD: &str = "/skiff/admin/alerts/forward";
 
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a request to a receiver.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, thiserror::Error)]
-pub enum TestError {
+pub enum PeerError {
     #[error("{0}")]
     Rejected(String),
     #[error("the server runs an older release, which sends no alerts; run `skiff upgrade`")]
     OlderRelease,
     #[error("the server does not respond ({0}); see `skiff status`")]
     NoResponse(String),
+}
+
+/// A request to a receiver that the sending server cannot reach.
+#[derive(Serialize, Deserialize)]
+pub struct Forwarded {
+    receiver: Receiver,
+    messages: Vec<Message>,
+}
+
+/// Sends the messages, through another server if this one cannot connect to the receiver.
+pub async fn deliver(server: &ServerState, endpoint: &Endpoint, messages: &[Message]) -> Result<(), Rejection> {
+    let outcome = endpoint.send(messages).await;
+    if !matches!(outcome, Err(Rejection::NoConnection(_))) {
+        return outcome;
+    }
+
+    let forwarded = Forwarded { receiver: endpoint.receiver.clone(), messages: messages.to_vec() };
+    for name in responding(server) {
+        match forward(server, &name, &forwarded).await {
+            Ok(()) => return Ok(()),
+            Err(error) => tracing::debug!(server = name, "another server could not send the alert either: {error}"),
+        }
+    }
+    outcome
+}
+
+fn responding(server: &ServerState) -> Vec<String> {
+    let peers = server.health_inputs.peers.borrow().clone();
+    let members = server.store.members().into_iter();
+    members.filter(|member| matches!(peers.get(&member.id), Some(Peer::Reports(_)))).map(|member| member.name).collect()
+}
+
+async fn forward(server: &ServerState, name: &str, forwarded: &Forwarded) -> Result<(), PeerError> {
+    let body = skiff_json::to_vec(forwarded).map_err(no_response)?;
+    let error: Option<String> = post(server, name, FORWARD, body, SEND_TIMEOUT).await?;
+    error.map_or(Ok(()), |error| Err(PeerError::Rejected(error)))
+}
+
+/// Sends what another server has forwarded, and returns the error.
+pub async fn send_forwarded(server: &ServerState, forwarded: Forwarded) -> Option<String> {
+    let outcome = Endpoint::new(server, forwarded.receiver).send(&forwarded.messages).await;
+    outcome.err().map(|rejection| rejection.to_string())
 }
 
 /// The claims of the other servers that respond.
@@ -42,14 +88,14 @@ pub async fn claims(server: &ServerState) -> Vec<Claim> {
 }
 
 /// Has the server `name`, which may be this one, send a test message.
-pub async fn test_from(server: &ServerState, name: &str, receiver: &Receiver) -> Result<(), TestError> {
+pub async fn test_from(server: &ServerState, name: &str, receiver: &Receiver) -> Result<(), PeerError> {
     let error = if name == server.options.name {
         probe(server, receiver.clone()).await
     } else {
         let body = skiff_json::to_vec(receiver).map_err(no_response)?;
-        post(server, name, PROBE, body, PROBE_TIMEOUT).await?
+        post(server, name, PROBE, body, SEND_TIMEOUT).await?
     };
-    error.map_or(Ok(()), |error| Err(TestError::Rejected(error)))
+    error.map_or(Ok(()), |error| Err(PeerError::Rejected(error)))
 }
 
 /// Sends a test message from this server, and returns the error.
@@ -63,13 +109,13 @@ async fn post<T: DeserializeOwned>(
     path: &str,
     body: Vec<u8>,
     timeout: Duration,
-) -> Result<T, TestError> {
+) -> Result<T, PeerError> {
     let exchange = async {
         let response = relay::to_server(server, name, "system:skiff-alerts", path, Body::from(body)).await;
         let response = response.map_err(|status| no_response(status.message))?;
         match response.status() {
             StatusCode::OK => {}
-            StatusCode::NOT_FOUND => return Err(TestError::OlderRelease),
+            StatusCode::NOT_FOUND => return Err(PeerError::OlderRelease),
             code => return Err(no_response(code)),
         }
 
@@ -79,6 +125,6 @@ async fn post<T: DeserializeOwned>(
     tokio::time::timeout(timeout, exchange).await.map_err(no_response)?
 }
 
-fn no_response(error: impl std::fmt::Display) -> TestError {
-    TestError::NoResponse(error.to_string())
+fn no_response(error: impl std::fmt::Display) -> PeerError {
+    PeerError::NoResponse(error.to_string())
 }

@@ -252,9 +252,10 @@ impl AlertTask {
             let Some(batch) = outlet.delivery.start(&mut self.copy.ledger, is_healthy, now) else { continue };
             let name = name.clone();
             let endpoint = outlet.endpoint.clone();
+            let server = self.server.clone();
 
             self.jobs.push(Box::pin(async move {
-                let outcome = endpoint.send(batch.messages()).await;
+                let outcome = peers::deliver(&server, &endpoint, batch.messages()).await;
                 Done::Sent { name, endpoint, batch, outcome }
             }));
         }
