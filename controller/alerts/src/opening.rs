@@ -1,10 +1,11 @@
-//! Opens incidents for the faults that none covers: one for each cause, or a digest where the causes are many.
+//! Opens incidents for the faults that none covers: one for each cause, or a digest where the causes are many, or
+//! are machines that failed together.
 
 use crate::hold::Ages;
 use crate::ledger::{Incident, Ledger};
 use crate::limit::{self, TENANTS};
 use crate::message::{Message, Status};
-use crate::topic::Fault;
+use crate::topic::{self, Fault};
 use jiff::SignedDuration;
 use skiff_health::{Report, Severity, Subject};
 use std::cmp::Reverse;
@@ -72,12 +73,27 @@ fn select<'f>(mut groups: Vec<Group<'f>>, scope: &'f str, available: usize, ages
     let is_storm = groups.iter().any(|group| group.is_storm);
     groups.retain(|group| is_storm || group.faults.iter().any(|fault| ages.of(fault).is_nearly_due()));
     if groups.len() <= SEPARATE_MAX.min(available) {
+        let mut groups = join_machines(groups);
         groups.retain(is_due);
         return groups;
     }
 
     let faults = groups.into_iter().flat_map(|group| group.faults).collect();
     vec![Group { faults, scope, is_digest: true, is_storm }]
+}
+
+/// Machines that fail within seconds of each other share a cause that Skiff cannot see, such as their power.
+fn join_machines(groups: Vec<Group<'_>>) -> Vec<Group<'_>> {
+    let is_outage =
+        |fault: &&Fault<'_>| fault.root_subject.is_machine() && fault.root == topic::availability(fault.root_subject);
+    let (mut machines, others): (Vec<_>, Vec<_>) =
+        groups.into_iter().partition(|group| group.faults.iter().any(is_outage));
+
+    if machines.len() > 1 {
+        let faults = machines.into_iter().flat_map(|group| group.faults).collect();
+        machines = vec![Group { faults, scope: "", is_digest: true, is_storm: false }];
+    }
+    machines.into_iter().chain(others).collect()
 }
 
 /// Causes first, and the most severe of them.

@@ -135,6 +135,19 @@ fn consequences_that_stay_become_one_incident() {
 }
 
 #[test]
+fn machines_that_fail_together_are_one_incident_and_hide_no_later_one() {
+    let mut server = Server { has_quorum: false, ..Server::new("s1") };
+    server.run(20, &[lost("s2"), lost("s3"), no_quorum()]);
+
+    server.has_quorum = true;
+    assert_eq!(server.run(10, &[lost("s2"), lost("s3")]), ["Critical Machine s2 (2)"]);
+    assert_eq!(server.run(300, &[lost("s3")]), NOTHING);
+    assert_eq!(server.run(30, &[lost("s3"), lost("a")]), ["Critical Machine a (1)"]);
+    assert_eq!(server.run(30, &[lost("s3"), lost("a"), no_quorum()]), ["Critical Cluster (1)"]);
+    assert_eq!(server.run(60, &[]).len(), 3);
+}
+
+#[test]
 fn short_faults_notices_and_unknowns_send_nothing() {
     let mut server = Server::new("s1");
     for machine in ["a", "b", "c"] {
