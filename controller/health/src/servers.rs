@@ -5,6 +5,7 @@ use crate::machines::{Absence, Absent, SILENCE};
 use crate::observations::{Contact, Observations, Role, Server};
 use skiff_health::disk::DiskFault;
 use skiff_health::{Kind, Problem, Severity, Subject};
+use skiff_types::plural::count;
 use std::time::Duration;
 
 /// An election takes less.
@@ -136,18 +137,16 @@ fn of_quorum(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) -> Opti
     let majority = voters / 2 + 1;
 
     let names = (!missing.is_empty()).then(|| format!(", and not {}", missing.join(", ")));
-    let evidence =
-        format!("{working} of {voters} servers work{}; a quorum needs {majority}", names.unwrap_or_default());
+    let share = format!("{working} of {} {}", count(voters, "server"), if working == 1 { "works" } else { "work" });
+    let evidence = format!("{share}{}; a quorum needs {majority}", names.unwrap_or_default());
     let new = |kind, severity, since, summary: &str, next_step: &str| {
         Problem::new(kind, Subject::cluster(), severity, since, summary, next_step).with_evidence([evidence])
     };
 
     let leaderless_for = if let Role::Leaderless(lasted) = seen.role { lasted } else { Duration::ZERO };
     if (leaderless_for >= ELECTION && !is_led(seen)) || (working < majority && !has_progress(seen, missing)) {
-        let summary = format!("server {} has no quorum, so nothing can be changed or healed through it", seen.server);
-        let next_step = "start the servers that are down, and check their disks and the network between them. Run \
-                         `skiff recover` only if most servers are lost for good";
-        let problem = new(Kind::QuorumLost, Severity::Critical, ago(seen.now, leaderless_for), &summary, next_step);
+        let (summary, next_step) = describe_lost_quorum(seen, absent, missing);
+        let problem = new(Kind::QuorumLost, Severity::Critical, ago(seen.now, leaderless_for), &summary, &next_step);
         return Some(Problem {
             action: Some("leaves the running pods and their routes as they are".into()),
             ..problem
@@ -169,6 +168,29 @@ fn of_quorum(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) -> Opti
         cause: Some(Subject::machine(first)),
         ..new(Kind::QuorumAtRisk, severity, seen.now, summary, &next_step)
     })
+}
+
+/// The summary and the next step. A server that hears no other machine cannot tell which side has failed.
+fn describe_lost_quorum(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) -> (String, String) {
+    const REPAIR: &str = "start the servers that are down, and check their disks and the network between them. Run \
+                          `skiff recover` only if most servers are lost for good";
+
+    let own = seen.server.as_str();
+    let is_silent = |(name, server): (&String, &Server)| name == own || matches!(server.contact, Contact::Silent(_));
+    let is_alone = missing.iter().any(|name| *name != own)
+        && seen.servers.iter().all(is_silent)
+        && seen.nodes.keys().all(|name| name == own || absent.contains_key(name.as_str()));
+    if !is_alone {
+        return (format!("server {own} has no quorum, so nothing can be changed or healed through it"), REPAIR.into());
+    }
+
+    (
+        format!("server {own} has no quorum: it is cut off, or all other machines are down"),
+        format!(
+            "run `skiff status` on another server. If that one has a quorum, repair the network of {own}. Otherwise \
+             {REPAIR}"
+        ),
+    )
 }
 
 /// A leader proves that a majority is connected, even if this server's queries fail. It does not prove that their

@@ -132,6 +132,11 @@ def subject_of(problem):
     return problem["subject"]["kind"], problem["subject"]["name"]
 
 
+def is_from_cut_off_server(message, subjects):
+    """A server that hears no other machine must send too, since all of them may be down."""
+    return ("Machine", message["server"]) in subjects and "it is cut off" in message["problems"][0]["summary"]
+
+
 class Soak:
     def __init__(self, scene, clients, observer, receiver):
         self.scene, self.clients, self.observer, self.receiver = scene, clients, observer, receiver
@@ -185,10 +190,8 @@ class Soak:
                     self.violations.append(f"{name}: no alert")
 
         cleared = self.settle(name)
-        alerts = [subject_of(one) for one in self.alerts_since(started)]
-        # Two lost servers are two incidents if the quorum returns before its alert is due.
-        incidents = 2 if fault.__name__ == "lost_quorum" else 1
-        if not set(alerts) <= subjects or len(set(alerts)) > incidents:
+        alerts = [subject_of(one) for one in self.alerts_since(started) if not is_from_cut_off_server(one, subjects)]
+        if not set(alerts) <= subjects or len(set(alerts)) > 1:
             self.violations.append(f"{name}: alerts about {alerts}")
         return {"event": name, "felt": is_felt, "named": named, "alerted": alerted, "cleared": cleared}
 
