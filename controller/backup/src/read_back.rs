@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
-use skiff_restic::{INDEX, KEYS, PACKS, SNAPSHOTS, Storage, WHOLE_FILE};
+use skiff_restic::{CONFIG, INDEX, KEYS, PACKS, Password, Repository, SNAPSHOTS, Storage, WHOLE_FILE};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -106,16 +106,37 @@ impl CheckedStorage {
         Ok(result)
     }
 
+    /// Moves the damaged files other than packs away, because they would fail every backup. Returns their paths.
+    pub fn check_metadata(&self, password: &Password) -> io::Result<Vec<String>> {
+        let mut faulty = Vec::new();
+        for dir in [INDEX, KEYS, SNAPSHOTS] {
+            for path in self.storage.list(dir)?.iter().filter_map(|(id, _)| path(dir, id)) {
+                if !self.check(&path)? {
+                    faulty.push(path);
+                }
+            }
+        }
+
+        let Some(config) = self.storage.read(CONFIG, WHOLE_FILE)? else { return Ok(faulty) };
+        if Repository::new(self.storage.clone(), password.clone()).has_damaged_config()? {
+            self.move_aside(CONFIG, config)?;
+            faulty.push(CONFIG.into());
+        }
+        Ok(faulty)
+    }
+
     /// Returns whether a file is intact. A damaged one is moved away, or later backups would rely on it.
     fn check(&self, path: &str) -> io::Result<bool> {
         let Some(content) = self.storage.read(path, WHOLE_FILE)? else { return Ok(false) };
-        let id = path.rsplit('/').next().unwrap_or_default();
-        if hex::encode(Sha256::digest(&content)) == id {
+        if path.ends_with(&hex::encode(Sha256::digest(&content))) {
             return Ok(true);
         }
+        self.move_aside(path, content).map(|()| false)
+    }
 
+    fn move_aside(&self, path: &str, content: Bytes) -> io::Result<()> {
         // If reading is what fails, the file may be intact, and its copy would not be.
-        let aside = format!("{DAMAGED}/{id}");
+        let aside = format!("{DAMAGED}/{}", path.rsplit('/').next().unwrap_or_default());
         let is_repeatable = self.storage.read(path, WHOLE_FILE)?.as_ref() == Some(&content);
         self.storage.write(&aside, vec![content.clone()])?;
         if !is_repeatable || self.storage.read(&aside, WHOLE_FILE)? != Some(content) {
@@ -123,7 +144,7 @@ impl CheckedStorage {
             return Err(io::Error::other(format!("the storage returns other data than it was given, for {path}")));
         }
 
-        self.storage.remove(path).map(|()| false)
+        self.storage.remove(path)
     }
 }
 
@@ -216,5 +237,12 @@ mod tests {
         assert_eq!(BTreeSet::from_iter(faulty()), BTreeSet::from([old, lost, snapshot]));
         assert_eq!(storage.list(DAMAGED).unwrap().len(), 2);
         assert_eq!(faulty(), [""; 0]);
+
+        let metadata = [write(INDEX, "older index"), write(KEYS, "key"), write(SNAPSHOTS, "older"), CONFIG.into()];
+        metadata.iter().for_each(|path| std::fs::write(dir.join(path), "odd").unwrap());
+        let check = || storage.check_metadata(&Password("password".into())).unwrap();
+        assert_eq!(check(), metadata);
+        assert_eq!(storage.list(DAMAGED).unwrap().len(), 6);
+        assert_eq!(check(), [""; 0]);
     }
 }

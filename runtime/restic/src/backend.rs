@@ -18,6 +18,30 @@ const WINDOW_BYTES: u64 = 1 << 20;
 const WINDOWS_MAX: usize = 16;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The part of a repository that cannot be read.
+#[derive(Clone, Copy, Debug)]
+pub enum Damage {
+    Config,
+    Index,
+    Snapshot,
+    Data,
+}
+
+impl Damage {
+    fn message(self) -> String {
+        const REBUILT: &str = "put it back from a copy of the repository, or run `skiff backup create` on the server \
+                               that writes to the repository, which rebuilds it";
+        const LOST: &str = "put it back from a copy of the repository, or use another backup";
+
+        match self {
+            Damage::Config => format!("the repository's file `config` is damaged or missing; {REBUILT}"),
+            Damage::Index => format!("a file in the repository's `index` is damaged; {REBUILT}"),
+            Damage::Snapshot => format!("the backup's file in the repository's `snapshots` is damaged; {LOST}"),
+            Damage::Data => format!("a file in the repository's `data` or `index` is damaged or missing; {LOST}"),
+        }
+    }
+}
+
 pub struct Backend {
     storage: Arc<dyn Storage>,
     failure: OnceLock<(io::ErrorKind, String)>,
@@ -68,6 +92,15 @@ impl Backend {
     pub fn result<T>(&self, result: RusticResult<T>) -> io::Result<T> {
         self.check()?;
         result.map_err(|error| io::Error::other(error.display_log().trim_start_matches("Error: ")))
+    }
+
+    /// Converts the result of reading a file. Unless the storage has failed, an error means `damage`.
+    pub fn intact<T>(&self, result: RusticResult<T>, damage: Damage) -> io::Result<T> {
+        self.check()?;
+        result.map_err(|error| {
+            tracing::debug!(?damage, "cannot read the repository: {}", error.display_log());
+            io::Error::new(io::ErrorKind::InvalidData, damage.message())
+        })
     }
 
     /// Shows a remote storage that the backup advances, also while it finds nothing new.

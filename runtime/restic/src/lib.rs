@@ -18,7 +18,7 @@ mod storage;
 pub use keys::Password;
 pub use repository::Repository;
 pub use save::{INCONSISTENT, SaveOptions, Saved};
-pub use storage::{INDEX, KEYS, PACKS, SNAPSHOTS, Storage, WHOLE_FILE, is_id};
+pub use storage::{CONFIG, INDEX, KEYS, PACKS, SNAPSHOTS, Storage, WHOLE_FILE, is_id};
 
 #[cfg(test)]
 mod tests;

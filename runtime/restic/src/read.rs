@@ -1,5 +1,6 @@
 //! Reads the tree of a snapshot, and checks each blob against its hash.
 
+use crate::backend::Damage;
 use crate::nodes::{ROOT, to_entry};
 use crate::repository::{Indexed, Repository};
 use bytes::Bytes;
@@ -16,12 +17,12 @@ use std::sync::mpsc;
 const PARALLEL_BLOBS: usize = 8;
 
 impl Repository {
-    /// Sends the tree of a snapshot.
+    /// Sends the tree of a snapshot. Damage to the repository is an error of the kind `InvalidData`.
     pub fn read(&self, id: &str, packer: &mut Packer) -> io::Result<()> {
         let id: SnapshotId = self.backend.result(id.parse())?;
         let mut reader = Reader { repository: self, index: self.load_index()? };
 
-        let snapshot: SnapshotFile = self.backend.result(reader.index.get_file(&id))?;
+        let snapshot: SnapshotFile = self.backend.intact(reader.index.get_file(&id), Damage::Snapshot)?;
         let root = reader.fetch(|index| index.node_from_path(snapshot.tree, Path::new(ROOT)))?;
         reader.send_tree(&root, packer)
     }
@@ -40,7 +41,7 @@ impl Reader<'_> {
     fn fetch<T>(&mut self, read: impl Fn(&Indexed) -> RusticResult<T>) -> io::Result<T> {
         read(&self.index).or_else(|_| {
             self.index = self.repository.load_index()?;
-            self.repository.backend.result(read(&self.index))
+            self.repository.backend.intact(read(&self.index), Damage::Data)
         })
     }
 

@@ -1,6 +1,6 @@
 //! Creates, opens and prunes a repository.
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Damage};
 use crate::keys::Password;
 use crate::storage::{CONFIG, KEYS, SNAPSHOTS, Storage, WHOLE_FILE, is_id};
 use ring::digest::{SHA256, digest};
@@ -43,6 +43,14 @@ impl Repository {
         Ok(is_id(id) && self.storage.read(&format!("{SNAPSHOTS}/{id}"), WHOLE_FILE)?.is_some())
     }
 
+    /// Whether the file `config` exists and cannot be decrypted. Without it, the next backup writes a new one.
+    pub fn has_damaged_config(&self) -> io::Result<bool> {
+        let (repository, credentials) = self.unopened()?;
+        let is_damaged = repository.open(&credentials).is_err();
+        self.backend.check()?;
+        Ok(is_damaged && self.storage.read(CONFIG, WHOLE_FILE)?.is_some())
+    }
+
     fn unopened(&self) -> io::Result<(rustic_core::Repository<()>, Credentials)> {
         let backends = RepositoryBackends::new(self.backend.clone(), None);
         let repository = rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends);
@@ -51,15 +59,20 @@ impl Repository {
 
     pub(crate) fn open(&self) -> io::Result<rustic_core::Repository<OpenStatus>> {
         let (repository, credentials) = self.unopened()?;
-        self.backend.result(repository.open(&credentials))
+        self.backend.intact(repository.open(&credentials), Damage::Config)
     }
 
     pub(crate) fn load_index(&self) -> io::Result<Indexed> {
-        self.backend.result(self.open()?.to_indexed())
+        self.backend.intact(self.open()?.to_indexed(), Damage::Index)
     }
 
     /// Creates the repository, or makes its index match its packs. That finds the packs of an interrupted backup.
     pub(crate) fn prepare(&self) -> io::Result<()> {
+        if self.storage.list(KEYS)?.is_empty() {
+            let key_file = self.password.key_file()?;
+            self.storage
+                .write(&format!("{KEYS}/{}", hex::encode(digest(&SHA256, &key_file))), vec![key_file.into()])?;
+        }
         if self.storage.read(CONFIG, WHOLE_FILE)?.is_none() {
             self.create()?;
         }
@@ -67,9 +80,6 @@ impl Repository {
     }
 
     fn create(&self) -> io::Result<()> {
-        let key_file = self.password.key_file()?;
-        self.storage.write(&format!("{KEYS}/{}", hex::encode(digest(&SHA256, &key_file))), vec![key_file.into()])?;
-
         let config = ConfigFile {
             chunker: Some(Chunker::FixedSize),
             chunk_size: Some(CHUNK_BYTES),

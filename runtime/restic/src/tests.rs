@@ -193,6 +193,36 @@ fn a_prune_frees_only_what_no_snapshot_needs() {
 }
 
 #[test]
+fn damaged_metadata_is_named_and_a_backup_rebuilds_it_once_it_is_removed() {
+    let damages: [fn(&[u8]) -> Vec<u8>; 4] = [
+        |_| Vec::new(),
+        |_| b"a few bytes of a text".into(),
+        |bytes| bytes[..bytes.len() - 1].into(),
+        |bytes| [&[!bytes[0]], &bytes[1..]].concat(),
+    ];
+    let mut volume = Volume::new("echo 1 >table");
+    let id = volume.round_trip();
+
+    for kind in [CONFIG, INDEX, SNAPSHOTS] {
+        let files = volume.storage.files.lock().unwrap().clone();
+        let (path, intact) = files.iter().find(|(path, _)| path.starts_with(kind)).unwrap();
+        for damage in damages {
+            volume.storage.write(path, vec![damage(intact).into()]).unwrap();
+            let error = pack(&mut io::sink(), |packer| volume.repository().read(&id, packer)).unwrap_err();
+            assert!(error.to_string().contains(&format!("`{kind}` is damaged")), "{error}");
+            assert_eq!(volume.repository().has_damaged_config().unwrap(), kind == CONFIG);
+        }
+
+        if kind != SNAPSHOTS {
+            volume.storage.files.lock().unwrap().retain(|other, _| other != path && !other.starts_with(KEYS));
+            volume.repository().prepare().unwrap();
+            assert_eq!(volume.restore(&id).unwrap(), *volume.at_pause.borrow());
+            assert_eq!(volume.storage.list(KEYS).unwrap().len(), 1);
+        }
+    }
+}
+
+#[test]
 fn damage_is_detected_and_the_next_backup_replaces_lost_packs() {
     let mut volume = Volume::new("mkdir dir; head -c 1M /dev/urandom >dir/table");
     volume.round_trip();

@@ -82,7 +82,12 @@ impl Data<'_> {
             let repository = Repository::new(storage, Password(password.context("reading its password")?));
 
             if tokio::task::block_in_place(|| repository.has_snapshot(&id))? {
-                return Ok(Tree(Box::new(move |packer| repository.read(&id, packer))));
+                let folder = format!("{location}/{REPOSITORIES}/{path}");
+                let locate = move |error: io::Error| match error.kind() {
+                    io::ErrorKind::InvalidData => io::Error::new(error.kind(), format!("{folder}: {error}")),
+                    _ => error,
+                };
+                return Ok(Tree(Box::new(move |packer| repository.read(&id, packer).map_err(locate))));
             }
         }
 

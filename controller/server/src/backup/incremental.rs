@@ -155,17 +155,21 @@ impl<'a> Run<'a> {
             if faulty.is_empty() {
                 return Ok((snapshot, is_consistent));
             }
-
-            let message = format!(
-                "{} files of the repository {} were lost or damaged, and earlier backups may need them; check those \
-                 with `skiff backup verify`, and check the storage of {}",
-                faulty.len(),
-                snapshot.repository,
-                self.place.location()
-            );
-            Handle::current().block_on(status::warn(self.server, "BackupDamaged", &message));
+            self.report_damage(&snapshot.repository, &faulty);
         }
         anyhow::bail!("{} of its repository is lost or damaged; check the backup's disk or bucket", faulty[0])
+    }
+
+    fn report_damage(&self, repository: &str, faulty: &[String]) {
+        let Some(first) = faulty.first() else { return };
+        let others = if faulty.len() > 1 { format!(" and {} more", faulty.len() - 1) } else { String::new() };
+
+        let message = format!(
+            "the repository {repository} had lost or damaged files ({first}{others}), and earlier backups may need them; \
+             check those with `skiff backup verify`, and check the storage of {}",
+            self.place.location()
+        );
+        Handle::current().block_on(status::warn(self.server, "BackupDamaged", &message));
     }
 
     /// Returns the faulty files. The position in the rotation advances only past intact ones.
@@ -197,6 +201,7 @@ impl<'a> Run<'a> {
         let storage = self.place.repository(&repository)?;
         storage.remove_unfinished()?;
         let storage = CheckedStorage::new(storage);
+        self.report_damage(&repository, &storage.check_metadata(&password)?);
 
         let parent = self.update(&repository, |record| {
             record.node = node.map(Into::into);
