@@ -6,6 +6,9 @@ use skiff_folders::NO_BACKUP;
 const NAMES_MAX: usize = 5;
 const ADD_VOLUMES: &str = "run `skiff install server --backup-incremental` on one server";
 const ADD_BUCKET: &str = "copy backups to a bucket with `skiff install server --backup-s3 URL --backup-recipient KEY`";
+/// The next step for a folder whose Node is deleted.
+pub const REPLACE_NODE: &str = "join a machine under the node's name and run `skiff backup restore FILE --volume \
+    NAMESPACE:PATH`, or remove the mount from its services";
 
 /// The first few names, on one line.
 fn enumerate(names: impl Iterator<Item = String>) -> Option<String> {
@@ -93,11 +96,13 @@ impl ClusterStatus {
             gaps.push("later changes, because no server takes scheduled backups; set --backup-interval".into());
         }
         if !scheduled.iter().any(|(_, scope)| scope.has_volumes) {
-            let left_out = names(|item| !item.is_excluded && item.unsupported.is_none());
+            let left_out = names(|item| !item.is_excluded && item.unsupported.is_none() && !item.is_node_deleted);
             gaps.extend(
                 left_out.map(|names| format!("the data in volumes and Compose folders ({names}); {ADD_VOLUMES}")),
             );
         }
+        let stranded = names(|item| !item.is_excluded && item.is_node_deleted);
+        gaps.extend(stranded.map(|names| format!("{names}, whose Node is deleted; {REPLACE_NODE}")));
         gaps.extend(names(|item| item.is_excluded).map(excluded));
         gaps.extend(names(|item| !item.is_excluded && item.unsupported.is_some()).map(unsupported));
 

@@ -30,7 +30,7 @@ mod transport;
 
 pub use archive::{Backup, Writer, read, read_entry};
 pub use bucket::{Bucket, BucketOptions};
-pub use coverage::same_machine_gap;
+pub use coverage::{REPLACE_NODE, same_machine_gap};
 pub use format::{BLOBS, Contents, Manifest, PASSWORDS, SERVER_FILES, SNAPSHOT, Snapshot, Summary, Volume, VolumeCopy};
 pub use keys::{Identities, Recipient, encrypt, generate_identity};
 pub use read_back::{CheckedStorage, Digesting, ReadBack, digest_of};

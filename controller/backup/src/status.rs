@@ -139,6 +139,8 @@ pub struct DataItem {
     /// Empty for data that is not on one node.
     pub node: String,
     pub is_node_down: bool,
+    /// It is a folder that a workload still names, and its Node is deleted.
+    pub is_node_deleted: bool,
     pub since: Timestamp,
     /// Its owner has specified that it needs no backup.
     pub is_excluded: bool,

@@ -44,11 +44,13 @@ pub struct Sighting {
     /// One of its services exists and has no running pod.
     pub is_stopped: bool,
     pub is_node_deleted: bool,
+    /// A workload still names it. Known only if its Node is deleted.
+    pub is_named: bool,
 }
 
 /// Returns a folder's next record, or `None` to forget it.
 pub fn track(stored: Option<&Tracked>, sighting: Sighting) -> Option<Tracked> {
-    let is_wanted = sighting.in_pods.is_some() || sighting.is_stopped;
+    let is_wanted = sighting.in_pods.is_some() || sighting.is_stopped || sighting.is_named;
     let mut next = match (stored, sighting.in_pods) {
         (None, seen) => seen?,
         (Some(stored), None) => Some(stored.clone()).filter(|stored| !stored.services.is_empty())?,
@@ -97,6 +99,7 @@ mod tests {
             ("its machine is replaced", true, "", Some(State::Unknown), true),
             ("its node is down", true, "", None, true),
             ("its Node is deleted", true, "stopped deleted", None, true),
+            ("its Node is deleted, and a workload names it", true, "named deleted", None, true),
             ("its Node and its project are gone", true, "deleted", None, false),
         ] {
             let sighting = Sighting {
@@ -104,6 +107,7 @@ mod tests {
                 state,
                 is_stopped: situation.contains("stopped"),
                 is_node_deleted: situation.contains("deleted"),
+                is_named: situation.contains("named"),
             };
             assert_eq!(track(is_stored.then_some(&record), sighting).is_some(), is_tracked, "{case}");
         }

@@ -4,7 +4,7 @@
 //! which a cluster was off raises no problem.
 
 use jiff::{SignedDuration, Timestamp};
-use skiff_backup::{ClusterStatus, DataItem, Failure, GoodCopy, IMAGES, OBJECTS, ServerStatus};
+use skiff_backup::{ClusterStatus, DataItem, Failure, GoodCopy, IMAGES, OBJECTS, REPLACE_NODE, ServerStatus};
 use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
 
 /// New data that no schedule covers needs a person only after this time.
@@ -109,7 +109,8 @@ fn of_data(status: &ClusterStatus, item: &DataItem) -> Option<Problem> {
     }
 
     let data = Data { status, item, copies, servers };
-    data.unsupported()
+    data.without_node()
+        .or_else(|| data.unsupported())
         .or_else(|| data.failing())
         .or_else(|| data.without_copy())
         .or_else(|| data.old())
@@ -152,6 +153,13 @@ impl Data<'_> {
         let is_new = self.status.now.duration_since(self.item.since) < NEW_FOR;
         let severity = if is_new { Severity::Notice } else { Severity::Warning };
         Problem { severity, ..self.problem(Kind::NotBackedUp, self.item.since, "is in no backup", fix) }
+    }
+
+    fn without_node(&self) -> Option<Problem> {
+        let since = self.newest().unwrap_or(self.item.since);
+        let predicate = "is in no new backup, because its Node is deleted";
+        let problem = || Problem { cause: None, ..self.problem(Kind::NotBackedUp, since, predicate, REPLACE_NODE) };
+        self.item.is_node_deleted.then(problem)
     }
 
     fn unsupported(&self) -> Option<Problem> {
@@ -273,6 +281,7 @@ mod tests {
                 "folder" => item.is_folder = true,
                 "on-agent" => item.node = "a1".into(),
                 "node-down" => item.is_node_down = true,
+                "node-deleted" => item.is_node_deleted = true,
                 "excluded" => item.is_excluded = true,
                 "nfs" => item.unsupported = Some("NFS".into()),
                 other => panic!("{other}"),
@@ -304,6 +313,7 @@ mod tests {
             ("copied copy-failed", "Warning BackupFailing Volume shop/db"),
             ("copy-failed other-failed", "Warning BackupFailing Volume shop/db < Backups s1"),
             ("copy-failed on-agent node-down", "Warning BackupFailing Volume shop/db < Machine a1"),
+            ("copied folder on-agent node-down node-deleted", "Warning NotBackedUp Folder shop/a1:db"),
             ("copy-failed exported", ""),
             ("copied no-bucket on-agent", "Warning BackupOnSameMachine Backups"),
             ("copied no-bucket three-servers", "Warning BackupOnSameMachine Volume shop/db < Backups"),

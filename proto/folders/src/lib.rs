@@ -9,4 +9,7 @@ mod folder;
 mod mounts;
 
 pub use folder::{Action, Folder, Request, Response, State, is_id, overlaps};
-pub use mounts::{Mount, NO_BACKUP, USED_FOLDERS, is_excluded, is_system_path, service_of, written_by};
+pub use mounts::{
+    ContainerMount, Mount, NO_BACKUP, USED_FOLDERS, USED_PATHS, container_mounts, is_excluded, is_system_path,
+    may_hold_data, names_folder, service_of, written_by,
+};

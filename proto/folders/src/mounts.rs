@@ -1,6 +1,7 @@
 //! Finds the paths of its node in which a pod keeps data.
 
-use k8s_openapi::api::core::v1::Pod;
+use crate::Folder;
+use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use skiff_types::compose::SERVICE_LABEL;
 use std::collections::BTreeMap;
@@ -12,6 +13,9 @@ pub const NO_BACKUP: &str = "skiff.dev/no-backup";
 /// Annotation of a Compose service's Service, with the comma-separated IDs of the folders that have existed. It
 /// outlives their machine, and can only make the pods of its own namespace wait.
 pub const USED_FOLDERS: &str = "skiff.dev/used-folders";
+/// Beside [`USED_FOLDERS`]: a JSON list of the paths of those that need a backup. A pod that mounts a folder above one
+/// cannot derive its ID.
+pub const USED_PATHS: &str = "skiff.dev/used-folder-paths";
 
 /// Paths that every node has, and that hold no data of the service.
 const SYSTEM_PATHS: &str = "/dev /proc /sys /run /var/run /lib/modules /usr/bin /usr/lib /usr/share/zoneinfo \
@@ -26,7 +30,8 @@ pub fn is_system_path(path: &Path) -> bool {
     (is_listed && !path.starts_with("/run/media")) || path.parent().is_none()
 }
 
-fn may_hold_data(path: &Path) -> bool {
+/// Whether a path of a node can be a folder.
+pub fn may_hold_data(path: &Path) -> bool {
     path.is_absolute()
         && !path.components().any(|part| part == Component::ParentDir)
         && !is_system_path(path)
@@ -56,33 +61,92 @@ pub struct Mount {
     pub is_excluded: bool,
 }
 
+/// One container's mount of a `hostPath`.
+pub struct ContainerMount<'p> {
+    pub container: &'p str,
+    pub mount: &'p VolumeMount,
+    /// On the node.
+    pub path: String,
+    /// The pod's annotation specifies that it needs no backup.
+    pub is_excluded: bool,
+}
+
+impl ContainerMount<'_> {
+    pub fn is_written(&self) -> bool {
+        self.mount.read_only != Some(true)
+    }
+}
+
+/// Includes the read-only mounts, but not the paths of the system.
+pub fn container_mounts(pod: &Pod) -> Vec<ContainerMount<'_>> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+
+    let mut found = Vec::new();
+    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
+        for mount in container.volume_mounts.iter().flatten() {
+            let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
+            let Some(source) = volume.and_then(|volume| volume.host_path.as_ref()) else { continue };
+            let path: PathBuf = Path::new(&source.path).components().collect();
+            let is_special = matches!(source.type_.as_deref(), Some("Socket" | "CharDevice" | "BlockDevice"));
+            if is_special || !may_hold_data(&path) {
+                continue;
+            }
+
+            let mut listed = no_backup(&pod.metadata).split(',');
+            let is_listed = listed.any(|target| Path::new(target.trim()) == Path::new(&mount.mount_path));
+            let is_excluded = is_listed || is_excluded(&pod.metadata);
+            found.push(ContainerMount {
+                container: &container.name,
+                mount,
+                path: path.display().to_string(),
+                is_excluded,
+            });
+        }
+    }
+    found
+}
+
 /// Each path once, without those of the system.
 pub fn written_by(pod: &Pod) -> Vec<Mount> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
-
     let mut paths = BTreeMap::new();
-    for mount in mounts.filter(|mount| mount.read_only != Some(true)) {
-        let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
-        let Some(source) = volume.and_then(|volume| volume.host_path.as_ref()) else { continue };
-        let path: PathBuf = Path::new(&source.path).components().collect();
-        let is_special = matches!(source.type_.as_deref(), Some("Socket" | "CharDevice" | "BlockDevice"));
-        if is_special || !may_hold_data(&path) {
-            continue;
-        }
-
-        let mut listed = no_backup(&pod.metadata).split(',');
-        let is_listed = listed.any(|target| Path::new(target.trim()) == Path::new(&mount.mount_path));
-        *paths.entry(path.display().to_string()).or_insert(true) &= is_listed || is_excluded(&pod.metadata);
+    for mount in container_mounts(pod).into_iter().filter(ContainerMount::is_written) {
+        *paths.entry(mount.path).or_insert(true) &= mount.is_excluded;
     }
     paths.into_iter().map(|(path, is_excluded)| Mount { path, is_excluded }).collect()
+}
+
+/// Whether the pods of a template would mount a folder, or a path inside it, unless they are tied to another node.
+pub fn names_folder(template: &Pod, folder: &Folder) -> bool {
+    let selector = template.spec.as_ref().and_then(|spec| spec.node_selector.as_ref());
+    let node = selector.and_then(|labels| labels.get("kubernetes.io/hostname"));
+    let mounts = container_mounts(template);
+
+    node.is_none_or(|node| *node == folder.node)
+        && mounts.iter().any(|mount| Path::new(&mount.path).starts_with(&folder.path))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use skiff_json::json;
+
+    #[test]
+    fn a_template_names_the_folders_that_it_can_reach() {
+        for (path, selector, expected) in [
+            ("/srv/data", json!({"kubernetes.io/hostname": "n1"}), true),
+            ("/srv/data/inner", json!({}), true),
+            ("/srv/data", json!({"kubernetes.io/hostname": "n2"}), false),
+            ("/srv/database", json!({}), false),
+        ] {
+            let spec = json!({
+                "nodeSelector": selector,
+                "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/d", "readOnly": true}]}],
+                "volumes": [{"name": "v", "hostPath": {"path": path}}],
+            });
+            let template = skiff_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            assert_eq!(names_folder(&template, &Folder::new("app", "n1", "/srv/data")), expected, "{path}");
+        }
+    }
 
     #[test]
     fn only_a_written_path_outside_the_system_holds_data() {

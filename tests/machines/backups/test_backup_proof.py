@@ -2,6 +2,8 @@
 
 import json
 import re
+import tarfile
+from functools import partial
 
 from backups import mock_bucket
 from backups.test_backup import replace
@@ -42,6 +44,11 @@ def problems(cluster):
     return {(one["kind"], one["subject"]["kind"]) for one in found if "Back" in one["kind"]}
 
 
+def waits_for_data(cluster, name):
+    events = [event for event in cluster.events("FailedMount") if event["involvedObject"]["name"].startswith(name)]
+    return "had data, which is missing" in str(events)
+
+
 def check_failures_are_reported(cluster, bucket):
     s1 = cluster["s1"]
     bucket.is_rejecting = True
@@ -66,6 +73,27 @@ def damage_packs(bucket):
         bucket.objects[key] = bytes([content[0] ^ 1]) + content[1:]
 
 
+def check_a_damaged_config_is_named_and_rebuilt(cluster, bucket, verify):
+    for key in [key for key in bucket.objects if key.endswith("/config")]:
+        bucket.objects[key] = b"damaged"
+    assert re.search(r"/repositories/.*`config` is damaged.*skiff backup create", verify(check=False).stderr)
+
+    take(cluster["s1"])
+    assert "(config)" in str(cluster.events("BackupDamaged"))
+    verify()
+
+
+def check_a_replaced_folder_fails_its_backup(cluster):
+    for change, undo in [
+        (f"mv {DATA} {DATA}.old; mkdir {DATA}", f"rmdir {DATA}; mv {DATA}.old {DATA}"),
+        (f"mount -t tmpfs disk {DATA}", f"umount {DATA}"),
+    ]:
+        cluster["a1"].sh(change)
+        failed = cluster["s1"].skiff("backup", "create", check=False)
+        assert failed.returncode == 1 and re.search(f"{DATA} was replaced.*skiff compose restart db", failed.stderr)
+        cluster["a1"].sh(undo)
+
+
 def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
     key = bench.dir / "key"
     recipient = bench.run(BINARY, "backup", "keygen", key).stdout.strip()
@@ -83,7 +111,14 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         record["binds"]["stolen"] = {"source": "/var/lib/other", "place": {"node": "a1"}}
         cluster.patch(path, {"data": {"record.json": json.dumps(record)}})
 
+        # The alerts' ledger changes at any time, so a backup must not take it for a key.
+        ledger = s1.data_dir / "server/alerts.json"
+        ledger.write_text("{}")
         lacking = s1.skiff("backup", "create", bench.dir / "objects").stderr
+        ledger.unlink()
+        with tarfile.open(bench.dir / "objects") as archive:
+            assert {"server/ca.key", "server/alerts.json"} & set(archive.getnames()) == {"server/ca.key"}
+
         assert re.search(f"{FOLDER} on node a1.*; pass --volumes", lacking)
         assert f"{CACHE} on node a1, as the annotation" in lacking
         check_failures_are_reported(cluster, bucket)
@@ -96,6 +131,11 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         assert copies == {DATA: "consistent", SETTINGS: "consistent", CACHE: "notRequested"}
         assert re.search(rf"{FOLDER} +a1 .*Z +Folder", s1.skiff("volume", "ls").stdout)
 
+        check_a_damaged_config_is_named_and_rebuilt(
+            cluster, bucket, partial(s1.skiff, "backup", "verify", backup, *source)
+        )
+        check_a_replaced_folder_fails_its_backup(cluster)
+
         project.sh("db", "echo mistake >/d/rows")
         s1.skiff("backup", "restore", backup, "--volume", FOLDER, *source)
         wait_for_rows(project, "precious")
@@ -105,12 +145,16 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         # The replacement knows nothing of the folder, and the database still waits for it.
         a1.power_off()
         cluster.kubectl("delete", "node", "a1")
+        wait_until("its pods are gone", lambda: not any(row["status"] == "Running" for row in project.rows()))
+        assert re.search(f"not covered: .*{FOLDER}.*whose Node is deleted", s1.skiff("backup", "list").stderr)
+        assert ("NotBackedUp", "Folder") in problems(cluster)
+
         new = replace(cluster, a1)
         new.start("agent", "--server", s1.address, "--token", cluster.token())
-        wait_until("the pod waits", lambda: "had data, which is missing" in str(cluster.events("FailedMount")))
-        # The reader may have started, and created an empty folder.
-        new.sh(f"test ! -e {DATA}/rows")
+        for name in ("db", "reader"):
+            wait_until(f"{name} waits", partial(waits_for_data, cluster, name))
+        new.sh(f"test ! -e {DATA}")
 
         s1.skiff("backup", "restore", backup, "--namespace", "shop", *source)
         wait_for_rows(project, "precious")
-        wait_until("the reader has it too", lambda: project.sh("reader", "cat /d/rows") == "precious")
+        wait_until("the reader starts", lambda: project.sh("reader", "cat /d/rows") == "precious")

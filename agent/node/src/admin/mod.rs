@@ -2,6 +2,7 @@
 
 mod backup_file;
 mod backup_hooks;
+mod backup_mounts;
 mod backup_pause;
 mod replicated;
 mod replicated_moves;

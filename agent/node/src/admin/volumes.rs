@@ -1,9 +1,9 @@
 //! Serves `local-path` volumes, replicated volumes and Compose folders to a server that takes a backup.
 
 use super::backup_file::FileCopy;
-use super::backup_pause;
 use super::replicated::ReplicatedVolumes;
 use super::volume_moves::{Response, on_thread};
+use super::{backup_mounts, backup_pause};
 use crate::link::Link;
 use anyhow::Context as _;
 use axum::body::Body;
@@ -253,6 +253,11 @@ impl Volumes {
             let folders = LocalFolders::new(&self.dir);
             let folder = folders.readable(directory).map_err(io::Error::other)?;
             let claim = (folder.namespace, folder.path);
+            let replaced = backup_mounts::replaced(&self.pods, &claim);
+            if let Some(replaced) = replaced.iter().find(|replaced| replaced.path == claim.1) {
+                return Err(io::Error::other(replaced.to_string()));
+            }
+
             return Ok((
                 folder.real_path.into(),
                 ClaimPause { volumes: self, claim, scratch: folders.scratch().into() },
@@ -287,6 +292,11 @@ impl Pause for ClaimPause<'_> {
         let ClaimPause { volumes, claim, .. } = self;
         let resume = backup_pause::begin(&volumes.runtime, &volumes.pods, claim, &volumes.abandoned);
 
-        Box::new(move || volumes.report(claim, &resume()))
+        Box::new(move || {
+            let mut problems = resume();
+            // A path inside the folder spoils only a part of the copy, so the rest is kept.
+            problems.extend(backup_mounts::replaced(&volumes.pods, claim).first().map(ToString::to_string));
+            volumes.report(claim, &problems)
+        })
     }
 }

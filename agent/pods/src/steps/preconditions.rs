@@ -1,16 +1,17 @@
 //! The checks that protect data before a pod gets a sandbox: its volumes are present, and no other pod excludes it.
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_folders::{Folder, USED_FOLDERS};
+use skiff_folders::{Folder, USED_FOLDERS, USED_PATHS};
 use skiff_types::local_volumes::{LocalVolume, was_used};
 use skiff_types::{replicated, volume_moves};
 use skiff_volumes::log_if_slow;
+use std::path::Path;
 use tracing::Instrument as _;
 
 use crate::context::Context;
 use crate::desired::DesiredState;
 use crate::life::exclusion::Conflict;
-use crate::storage::folders::LocalFolders;
+use crate::storage::folders::{FolderError, LocalFolders};
 use crate::storage::local_volumes::LocalVolumes;
 use crate::storage::move_record::{MoveRecord, State};
 use crate::storage::projection::fs_group;
@@ -80,23 +81,37 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
 
 /// Checks that the folders of a Compose service are neither awaited nor being restored, and records them.
 async fn check_folders(ctx: &Context, pod: &Pod, state: &DesiredState) -> anyhow::Result<()> {
-    if skiff_folders::service_of(pod).is_none() {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let folder = |path: &str| Folder::new(namespace, &ctx.config.node_name, path);
+    let mounted: Vec<_> = skiff_folders::container_mounts(pod).iter().map(|mount| folder(&mount.path)).collect();
+    if skiff_folders::service_of(pod).is_none() || mounted.is_empty() {
         return Ok(());
     }
 
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    for mount in skiff_folders::written_by(pod) {
-        let folder = Folder::new(namespace, &ctx.config.node_name, &mount.path);
-        let was_used = !mount.is_excluded && is_listed_as_used(&folder, state);
-        let folders = LocalFolders::new(&ctx.config.volumes_dir);
+    // The leader of an older release lists no paths.
+    let written = skiff_folders::written_by(pod);
+    let own = written.iter().filter(|mount| !mount.is_excluded).map(|mount| mount.path.clone());
+    let paths = own.chain(used_paths(namespace, state));
+    let used: Vec<_> = paths.map(|path| folder(&path)).filter(|folder| is_listed_as_used(folder, state)).collect();
+    let written: Vec<_> = written.iter().map(|mount| folder(&mount.path)).collect();
 
-        let preparing = tokio::task::spawn_blocking(move || {
+    let folders = LocalFolders::new(&ctx.config.volumes_dir);
+    let preparing = tokio::task::spawn_blocking(move || -> anyhow::Result<()> {
+        for folder in &mounted {
             anyhow::ensure!(!restores::is_folder_held(&folder.path), "{} is being restored from a backup", folder.path);
-            Ok(folders.prepare(&folder, was_used)?)
-        });
-        log_if_slow("the folder's disk", preparing).await??;
-    }
-    Ok(())
+            folders.check_present(folder, &used)?;
+        }
+        Ok(written.iter().try_for_each(|folder| folders.record(folder)).map_err(FolderError::from)?)
+    });
+    log_if_slow("the folder's disk", preparing).await?
+}
+
+/// The paths of a namespace's folders on any node. A tenant can edit them, so invalid ones are ignored.
+fn used_paths(namespace: &str, state: &DesiredState) -> Vec<String> {
+    let own = state.services.namespace(namespace);
+    let lists = own.filter_map(|service| service.metadata.annotations.as_ref()?.get(USED_PATHS));
+    let paths = lists.flat_map(|list| skiff_json::from_str::<Vec<String>>(list).unwrap_or_default());
+    paths.filter(|path| skiff_folders::may_hold_data(Path::new(path))).collect()
 }
 
 fn is_listed_as_used(folder: &Folder, state: &DesiredState) -> bool {

@@ -71,20 +71,35 @@ impl LocalFolders {
         &self.records
     }
 
-    /// Fails if a pod must wait for a folder's data. `was_used` is the cluster's knowledge.
-    pub(crate) fn prepare(&self, folder: &Folder, was_used: bool) -> Result<(), FolderError> {
+    /// Fails if a pod must wait for the data of a folder that it mounts, or of one above or below that. `used` are the
+    /// folders that have existed in the cluster.
+    pub(crate) fn check_present(&self, mounted: &Folder, used: &[Folder]) -> Result<(), FolderError> {
         let records = self.all()?;
-        let is_known = records.iter().any(|record| record.folder.contains(folder));
-        if was_used && !is_known && !has_data(&folder.path)? {
-            self.write(folder.clone(), true)?;
-            return Err(FolderError::Awaited { folder: folder.clone() });
+        let is_related = |folder: &Folder| folder.contains(mounted) || mounted.contains(folder);
+        let is_known = |folder: &Folder| records.iter().any(|record| record.folder.contains(folder));
+
+        // The outermost first, because its restore brings the others back, also those that are empty.
+        let mut unknown: Vec<_> = used.iter().filter(|folder| is_related(folder) && !is_known(folder)).collect();
+        unknown.sort_by_key(|folder| folder.path.len());
+        for folder in unknown {
+            if !has_data(&folder.path)? {
+                self.write(folder.clone(), true)?;
+                return Err(FolderError::Awaited { folder: folder.clone() });
+            }
         }
 
         // Creating a folder inside an awaited one would pass for the return of its data.
-        for record in records.into_iter().filter(|record| record.is_awaited && record.folder.contains(folder)) {
+        for record in records.into_iter().filter(|record| record.is_awaited && is_related(&record.folder)) {
             if !has_data(&record.folder.path)? {
                 return Err(FolderError::Awaited { folder: record.folder });
             }
+        }
+        Ok(())
+    }
+
+    /// Records a folder that a pod is about to write to, after [`check_present`](Self::check_present).
+    pub(crate) fn record(&self, folder: &Folder) -> io::Result<()> {
+        for record in self.all()?.iter().filter(|record| record.is_awaited && record.folder.contains(folder)) {
             self.accept(&record.folder)?;
         }
 
@@ -337,8 +352,12 @@ mod tests {
     fn pods_wait_only_for_data_that_this_machine_never_had() {
         let temp = skiff_test_support::temp_dir("folders");
         let (folders, folder) = machine(temp.path());
-        let waits =
-            |name, was_used| matches!(folders.prepare(&folder(name), was_used), Err(FolderError::Awaited { .. }));
+        let waits = |name, was_used: bool| {
+            let used = Vec::from_iter(was_used.then(|| folder(name)));
+            let checked = folders.check_present(&folder(name), &used);
+            let started = checked.map(|()| folders.record(&folder(name)).unwrap());
+            matches!(started, Err(FolderError::Awaited { .. }))
+        };
 
         assert!(!waits("reset", false));
         assert!(!waits("reset", true), "a user may delete a folder to start again");
@@ -355,6 +374,30 @@ mod tests {
     }
 
     #[test]
+    fn a_mount_above_or_inside_a_lost_folder_waits_for_it() {
+        for (mounted, waits) in [
+            ("app/data", true),
+            ("app/data/empty", true),
+            ("app/data/other", true),
+            ("app", true),
+            ("app/database", false),
+        ] {
+            let temp = skiff_test_support::temp_dir("folders");
+            let (folders, folder) = machine(temp.path());
+            let data = folder("app/data");
+            let used = [folder("app/data/empty"), data.clone()];
+            create(&folder("app"), "compose.yaml");
+
+            assert_eq!(folders.check_present(&folder(mounted), &used).is_err(), waits, "{mounted}");
+            assert_eq!(folders.awaited(&data.id()).unwrap().is_some(), waits, "{mounted}");
+            assert_eq!(folders.check_present(&folder(mounted), &[]).is_err(), waits, "{mounted}");
+
+            create(&data, "rows");
+            folders.check_present(&folder(mounted), &used).unwrap();
+        }
+    }
+
+    #[test]
     fn neither_a_backup_nor_a_restore_follows_a_new_link() {
         let temp = skiff_test_support::temp_dir("folders");
         let (folders, folder) = machine(temp.path());
@@ -363,7 +406,7 @@ mod tests {
         create(&folder("secret/data"), "key");
 
         assert!(matches!(folders.readable(&data.id()), Err(FolderError::NotRecorded)));
-        folders.prepare(&data, false).unwrap();
+        folders.record(&data).unwrap();
         assert_eq!(folders.readable(&data.id()).unwrap().real_path, data.path);
 
         fs::rename(folder("shared").path, folder("moved").path).unwrap();

@@ -2,16 +2,17 @@
 //!
 //! A record comes from a pod that passed admission and has started, and its node confirms it. See docs/decisions/0055.
 
+use super::status;
 use crate::ServerState;
 use crate::state::Leader;
 use crate::volumes::node;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_apiserver::PatchType;
+use skiff_apiserver::{PatchType, Select};
 use skiff_backup::{Sighting, Tracked, track};
 use skiff_daemon::tasks::TaskResult;
-use skiff_folders::{Folder, State, USED_FOLDERS};
+use skiff_folders::{Folder, State, USED_FOLDERS, USED_PATHS};
 use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use skiff_types::compose::SERVICE_LABEL;
@@ -95,11 +96,14 @@ pub(super) async fn sync(server: &ServerState) -> anyhow::Result<bool> {
     for (id, known) in &all {
         let Folder { namespace, node, .. } = &known.folder;
         let current = stored.get(id).filter(|stored| namespace_uid(&view, namespace) == Some(&stored.namespace_uid));
+        let is_node_deleted = view.nodes.get(&Key::new("", node)).is_none();
+        let is_named = is_node_deleted && is_named(server, &known.folder).await?;
         let sighting = Sighting {
             in_pods: in_pods.remove(id),
             state: states.remove(id),
             is_stopped: known.services.iter().any(|service| is_stopped(&view, &Key::new(namespace, service))),
-            is_node_deleted: view.nodes.get(&Key::new("", node)).is_none(),
+            is_node_deleted,
+            is_named,
         };
         is_settled &= known.services.is_empty() || sighting.in_pods.is_some() && sighting.state.is_some();
 
@@ -112,6 +116,16 @@ pub(super) async fn sync(server: &ServerState) -> anyhow::Result<bool> {
                 None => Op::delete(key),
             };
             server.store.txn(Txn::of(op)).await.context("storing the record of a folder")?;
+        }
+
+        let had_backups = current.is_some_and(|stored| !stored.is_excluded && stored.unsupported.is_none());
+        if next.is_none() && is_node_deleted && had_backups {
+            let message = format!(
+                "new backups lack the folder {} of {node}, because that Node is deleted and no service needs the \
+                 folder; to keep its data, copy a backup that has it before that expires",
+                known.folder
+            );
+            status::warn(server, "FolderLeftBackups", &message).await;
         }
     }
 
@@ -127,6 +141,21 @@ fn is_stopped(view: &View, service: &Key) -> bool {
     let is_own = |pod: &skiff_view::Pod| pod.labels.get(SERVICE_LABEL).is_some_and(|name| **name == *service.name);
     let mut pods = view.pods.namespace(&service.namespace);
     view.services.get(service).is_some() && !pods.any(|(_, pod)| is_own(pod) && &*pod.phase == "Running")
+}
+
+/// Whether a Compose service still names a folder. A global one does not count, because it has a folder on each node
+/// that remains.
+async fn is_named(server: &ServerState, folder: &Folder) -> anyhow::Result<bool> {
+    for (group, resource) in [("apps", "deployments"), ("batch", "jobs")] {
+        let kind = skiff_api::kinds::by_resource(group, "v1", resource).context("workloads are not served")?;
+        for workload in server.client()?.list(&kind, &Select::namespace(&folder.namespace)).await?.items {
+            let Ok(template) = skiff_json::from_value::<Pod>(workload["spec"]["template"].clone()) else { continue };
+            if skiff_folders::service_of(&template).is_some() && skiff_folders::names_folder(&template, folder) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 async fn find_in_pods(server: &ServerState, view: &View) -> anyhow::Result<Records> {
@@ -178,22 +207,26 @@ async fn query_nodes(server: &ServerState, records: &Records) -> BTreeMap<String
 /// Lets every node know which folders have existed, so that none starts a service on an empty replacement.
 async fn annotate_services(server: &ServerState, view: &View, records: &Records) -> anyhow::Result<()> {
     let kind = skiff_api::kinds::by_resource("", "v1", "services").context("Services are not served")?;
-    let mut by_service: BTreeMap<Key, BTreeSet<&str>> = BTreeMap::new();
-    for (id, tracked) in records.iter().filter(|(_, tracked)| tracked.is_confirmed()) {
-        for service in &tracked.services {
-            by_service.entry(Key::new(&tracked.folder.namespace, service)).or_default().insert(id);
+    let mut by_service: BTreeMap<Key, Vec<&Tracked>> = BTreeMap::new();
+    for tracked in records.values().filter(|tracked| tracked.is_confirmed()) {
+        for key in services_to_annotate(view, tracked) {
+            by_service.entry(key).or_default().push(tracked);
         }
     }
 
-    for (key, ids) in by_service {
+    for (key, folders) in by_service {
         let Some(service) = view.services.get(&key) else { continue };
-        let ids = Vec::from_iter(ids).join(",");
-        if service.metadata.annotations.as_ref().and_then(|all| all.get(USED_FOLDERS)) == Some(&ids) {
+        let ids = Vec::from_iter(folders.iter().map(|tracked| tracked.folder.id())).join(",");
+        let wanted = folders.iter().filter(|tracked| !tracked.is_excluded);
+        let paths = skiff_json::to_string(&BTreeSet::from_iter(wanted.map(|tracked| &tracked.folder.path)))?;
+
+        let annotation = |name: &str| service.metadata.annotations.as_ref().and_then(|all| all.get(name));
+        if annotation(USED_FOLDERS) == Some(&ids) && annotation(USED_PATHS) == Some(&paths) {
             continue;
         }
 
         // A tenant's policy may reject it, which must not affect the others.
-        let patch = json!({"metadata": {"annotations": {USED_FOLDERS: ids}}});
+        let patch = json!({"metadata": {"annotations": {USED_FOLDERS: ids, USED_PATHS: paths}}});
         if let Err(status) =
             server.client()?.patch(&kind, &key.namespace, &key.name, "", PatchType::Merge, &patch).await
         {
@@ -201,4 +234,18 @@ async fn annotate_services(server: &ServerState, view: &View, records: &Records)
         }
     }
     Ok(())
+}
+
+/// Those of a folder's writers. Once they are gone, the project's other Services carry it, for its readers.
+fn services_to_annotate(view: &View, tracked: &Tracked) -> Vec<Key> {
+    let namespace = &tracked.folder.namespace;
+    let writers: Vec<_> = tracked.services.iter().map(|service| Key::new(namespace, service)).collect();
+    if writers.is_empty() || writers.iter().any(|key| view.services.get(key).is_some()) {
+        return writers;
+    }
+
+    let is_of_compose = |labels: &BTreeMap<String, String>| labels.contains_key(SERVICE_LABEL);
+    let others = view.services.namespace(namespace);
+    let others = others.filter(|(_, service)| service.metadata.labels.as_ref().is_some_and(is_of_compose));
+    others.map(|(key, _)| key.clone()).collect()
 }

@@ -3,7 +3,7 @@
 use crate::ServerState;
 use crate::volumes::node;
 use anyhow::ensure;
-use skiff_backup::Volume;
+use skiff_backup::{REPLACE_NODE, Volume};
 use skiff_types::volume_moves::is_restoring;
 use skiff_view::Key;
 
@@ -14,11 +14,13 @@ pub(super) struct Reader {
 }
 
 pub(super) fn choose(server: &ServerState, volume: &Volume) -> anyhow::Result<Reader> {
+    let view = server.view.read();
     if !volume.is_replicated() {
+        let is_stranded = volume.folder.is_some() && view.nodes.get(&Key::new("", &volume.node)).is_none();
+        ensure!(!is_stranded, "its Node is deleted; {REPLACE_NODE}");
         return Ok(Reader { node: volume.node.clone(), is_idle: false });
     }
 
-    let view = server.view.read();
     let stored = view.persistent_volumes.get(&Key::new("", &volume.name));
     ensure!(!stored.is_some_and(|stored| is_restoring(stored)), "its restore is not complete");
 

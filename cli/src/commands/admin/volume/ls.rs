@@ -95,6 +95,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
 
     for folder in backups.data.iter().filter(|item| item.is_folder && is_shown(&item.namespace)) {
+        let uncovered = folder.unsupported.as_ref().map(|reason| format!("in no backup: {reason}"));
+        let uncovered = folder.is_node_deleted.then(|| "in no new backup: its Node is deleted".into()).or(uncovered);
         rows.push(Row {
             claim: folder.to_string(),
             volume: Some(&folder.id),
@@ -103,7 +105,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             used_bytes: None,
             last_backup: backups.last_good_copy(&folder.id),
             size: None,
-            status: folder.unsupported.as_ref().map_or("Folder".into(), |reason| format!("in no backup: {reason}")),
+            status: uncovered.unwrap_or_else(|| "Folder".into()),
         });
     }
 
