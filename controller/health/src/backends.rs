@@ -1,6 +1,7 @@
 //! Resolves the backends of sites to pods, with what the nodes have observed at each pod's port.
 
 use crate::observations::Observations;
+use crate::policies::{Denial, Policies};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_routing::{Port, Target};
@@ -15,8 +16,24 @@ pub(crate) enum Backend<'o> {
     External,
     Pods {
         service: &'o Service,
-        pods: Vec<(&'o Pod, Option<PortFault>)>,
+        endpoints: Vec<Endpoint<'o>>,
     },
+}
+
+impl<'o> Backend<'o> {
+    pub fn endpoints(&self) -> &[Endpoint<'o>] {
+        match self {
+            Backend::Pods { endpoints, .. } => endpoints,
+            Backend::Missing | Backend::External => &[],
+        }
+    }
+}
+
+/// The port of a pod that a site sends requests to.
+pub(crate) struct Endpoint<'o> {
+    pub pod: &'o Pod,
+    pub fault: Option<PortFault>,
+    pub denial: Option<Denial>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -48,17 +65,12 @@ impl PortFault {
 
 pub(crate) type Backends<'o> = BTreeMap<&'o Target, Backend<'o>>;
 
-pub(crate) fn resolve(seen: &Observations) -> Backends<'_> {
-    let mut failing = BTreeMap::<SocketAddr, bool>::new();
-    for backend in seen.node_reports().flat_map(|(_, report)| &report.failing_backends) {
-        *failing.entry(backend.address).or_default() |= backend.all_fail;
-    }
-
+pub(crate) fn resolve<'o>(seen: &'o Observations, checks: &PortChecks<'_>) -> Backends<'o> {
     let targets = seen.sites.values().flat_map(|site| &site.backends);
-    targets.map(|target| (target, backend(seen, target, &failing))).collect()
+    targets.map(|target| (target, backend(seen, target, checks))).collect()
 }
 
-fn backend<'o>(seen: &'o Observations, target: &Target, failing: &BTreeMap<SocketAddr, bool>) -> Backend<'o> {
+fn backend<'o>(seen: &'o Observations, target: &Target, checks: &PortChecks<'_>) -> Backend<'o> {
     let service = seen.view.services.get(&Key::new(&target.namespace, &target.service));
     let Some((service, spec)) = service.and_then(|service| Some((service, service.spec.as_ref()?))) else {
         return Backend::Missing;
@@ -76,37 +88,63 @@ fn backend<'o>(seen: &'o Observations, target: &Target, failing: &BTreeMap<Socke
     let Some(port) = spec.ports.iter().flatten().find(is_meant) else { return Backend::Missing };
 
     let selected = seen.view.pods_labelled(&target.namespace, selector).filter(|(_, pod)| !pod.is_finished());
-    let pods = selected.map(|(_, pod)| (&**pod, fault(seen, pod, port, failing).filter(|_| !is_udp)));
-    Backend::Pods { service, pods: pods.collect() }
+    let endpoints = selected.map(|(_, pod)| match target_port(pod, port) {
+        Some(number) => checks.endpoint(pod, port.protocol.as_deref().unwrap_or("TCP"), number),
+        None => Endpoint { pod, fault: Some(PortFault::Undeclared), denial: None },
+    });
+    Backend::Pods { service, endpoints: endpoints.collect() }
 }
 
-fn fault(
-    seen: &Observations,
-    pod: &Pod,
-    port: &ServicePort,
-    failing: &BTreeMap<SocketAddr, bool>,
-) -> Option<PortFault> {
-    let number = match &port.target_port {
-        None => port.port,
-        Some(IntOrString::Int(number)) => *number,
+fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
+    match &port.target_port {
+        None => Some(port.port),
+        Some(IntOrString::Int(number)) => Some(*number),
         Some(IntOrString::String(name)) => {
             let mut declared = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|one| &one.ports);
-            let Some(named) = declared.find(|port| port.name.as_ref() == Some(name)) else {
-                return Some(PortFault::Undeclared);
-            };
-            named.container_port
+            declared.find(|port| port.name.as_ref() == Some(name)).map(|named| named.container_port)
         }
-    };
-    let number = u16::try_from(number).ok()?;
+    }
+}
 
-    let key = &pod.identity.key;
-    let report = seen.nodes.get(pod.node.as_deref()?).and_then(|node| node.health.as_deref());
-    let mut closed = report.iter().flat_map(|report| &report.closed_ports);
-    if let Some(closed) = closed.find(|one| one.port == number && one.pod == key.name && one.namespace == key.namespace)
-    {
-        return Some(if closed.is_loopback_only { PortFault::LoopbackOnly(number) } else { PortFault::Closed(number) });
+/// Everything that is known about the ports of pods.
+pub(crate) struct PortChecks<'o> {
+    seen: &'o Observations,
+    policies: Policies<'o>,
+    /// The addresses at which requests fail, and whether all do.
+    failing: BTreeMap<SocketAddr, bool>,
+}
+
+impl<'o> PortChecks<'o> {
+    pub fn new(seen: &'o Observations) -> PortChecks<'o> {
+        let mut failing = BTreeMap::<SocketAddr, bool>::new();
+        for backend in seen.node_reports().flat_map(|(_, report)| &report.failing_backends) {
+            *failing.entry(backend.address).or_default() |= backend.all_fail;
+        }
+
+        PortChecks { seen, policies: Policies::new(&seen.view), failing }
     }
 
-    let all_fail = pod.ips().find_map(|ip| failing.get(&SocketAddr::new(ip.parse().ok()?, number)))?;
-    Some(if *all_fail { PortFault::AllRequestsFail } else { PortFault::ManyRequestsFail })
+    pub fn endpoint<'p>(&self, pod: &'p Pod, protocol: &str, number: i32) -> Endpoint<'p> {
+        let number = u16::try_from(number).ok();
+        let fault = number.filter(|_| protocol == "TCP").and_then(|number| self.fault(pod, number));
+        Endpoint { pod, fault, denial: number.and_then(|number| self.policies.denial(pod, protocol, number)) }
+    }
+
+    fn fault(&self, pod: &Pod, number: u16) -> Option<PortFault> {
+        let key = &pod.identity.key;
+        let report = self.seen.report_of(pod);
+        let mut closed = report.iter().flat_map(|report| &report.closed_ports);
+        if let Some(closed) =
+            closed.find(|one| one.port == number && one.pod == key.name && one.namespace == key.namespace)
+        {
+            return Some(if closed.is_loopback_only {
+                PortFault::LoopbackOnly(number)
+            } else {
+                PortFault::Closed(number)
+            });
+        }
+
+        let all_fail = pod.ips().find_map(|ip| self.failing.get(&SocketAddr::new(ip.parse().ok()?, number)))?;
+        Some(if *all_fail { PortFault::AllRequestsFail } else { PortFault::ManyRequestsFail })
+    }
 }

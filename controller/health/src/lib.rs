@@ -12,11 +12,13 @@ mod certificates;
 mod clocks;
 mod disks;
 mod findings;
+mod host_ports;
 mod jobs;
 mod machines;
 pub mod network;
 pub mod observations;
 mod pods;
+mod policies;
 mod servers;
 mod sites;
 pub mod storage;
@@ -49,11 +51,14 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
 
     certificates::evaluate(seen, &mut findings);
 
-    let backends = backends::resolve(seen);
-    let pods = pods::PodRules::new(seen, &absent, &backends);
+    let checks = backends::PortChecks::new(seen);
+    let backends = backends::resolve(seen, &checks);
     let groups = workloads::groups(seen);
+    let host_sites = host_ports::sites(seen, &groups, &checks);
+    let pods = pods::PodRules::new(seen, &absent, &backends, &host_sites);
     report.workloads = workloads::evaluate(seen, &pods, &groups, &mut findings);
-    sites::SiteRules { seen, pods: &pods, backends: &backends, groups: &groups }.evaluate(&mut report, &mut findings);
+    let sites = sites::SiteRules { seen, pods: &pods, backends: &backends, groups: &groups };
+    sites.evaluate(&host_sites, &mut report, &mut findings);
 
     jobs::evaluate(seen, &mut findings);
     for problem in of_backups(seen).into_iter().chain(of_tasks(seen)) {

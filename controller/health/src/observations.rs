@@ -5,7 +5,7 @@ use skiff_backup::ClusterStatus;
 use skiff_client::addresses::VirtualIpStatus;
 use skiff_health::observed::{NodeHealth, ServerHealth};
 use skiff_reconcile::sites::Site;
-use skiff_view::{Key, View};
+use skiff_view::{Key, Pod, View};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -90,6 +90,11 @@ impl Observations {
     /// The nodes that have a recent report.
     pub(crate) fn node_reports(&self) -> impl Iterator<Item = (&str, &NodeHealth)> {
         self.nodes.iter().filter_map(|(name, node)| Some((name.as_str(), node.health.as_deref()?)))
+    }
+
+    /// The recent report of a pod's node.
+    pub(crate) fn report_of(&self, pod: &Pod) -> Option<&NodeHealth> {
+        self.nodes.get(pod.node.as_deref()?)?.health.as_deref()
     }
 
     /// The servers that have a recent report.

@@ -1,8 +1,9 @@
 //! Decides whether a pod really serves. Being Ready is not enough: its node must be present, it must not be in a crash
 //! loop, and if it is behind a site, it must listen and respond.
 
-use crate::backends::{Backend, Backends, PortFault};
+use crate::backends::{Backend, Backends, Endpoint, PortFault};
 use crate::findings::Findings;
+use crate::host_ports::HostSite;
 use crate::machines::{Absence, Absent};
 use crate::observations::Observations;
 use crate::storage;
@@ -13,7 +14,7 @@ use skiff_types::local_volumes::LocalVolume;
 use skiff_types::plural::count;
 use skiff_types::replicated::image_of;
 use skiff_view::{Key, Pod, Trouble};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The time that a pod gets to start: the first of a new workload, and one that replaces a pod which served.
 pub const FIRST_START: SignedDuration = SignedDuration::from_mins(10);
@@ -47,22 +48,37 @@ pub(crate) struct PodRules<'o> {
     absent: &'o Absent<'o>,
     /// By UID, the pods behind sites that serve none of their backends.
     unserving: BTreeMap<&'o str, PortFault>,
+    /// The UIDs of the pods with a port behind a site that neither fails nor is closed by a NetworkPolicy.
+    reachable: BTreeSet<&'o str>,
 }
 
 impl<'o> PodRules<'o> {
-    pub fn new(seen: &'o Observations, absent: &'o Absent<'o>, backends: &Backends<'o>) -> PodRules<'o> {
+    pub fn new(
+        seen: &'o Observations,
+        absent: &'o Absent<'o>,
+        backends: &Backends<'o>,
+        host_sites: &[HostSite<'_, 'o>],
+    ) -> PodRules<'o> {
+        // In the node's network, a port is only declared: the pod may work without it.
+        let of_hosts = host_sites.iter().flat_map(|site| &site.endpoints).filter(|one| !one.pod.spec.host_network);
+
         let mut faults = BTreeMap::<&str, Option<PortFault>>::new();
-        for backend in backends.values() {
-            let Backend::Pods { pods, .. } = backend else { continue };
-            for (pod, fault) in pods {
-                let fault = fault.filter(|fault| fault.is_total());
-                let known = faults.entry(&pod.identity.uid).or_insert(fault);
-                *known = fault.and(*known);
-            }
+        let mut reachable = BTreeSet::new();
+        for Endpoint { pod, fault, denial } in backends.values().flat_map(Backend::endpoints).chain(of_hosts) {
+            let fault = fault.filter(|fault| fault.is_total());
+            let known = faults.entry(&pod.identity.uid).or_insert(fault);
+            *known = fault.and(*known);
+            reachable.extend((fault.is_none() && denial.is_none()).then_some(pod.identity.uid.as_str()));
         }
 
         let unserving = faults.into_iter().filter_map(|(uid, fault)| Some((uid, fault?))).collect();
-        PodRules { seen, absent, unserving }
+        PodRules { seen, absent, unserving, reachable }
+    }
+
+    /// Whether a pod works, and has a port that clients can use.
+    pub fn serves_any_port(&self, pod: &Pod, has_served: bool, findings: &mut Findings<'_>) -> bool {
+        let is_reachable = pod.spec.host_network || self.reachable.contains(pod.identity.uid.as_str());
+        self.state(pod, has_served, findings) == PodState::Serving && is_reachable
     }
 
     /// A pod that is being deleted counts only while a lost node holds that up.

@@ -1,13 +1,15 @@
 //! Problems of sites: requests that reach no pod, or pods that do not serve them.
 
-use crate::backends::{Backend, Backends};
+use crate::backends::{Backend, Backends, Endpoint};
 use crate::findings::Findings;
+use crate::host_ports::HostSite;
 use crate::observations::Observations;
-use crate::pods::{PodRules, PodState, RESTART, Tally};
+use crate::pods::{PodRules, PodState, RESTART, Reason, Tally};
 use crate::workloads::Group;
 use k8s_openapi::api::core::v1::Service;
+use skiff_health::text::names;
 use skiff_health::{Kind, Problem, Report, Severity, Site, SiteState, Subject, SubjectKind};
-use skiff_reconcile::sites::Site as Spec;
+use skiff_reconcile::sites::{Clients, Obstacle, Site as Spec};
 use skiff_routing::Target;
 use skiff_types::keys::PUBLISH_UNREADY;
 use std::collections::BTreeSet;
@@ -16,14 +18,31 @@ use std::collections::BTreeSet;
 struct Verdict {
     state: SiteState,
     evidence: Vec<String>,
+    redacted_evidence: Option<String>,
     next_step: Option<String>,
     cause: Option<Subject>,
 }
 
 impl Verdict {
     fn of(state: SiteState) -> Verdict {
-        Verdict { state, evidence: Vec::new(), next_step: None, cause: None }
+        Verdict { state, evidence: Vec::new(), redacted_evidence: None, next_step: None, cause: None }
     }
+
+    fn of_obstacle(state: SiteState, obstacle: &Obstacle) -> Verdict {
+        let evidence = vec![obstacle.message.clone()];
+        Verdict { evidence, redacted_evidence: obstacle.redacted.clone(), ..Verdict::of(state) }
+    }
+}
+
+/// The pods behind a Service's port or a host port.
+struct Pool<'r, 'o> {
+    namespace: &'r str,
+    /// Such as `service/web`.
+    reference: String,
+    endpoints: &'r [Endpoint<'o>],
+    groups: Vec<&'r Group<'o>>,
+    /// Whether pods get requests before they are Ready.
+    includes_unready: bool,
 }
 
 pub(crate) struct SiteRules<'r, 'o> {
@@ -36,6 +55,7 @@ pub(crate) struct SiteRules<'r, 'o> {
 /// What is known about one site while its backends are judged.
 #[derive(Default)]
 struct Progress<'o> {
+    clients: Clients,
     has_served: bool,
     /// Whether a backend that has no pod at all has had time to get one.
     is_overdue: bool,
@@ -46,53 +66,86 @@ struct Progress<'o> {
     serves_elsewhere: bool,
     /// The names of the pods that get requests, but do not serve.
     failing: BTreeSet<Subject>,
+    services: BTreeSet<String>,
+}
+
+impl<'o> Progress<'o> {
+    fn new(subject: &Subject, spec: &Spec, findings: &mut Findings<'_>) -> Progress<'o> {
+        let has_served = findings.note_serving(subject, false);
+        let is_overdue = findings.age(&[Kind::SiteDown, Kind::SiteDegraded], subject) >= RESTART;
+        Progress { clients: spec.clients, has_served, is_overdue, ..Progress::default() }
+    }
 }
 
 impl<'o> SiteRules<'_, 'o> {
-    pub fn evaluate(&self, report: &mut Report, findings: &mut Findings<'_>) {
-        let mut failing_pods = BTreeSet::new();
-
+    pub fn evaluate(&self, host_sites: &[HostSite<'_, 'o>], report: &mut Report, findings: &mut Findings<'_>) {
         for (key, spec) in self.seen.sites.iter().filter(|(key, _)| !self.seen.is_terminating(&key.namespace)) {
             let subject = Subject::new(SubjectKind::Site, &key.namespace, &key.name);
-            let has_served = findings.note_serving(&subject, false);
-            let is_overdue = findings.age(&[Kind::SiteDown, Kind::SiteDegraded], &subject) >= RESTART;
-            let mut progress = Progress { has_served, is_overdue, ..Progress::default() };
+            let mut progress = Progress::new(&subject, spec, findings);
 
-            let verdicts =
-                spec.backends.iter().map(|target| self.of_backend(target, &mut progress, findings)).collect();
+            let backends = spec.backends.iter();
+            let verdicts = backends.map(|to| self.of_backend(to, &key.namespace, &mut progress, findings)).collect();
             let verdict = self.without_certificate(spec, findings).unwrap_or_else(|| combine(spec, verdicts));
-            let is_unused =
-                spec.resource == "services" && !has_served && progress.serves_elsewhere && progress.serving.is_empty();
-            findings.note_serving(&subject, progress.has_proven_pod && spec.obstacle.is_none());
 
-            let is_vouched_for = self.seen.has_quorum() || verdict.state == SiteState::Down;
-            report.sites.push(Site {
-                subject: subject.clone(),
-                address: spec.address.clone(),
-                state: match verdict.state {
-                    SiteState::Starting if is_unused => SiteState::Down,
-                    state if is_vouched_for => state,
-                    _ => SiteState::Unknown,
-                },
-                services: spec
-                    .backends
-                    .iter()
-                    .map(|target| target.service.clone())
-                    .collect::<BTreeSet<_>>()
-                    .into_iter()
-                    .collect(),
-                serving: if spec.obstacle.is_some() && !spec.has_open_rule { 0 } else { progress.serving.len() },
-                pods: progress.pods.len(),
-            });
-
-            if !is_unused {
-                failing_pods.extend(progress.failing);
-            }
-            if let Some(problem) = self.problem(subject, spec, verdict, is_unused) {
-                findings.add(problem);
-            }
+            progress.services = spec.backends.iter().map(|target| target.service.clone()).collect();
+            self.conclude(subject, spec, verdict, progress, report, findings);
         }
-        report.failing_pods = failing_pods.into_iter().collect();
+
+        for HostSite { subject, spec, group, endpoints } in host_sites {
+            let mut progress = Progress::new(subject, spec, findings);
+            let pool = Pool {
+                namespace: &subject.namespace,
+                reference: group.reference(),
+                endpoints,
+                groups: vec![*group],
+                includes_unready: true,
+            };
+            let verdict = self.of_pool(&pool, &mut progress, findings).unwrap_or(Verdict::of(SiteState::Stopped));
+
+            progress.services.insert(group.subject.name.clone());
+            self.conclude(subject.clone(), spec, verdict, progress, report, findings);
+        }
+
+        report.sites.sort_by(|a, b| a.subject.cmp(&b.subject));
+        report.failing_pods.sort();
+        report.failing_pods.dedup();
+    }
+
+    /// Lists a site, and adds its problem.
+    fn conclude(
+        &self,
+        subject: Subject,
+        spec: &Spec,
+        verdict: Verdict,
+        progress: Progress<'_>,
+        report: &mut Report,
+        findings: &mut Findings<'_>,
+    ) {
+        let is_port = spec.clients != Clients::Proxies;
+        let is_unused = is_port && !progress.has_served && progress.serves_elsewhere && progress.serving.is_empty();
+        let is_unused = is_unused && verdict.state != SiteState::Unknown;
+        findings.note_serving(&subject, progress.has_proven_pod && spec.obstacle.is_none());
+
+        let is_vouched_for = self.seen.has_quorum() || verdict.state == SiteState::Down;
+        report.sites.push(Site {
+            subject: subject.clone(),
+            address: spec.address.clone(),
+            state: match verdict.state {
+                SiteState::Starting if is_unused => SiteState::Down,
+                state if is_vouched_for => state,
+                _ => SiteState::Unknown,
+            },
+            services: progress.services.into_iter().collect(),
+            serving: if spec.obstacle.is_some() && !spec.has_open_rule { 0 } else { progress.serving.len() },
+            pods: progress.pods.len(),
+        });
+
+        if !is_unused {
+            report.failing_pods.extend(progress.failing);
+        }
+        if let Some(problem) = self.problem(subject, spec, verdict, is_unused) {
+            findings.add(problem);
+        }
     }
 
     /// Clients are redirected to HTTPS, so a site without any usable certificate serves none of them.
@@ -113,12 +166,12 @@ impl<'o> SiteRules<'_, 'o> {
     /// files often publish more ports than their program opens.
     fn problem(&self, subject: Subject, spec: &Spec, mut verdict: Verdict, is_unused: bool) -> Option<Problem> {
         let (kind, severity, state) = match verdict.state {
-            _ if is_unused => (Kind::PortUnused, Severity::Notice, "has never served, unlike another port"),
+            _ if is_unused => (Kind::PortUnused, Severity::Notice, "has never served, although its pods work"),
             SiteState::Down => (Kind::SiteDown, Severity::Critical, "is down"),
             SiteState::Starting => (Kind::SiteDown, Severity::Notice, "does not serve yet"),
             SiteState::Degraded => (Kind::SiteDegraded, Severity::Warning, "fails some requests"),
             SiteState::Up | SiteState::Stopped | SiteState::Unknown => {
-                verdict.evidence = vec![spec.detour.clone()?];
+                verdict = Verdict::of_obstacle(verdict.state, spec.detour.as_ref()?);
                 verdict.next_step = Some(format!("use {}, or publish another port", spec.address));
                 (Kind::PortTaken, Severity::Notice, "is only at its node port")
             }
@@ -128,37 +181,83 @@ impl<'o> SiteRules<'_, 'o> {
         let events = format!("read the events: `skiff describe {} -n {}`", spec.resource, subject.namespace);
         let next_step = verdict.next_step.unwrap_or(events);
         let problem = Problem::new(kind, subject, severity, self.seen.now, summary, next_step);
-        Some(Problem { cause: verdict.cause, ..problem }.with_evidence(verdict.evidence))
+        Some(
+            Problem { cause: verdict.cause, redacted_evidence: verdict.redacted_evidence, ..problem }
+                .with_evidence(verdict.evidence),
+        )
     }
 
-    fn of_backend(&self, target: &Target, progress: &mut Progress<'o>, findings: &mut Findings<'_>) -> Verdict {
-        let (service, pods) = match self.backends.get(target) {
-            Some(Backend::Pods { service, pods }) => (service, pods),
+    /// `namespace` is that of the site.
+    fn of_backend(
+        &self,
+        target: &Target,
+        namespace: &str,
+        progress: &mut Progress<'o>,
+        findings: &mut Findings<'_>,
+    ) -> Verdict {
+        let (service, endpoints) = match self.backends.get(target) {
+            Some(Backend::Pods { service, endpoints }) => (service, endpoints),
             Some(Backend::External) => return Verdict::of(SiteState::Unknown),
             Some(Backend::Missing) | None => {
                 return absent(progress, format!("the Service port {target} does not exist"));
             }
         };
 
+        let pool = Pool {
+            namespace: &target.namespace,
+            reference: format!("service/{}", target.service),
+            endpoints,
+            groups: self.selected_by(service, &target.namespace).collect(),
+            includes_unready: publishes_unready(service),
+        };
+        let Some(verdict) = self.of_pool(&pool, progress, findings) else {
+            return absent(progress, format!("the Service {} selects no pod", target.service));
+        };
+        if target.namespace == namespace {
+            return verdict;
+        }
+
+        // The site's route names the Service. Its pods are another tenant's.
+        let redacted_evidence = Some(format!("pods of the Service port {target} do not serve"));
+        let next_step =
+            Some(format!("run `skiff status -n {}`, or contact the owner of that namespace", pool.namespace));
+        Verdict { redacted_evidence, next_step, ..verdict }
+    }
+
+    /// `None` if it has neither a pod nor a workload.
+    fn of_pool(
+        &self,
+        pool: &Pool<'_, 'o>,
+        progress: &mut Progress<'o>,
+        findings: &mut Findings<'_>,
+    ) -> Option<Verdict> {
         let mut tally = Tally::default();
         let mut losses = Vec::new();
         let mut loss_cause = None;
-        for (pod, fault) in pods.iter().filter(|(pod, _)| self.pods.is_active(pod)) {
+        let mut policy_step = None;
+
+        for endpoint in pool.endpoints.iter().filter(|endpoint| self.pods.is_active(endpoint.pod)) {
+            let Endpoint { pod, fault, .. } = *endpoint;
             let key = &pod.identity.key;
-            let state = self.pods.state_at_port(pod, *fault, progress.has_served, findings);
-            let gets_requests = !pod.is_suspected && pod.ip.is_some() && (pod.is_ready() || publishes_unready(service));
+            let state = self.pods.state_at_port(pod, fault, progress.has_served, findings);
+            let (state, denied) = self.with_policies(endpoint, progress.clients, state);
+            let gets_requests = !pod.is_suspected && pod.ip.is_some() && (pod.is_ready() || pool.includes_unready);
             progress.pods.insert(pod.replica_id());
-            progress.serves_elsewhere |= self.pods.state(pod, progress.has_served, findings) == PodState::Serving;
+            progress.serves_elsewhere |= self.pods.serves_any_port(pod, progress.has_served, findings);
             progress.has_proven_pod |= self.pods.is_proven(pod, &state);
 
-            let loss = match &state {
-                PodState::Serving => fault.map(|fault| format!("pod {} {}", key.name, fault.describe())),
-                PodState::Idle { reason, is_starting: false } if gets_requests => Some(reason.evidence.clone()),
+            let loss = match (&state, denied) {
+                (_, Some(reason)) => {
+                    policy_step = Some(reason.next_step);
+                    Some(reason.evidence)
+                }
+                (PodState::Serving, None) => fault.map(|fault| format!("pod {} {}", key.name, fault.describe())),
+                (PodState::Idle { reason, is_starting: false }, None) if gets_requests => Some(reason.evidence.clone()),
                 _ => None,
             };
             if state == PodState::Serving {
                 progress.serving.insert(pod.replica_id());
-            } else if gets_requests {
+            } else if gets_requests && state != PodState::Unknown {
                 progress.failing.insert(Subject::new(SubjectKind::Pod, &key.namespace, &key.name));
             }
             loss_cause = loss_cause.or_else(|| loss.as_ref().and_then(|_| self.pods.cause(pod, findings)));
@@ -166,7 +265,7 @@ impl<'o> SiteRules<'_, 'o> {
             tally.add(state);
         }
 
-        let groups: Vec<_> = self.selected_by(service, &target.namespace).collect();
+        let groups = &pool.groups;
         let troubled =
             groups.iter().find(|group| findings.is_troubled(&group.subject)).map(|group| group.subject.clone());
         let state = match tally.serving {
@@ -175,25 +274,60 @@ impl<'o> SiteRules<'_, 'o> {
             0 if tally.unknown > 0 => SiteState::Unknown,
             0 if !tally.failing.is_empty() || troubled.is_some() => SiteState::Down,
             0 if groups.iter().any(|group| group.desired > 0) || !tally.starting.is_empty() => SiteState::Starting,
-            0 if pods.iter().any(|(pod, _)| pod.has_completed && !pod.is_deleting()) => {
+            0 if pool.endpoints.iter().any(|endpoint| endpoint.pod.has_completed && !endpoint.pod.is_deleting()) => {
                 let next_step = Some("run `skiff compose start`, and give the service `restart: always`".into());
-                return Verdict {
-                    evidence: vec!["its program has exited".into()],
-                    next_step,
-                    ..Verdict::of(SiteState::Down)
-                };
+                let evidence = vec!["its program has exited".into()];
+                return Some(Verdict { evidence, next_step, ..Verdict::of(SiteState::Down) });
             }
             0 if !groups.is_empty() => SiteState::Stopped,
-            0 => return absent(progress, format!("the Service {} selects no pod", target.service)),
+            0 => return None,
         };
 
-        let log = format!("read the logs: `skiff logs -n {} service/{} --all`", target.namespace, target.service);
-        Verdict {
-            state,
+        let log = format!("read the logs: `skiff logs -n {} {} --all`", pool.namespace, pool.reference);
+        let next_step = tally.reasons().first().map(|reason| reason.next_step.clone());
+        Some(Verdict {
             evidence: if tally.serving > 0 { losses.into_iter().take(3).collect() } else { tally.evidence().collect() },
-            next_step: Some(tally.reasons().first().map_or(log, |reason| reason.next_step.clone())),
+            next_step: Some(next_step.or(policy_step).unwrap_or(log)),
             cause: troubled.or(loss_cause).or_else(|| tally.cause()),
+            ..Verdict::of(state)
+        })
+    }
+
+    /// Applies the NetworkPolicies to a pod that would serve. They never block its own node, so a site that the nodes
+    /// connect to may work in part. Also returns why requests are lost.
+    fn with_policies(&self, endpoint: &Endpoint<'_>, clients: Clients, state: PodState) -> (PodState, Option<Reason>) {
+        let pod = endpoint.pod;
+        let Some(denial) = endpoint.denial.as_ref().filter(|_| state == PodState::Serving) else {
+            return (state, None);
+        };
+
+        let nodes = self.seen.view.nodes.iter().filter(|(_, node)| match clients {
+            Clients::Proxies => !skiff_api::ingress::ports(node).is_empty(),
+            Clients::Nodes => true,
+            Clients::Outside => false,
+        });
+        let (own, others): (Vec<_>, Vec<_>) =
+            nodes.partition(|(key, _)| pod.node.as_deref() == Some(key.name.as_str()));
+        if !own.is_empty() && others.is_empty() {
+            return (state, None);
         }
+        if self.seen.report_of(pod).is_some_and(|report| report.uses_cni) {
+            return (PodState::Unknown, None);
+        }
+
+        let key = &pod.identity.key;
+        let source = if clients == Clients::Outside { "clients outside the cluster" } else { "other nodes" };
+        let policies = names(denial.policies.iter().map(String::as_str));
+        let reason = Reason {
+            evidence: format!("NetworkPolicy {policies} closes port {} of pod {} to {source}", denial.port, key.name),
+            next_step: format!(
+                "add an ingress rule for port {} with an `ipBlock`, or without `from`, to a NetworkPolicy of the pod",
+                denial.port
+            ),
+            cause: None,
+        };
+        let state = if own.is_empty() { PodState::Idle { reason: reason.clone(), is_starting: false } } else { state };
+        (state, Some(reason))
     }
 
     fn selected_by(&self, service: &Service, namespace: &str) -> impl Iterator<Item = &Group<'o>> {
@@ -222,7 +356,7 @@ fn combine(spec: &Spec, mut verdicts: Vec<Verdict>) -> Verdict {
 
     if let Some(obstacle) = &spec.obstacle {
         let state = if spec.has_open_rule { Degraded } else { Down };
-        return Verdict { evidence: vec![obstacle.clone()], ..Verdict::of(state) };
+        return Verdict::of_obstacle(state, obstacle);
     }
 
     let best_first = [Up, Stopped, Unknown, Starting, Degraded, Down];

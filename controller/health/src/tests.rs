@@ -1,5 +1,7 @@
 //! Each case changes one thing in a healthy cluster, and expects the whole list.
 
+mod sites;
+
 use crate::observations::{Contact, Node, Observations, Role, Server};
 use crate::{Memory, evaluate};
 use jiff::{SignedDuration, Timestamp};
@@ -279,6 +281,22 @@ fn without_a_quorum_no_site_is_up() {
     );
 
     assert_eq!(report.sites[0].state, SiteState::Unknown);
+    assert!(report.problems[0].next_step.starts_with("start the servers that are down"));
+}
+
+#[test]
+fn a_server_that_hears_no_machine_says_that_it_may_be_cut_off() {
+    let mut world = World::healthy();
+    let others = ["s2", "s3", "a1", "a2"];
+    world.power_off(&others);
+    world.server("s1", |health| {
+        *health = ServerHealth { silent_nodes: others.map(String::from).into(), ..Default::default() }
+    });
+    world.seen.role = Role::Leaderless(Duration::from_secs(18));
+
+    let (report, _) = evaluate(&world.seen, &world.memory);
+    assert_eq!(report.problems[0].summary, "server s1 has no quorum: it is cut off, or all other machines are down");
+    assert!(report.problems[0].next_step.starts_with("run `skiff status` on another server"));
 }
 
 #[test]

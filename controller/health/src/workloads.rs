@@ -18,9 +18,18 @@ pub(crate) struct Group<'o> {
     pub desired: usize,
     /// The labels of its pods.
     pub labels: Option<&'o Labels>,
-    pods: Vec<&'o Pod>,
+    /// `None` for a single pod.
+    pub template: Option<&'o PodTemplateSpec>,
+    pub pods: Vec<&'o Pod>,
     /// Why its controller gets no further.
     stall: Option<String>,
+}
+
+impl Group<'_> {
+    /// As commands take it, such as `deployment/web`.
+    pub fn reference(&self) -> String {
+        format!("{}/{}", format!("{:?}", self.subject.kind).to_lowercase(), self.subject.name)
+    }
 }
 
 pub(crate) fn groups(seen: &Observations) -> Vec<Group<'_>> {
@@ -47,7 +56,14 @@ pub(crate) fn groups(seen: &Observations) -> Vec<Group<'_>> {
 
     for (key, pod) in view.pods.iter().filter(|(_, pod)| stands_alone(view, pod)) {
         let subject = Subject::new(SubjectKind::Pod, &key.namespace, &key.name);
-        groups.push(Group { subject, desired: 1, labels: Some(&pod.labels), pods: vec![pod], stall: None });
+        groups.push(Group {
+            subject,
+            desired: 1,
+            labels: Some(&pod.labels),
+            template: None,
+            pods: vec![pod],
+            stall: None,
+        });
     }
 
     for group in &mut groups {
@@ -70,6 +86,7 @@ fn group<'o>(
         subject: Subject::new(kind, &key.namespace, &key.name),
         desired: usize::try_from(replicas).unwrap_or(0),
         labels: template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref()),
+        template: Some(template),
         pods: view.pods_of(metadata.uid.as_deref().unwrap_or_default()).map(|(_, pod)| &**pod).collect(),
         stall: None,
     }
@@ -155,7 +172,7 @@ fn problem(seen: &Observations, group: &Group<'_>, tally: &Tally, findings: &Fin
         _ => (Kind::WorkloadDegraded, Severity::Warning, format!("is degraded: {serving}")),
     };
 
-    let object = format!("-n {} {}/{}", subject.namespace, format!("{:?}", subject.kind).to_lowercase(), subject.name);
+    let object = format!("-n {} {}", subject.namespace, group.reference());
     let mut next_step = tally
         .reasons()
         .first()

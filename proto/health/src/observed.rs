@@ -24,6 +24,8 @@ pub struct NodeHealth {
     /// The volumes that have a size of their own.
     pub volumes: Vec<VolumeSpace>,
     pub closed_ports: Vec<ClosedPort>,
+    /// Whether CNI plugins connect its pods. Skiff cannot tell whether they enforce NetworkPolicies.
+    pub uses_cni: bool,
     pub failing_backends: Vec<FailingBackend>,
     /// The nodes whose pod addresses do not respond to this one.
     pub unreachable: Vec<String>,

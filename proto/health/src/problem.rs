@@ -17,6 +17,9 @@ pub struct Problem {
     /// What Skiff observed.
     #[serde(default)]
     pub evidence: Vec<String>,
+    /// Set if the evidence names objects of another namespace. Only administrators see those, and others this line.
+    #[serde(skip)]
+    pub redacted_evidence: Option<String>,
     /// What Skiff has done about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
@@ -43,6 +46,7 @@ impl Problem {
             since,
             summary: summary.into(),
             evidence: Vec::new(),
+            redacted_evidence: None,
             action: None,
             next_step: next_step.into(),
             cause: None,

@@ -32,7 +32,7 @@ pub struct Report {
     pub failing_pods: Vec<Subject>,
 }
 
-/// A host name of an Ingress or an HTTPRoute, or a Service that is published outside the cluster.
+/// A host name of an Ingress or an HTTPRoute, a published port of a Service, or a host port of a workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Site {
@@ -40,7 +40,7 @@ pub struct Site {
     /// A URL, or `HOST:PORT`.
     pub address: String,
     pub state: SiteState,
-    /// The Services behind it.
+    /// The Services behind it, or the workload of a host port.
     pub services: Vec<String>,
     /// How many of their pods really serve.
     pub serving: usize,
@@ -106,6 +106,9 @@ impl Report {
 
         for problem in &mut self.problems {
             problem.cause.take_if(|cause| !cause.namespace.is_empty() && !scope.covers(cause));
+            if let Some(line) = problem.redacted_evidence.take().filter(|_| !matches!(scope, Scope::Everything)) {
+                problem.evidence = vec![line];
+            }
         }
         self.namespaces = match scope {
             Scope::Everything => None,

@@ -51,3 +51,24 @@ def test_status_names_a_site_whose_ready_pods_do_not_serve(bench):
     cluster.patch(SERVICE, {"spec": {"ports": [{"port": 80, "targetPort": 8080}]}})
     wait_for_site("up")
     assert "on this machine" in cluster["a1"].skiff("status").stdout
+
+    def host_site(state):
+        def find(report):
+            return [one for one in report["sites"] if one["services"] == ["edge"] and one["state"] == state]
+
+        return find(wait_for(f"the host port is {state}", find))[0]
+
+    def responds(address):
+        return bench.run("curl", "-sf", "--noproxy", "*", "-m", "1", address, check=False).returncode == 0
+
+    edge = web_pod()
+    edge["containers"][0]["ports"] = [{"containerPort": 8080, "hostPort": 8081}]
+    cluster.apply(workload("Deployment", "edge", edge))
+    address = host_site("up")["address"]
+    wait_until("the host port responds", lambda: responds(address))
+
+    policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"}}
+    cluster.apply(policy | {"spec": {"podSelector": {"matchLabels": {"app": "edge"}}}})
+    host_site("down")
+    wait_until("the policy blocks the host port", lambda: not responds(address))
+    assert "NetworkPolicy closed closes port 8080" in status().stdout

@@ -4,8 +4,9 @@
 //! address that makes it. Each pod costs a thread, so a round checks only a few.
 
 use crate::tables::Tables;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use skiff_health::observed::ClosedPort;
+use skiff_network::rules::LOOPBACK_CONDITION;
 use skiff_pods::{Key, PodDirectory, PodSnapshot};
 use skiff_routing::Part;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,13 +105,30 @@ fn may_redirect(pod: &Pod) -> bool {
     pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten())).any(can)
 }
 
+fn is_published(service: &Service) -> bool {
+    let Some(spec) = &service.spec else { return false };
+    let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+
+    matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
+        || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty())
+        || conditions.any(|condition| condition.type_ == LOOPBACK_CONDITION && !condition.message.is_empty())
+}
+
+/// The container ports behind a pod's TCP host ports.
+fn behind_host_ports(pod: &Pod) -> BTreeSet<u16> {
+    let containers =
+        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    let ports = containers.flat_map(|container| container.ports.iter().flatten());
+    let published = ports.filter(|port| port.host_port > Some(0) && port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+    published.filter_map(|port| u16::try_from(port.container_port).ok()).collect()
+}
+
 /// The Services that are published, or that an Ingress or a Gateway route names.
 fn services_of_sites(tables: &Tables) -> BTreeSet<Key> {
     let mut services = BTreeSet::new();
 
     for (key, service) in tables.desired.services.keys().zip(tables.desired.services.values()) {
-        let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-        services.extend(matches!(kind, Some("LoadBalancer" | "NodePort")).then(|| key.clone()));
+        services.extend(is_published(service).then(|| key.clone()));
     }
 
     for ((namespace, _), ingress) in tables.ingresses.keys().zip(tables.ingresses.values()) {
@@ -128,9 +146,11 @@ fn services_of_sites(tables: &Tables) -> BTreeSet<Key> {
     services
 }
 
-/// The TCP ports of this node's pods that are ready endpoints of those Services.
+/// The TCP ports of this node's pods that are behind host ports, or ready endpoints of those Services.
 fn wanted_ports(tables: &Tables, node: &str) -> BTreeMap<Key, BTreeSet<u16>> {
-    let mut wanted = BTreeMap::<Key, BTreeSet<u16>>::new();
+    let pods = tables.desired.pods.keys().zip(tables.desired.pods.values());
+    let with_ports = pods.map(|(key, pod)| (key, behind_host_ports(pod))).filter(|(_, ports)| !ports.is_empty());
+    let mut wanted: BTreeMap<Key, BTreeSet<u16>> = with_ports.map(|(key, ports)| (key.clone(), ports)).collect();
 
     for service in services_of_sites(tables) {
         for slice in tables.slices_of(&service) {

@@ -68,6 +68,7 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
             disks,
             volumes: bounded(&latest.volumes.borrow()),
             closed_ports: bounded(&closed_ports.borrow_and_update()),
+            uses_cni: agent.options.network.cni_dir.is_some(),
             failing_backends: bounded(&failing_backends),
             unreachable: unreachable.borrow_and_update().clone(),
             failing_tasks: bounded(&failing_tasks),

@@ -47,7 +47,7 @@ fn check_host(host: &str, namespace: &str, owners: &Owners<'_>) -> Option<String
     match owners.owner(host) {
         None => Some(format!("no rule serves {host}; add a rule for it")),
         Some(owner) if owner != namespace => {
-            Some(format!("{host} belongs to the namespace {owner}, which claimed it first"))
+            Some(format!("{host} belongs to another namespace, which claimed it first"))
         }
         Some(_) => None,
     }

@@ -297,11 +297,11 @@ fn certificate_goes_to_first_host_claimant() {
         let found = wish.rejection.unwrap_or(key.to_string());
         assert!(found.contains(expect), "{host}: {found}");
         let is_told = format!("{:?}", world.plan(&Gateways, "gateways")).contains("HostTaken");
-        assert_eq!(is_told, expect == "namespace d", "{host}");
+        assert_eq!(is_told, expect == "another namespace", "{host}");
     };
     check("b.x", "e", "e/new");
-    check("a.x", "e", "namespace d");
-    check("a.y", "e", "namespace d");
+    check("a.x", "e", "another namespace");
+    check("a.y", "e", "another namespace");
     check("*.z", "e", "wildcard");
     check("b.x", "d", "same namespace");
 }

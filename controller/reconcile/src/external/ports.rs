@@ -38,7 +38,28 @@ type Port = (String, i32);
 #[derive(Clone, Debug, PartialEq)]
 pub struct PortConflict {
     pub port: Port,
-    pub by: String,
+    pub by: Holder,
+}
+
+/// The owner of a port.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Holder {
+    Cluster(&'static str),
+    Service(Key),
+    /// The pods of this namespace.
+    Pods(String),
+}
+
+impl PortConflict {
+    /// The message without the holder's name, if the holder is in another namespace than this one.
+    pub fn redacted_for(&self, namespace: &str) -> Option<String> {
+        let by = match &self.by {
+            Holder::Service(key) if key.namespace != namespace => "a Service of another namespace",
+            Holder::Pods(other) if other != namespace => "pods of another namespace",
+            _ => return None,
+        };
+        Some(PortConflict { port: self.port.clone(), by: Holder::Cluster(by) }.to_string())
+    }
 }
 
 /// A Service and the result of its port allocation.
@@ -56,7 +77,12 @@ pub struct Grants<'v> {
 impl std::fmt::Display for PortConflict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (protocol, port) = &self.port;
-        write!(f, "port {port}/{protocol} of the nodes is taken by {}", self.by)
+        write!(f, "port {port}/{protocol} of the nodes is taken by ")?;
+        match &self.by {
+            Holder::Cluster(name) => f.write_str(name),
+            Holder::Service(key) => write!(f, "the Service {key}"),
+            Holder::Pods(namespace) => write!(f, "pods of the namespace {namespace}"),
+        }
     }
 }
 
@@ -98,40 +124,41 @@ pub fn has_its_ports(service: &Service) -> bool {
     has.is_some_and(|has| ports(service).iter().all(|one| has.contains(&(one.port, &one.protocol, &one.error))))
 }
 
-fn owner(all: &BTreeMap<Port, String>, port: &Port) -> Option<PortConflict> {
-    let by = all.get(port).map(String::as_str).or(NODE_PORTS.contains(&port.1).then_some("the range of node ports"))?;
-    Some(PortConflict { port: port.clone(), by: by.into() })
+fn owner(all: &BTreeMap<Port, Holder>, port: &Port) -> Option<PortConflict> {
+    let range = NODE_PORTS.contains(&port.1).then_some(Holder::Cluster("the range of node ports"));
+    Some(PortConflict { port: port.clone(), by: all.get(port).cloned().or(range)? })
 }
 
 /// Allocates all the ports or none.
-fn take(all: &mut BTreeMap<Port, String>, wanted: &[Port], by: &str) -> Result<(), PortConflict> {
+fn take(all: &mut BTreeMap<Port, Holder>, wanted: &[Port], by: &Holder) -> Result<(), PortConflict> {
     if let Some(taken) = wanted.iter().find_map(|port| owner(all, port)) {
         return Err(taken);
     }
-    all.extend(wanted.iter().map(|port| (port.clone(), by.to_owned())));
+    all.extend(wanted.iter().map(|port| (port.clone(), by.clone())));
     Ok(())
 }
 
 /// The cluster's own ports, including the API server's.
-fn reserved(view: &View) -> BTreeMap<Port, String> {
-    let fixed = RESERVED.iter().map(|(protocol, port, by)| ((protocol.to_string(), *port), by.to_string()));
+fn reserved(view: &View) -> BTreeMap<Port, Holder> {
+    let fixed = RESERVED.iter().map(|(protocol, port, by)| ((protocol.to_string(), *port), Holder::Cluster(by)));
     let api = view.slices_of(&Key::new("default", "kubernetes")).into_iter().flat_map(|slice| slice.read().ports);
-    let api = api.flatten().filter_map(|port| Some((("TCP".to_owned(), port.port?), "the cluster's API".to_owned())));
+    let api =
+        api.flatten().filter_map(|port| Some((("TCP".to_owned(), port.port?), Holder::Cluster("the cluster's API"))));
     let has_storage = !view.storage_machines().is_empty();
     let ceph = OSD_PORTS.chain([MONITOR_PORT]).filter(|_| has_storage);
-    let ceph = ceph.map(|port| (("TCP".to_owned(), port.into()), "replicated storage".to_owned()));
+    let ceph = ceph.map(|port| (("TCP".to_owned(), port.into()), Holder::Cluster("replicated storage")));
     fixed.chain(api).chain(ceph).collect()
 }
 
 /// The host ports that pods use. `hostPort` also covers `hostNetwork` pods.
-fn ports_of_pods(view: &View) -> impl Iterator<Item = (Port, String)> {
+fn ports_of_pods(view: &View) -> impl Iterator<Item = (Port, Holder)> {
     let placed = view.pods.iter().filter(|(_, pod)| pod.node.is_some() && !pod.is_finished());
     placed.flat_map(|(key, pod)| {
         let containers = pod.spec.containers.iter().chain(&pod.spec.init_containers);
         let ports = containers.flat_map(|container| &container.ports).filter_map(|port| {
             Some((port.protocol.clone().unwrap_or_else(|| "TCP".into()), port.host_port.filter(|port| *port > 0)?))
         });
-        ports.map(move |port| (port, format!("pods of the namespace {}", key.namespace)))
+        ports.map(move |port| (port, Holder::Pods(key.namespace.clone())))
     })
 }
 
@@ -144,18 +171,18 @@ fn ports_of_ingresses(view: &View) -> Vec<Port> {
     all.filter(|port| owner(&reserved, port).is_none()).collect()
 }
 
-fn grant<'v>(all: &mut BTreeMap<Port, String>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
+fn grant<'v>(all: &mut BTreeMap<Port, Holder>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
     let wanted: Vec<Port> = ports(service).into_iter().map(|port| (port.protocol, port.port)).collect();
-    (key, service, take(all, &wanted, &format!("the Service {key}")))
+    (key, service, take(all, &wanted, &Holder::Service(key.clone())))
 }
 
 /// Returns a lookup of the owner that prevents Gateways from using a port.
 pub fn gateway_conflicts(view: &View) -> impl Fn(Socket) -> Option<PortConflict> {
     let mut all = reserved(view);
-    all.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), "the nodes' DNS".into())));
+    all.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), Holder::Cluster("the nodes' DNS"))));
     for (key, service) in view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)) {
         let had = ingress_points(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
-        all.extend(had.map(|one| ((one.protocol.clone(), one.port), format!("the Service {key}"))));
+        all.extend(had.map(|one| ((one.protocol.clone(), one.port), Holder::Service(key.clone()))));
     }
     move |one| owner(&all, &(one.protocol().into(), one.port.into()))
 }
@@ -171,9 +198,12 @@ pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
     let mut granted: Vec<_> = services.into_iter().map(|service| grant(&mut all, service)).collect();
     // Ingresses rank after Services that already have their ports, and before pending ones.
     let ingresses = ports_of_ingresses(view).into_iter();
-    let ingresses = ingresses.filter_map(|port| take(&mut all, &[port], "the cluster's Ingresses").err()).collect();
+    let ingresses = ingresses
+        .filter_map(|port| take(&mut all, &[port], &Holder::Cluster("the cluster's Ingresses")).err())
+        .collect();
     if !waiting.is_empty() {
-        let gateways = gateways.into_iter().map(|one| ((one.protocol().into(), one.port.into()), "a Gateway".into()));
+        let gateways =
+            gateways.into_iter().map(|one| ((one.protocol().into(), one.port.into()), Holder::Cluster("a Gateway")));
         for (port, by) in gateways.chain(ports_of_pods(view)) {
             all.entry(port).or_insert(by);
         }

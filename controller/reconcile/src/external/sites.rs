@@ -2,7 +2,7 @@
 //! Services. Each comes with its backends, or with the reason why no request reaches them.
 
 use super::ingress_problems::missing_class;
-use super::ports::{Grants, grants, ingress_points};
+use super::ports::{Grants, PortConflict, grants, ingress_points};
 use super::{addresses, claims, condition, gateway, harmless, ingresses, is_local, nodes_with_pods};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
@@ -15,22 +15,60 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 const DENYLIST: &str = "nginx.ingress.kubernetes.io/denylist-source-range";
+/// The condition of a Service whose message lists the `ADDRESS:PORT/PROTOCOL` that nodes serve on their loopback.
+const LOOPBACK: &str = "skiff.dev/Loopback";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Site {
     /// A URL, or `HOST:PORT`.
     pub address: String,
     pub backends: BTreeSet<Target>,
+    pub clients: Clients,
     /// The resource of the objects that define it, such as `ingresses`.
     pub resource: String,
     /// The Secrets with its certificates.
     pub secrets: BTreeSet<Key>,
     /// Why requests do not reach the backends.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Obstacle>,
     /// Whether other rules of its host have no obstacle.
     pub has_open_rule: bool,
     /// Why a Service is at its node port instead of the port that it requests.
-    pub detour: Option<String>,
+    pub detour: Option<Obstacle>,
+}
+
+/// The source of the connections that a site's pods receive, which decides what NetworkPolicies do to them.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Clients {
+    /// The nodes that serve Ingresses.
+    #[default]
+    Proxies,
+    /// Programs on any node.
+    Nodes,
+    /// Clients whose packets a node forwards.
+    Outside,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Obstacle {
+    pub message: String,
+    /// The message for tenants, if the other names an object of another namespace.
+    pub redacted: Option<String>,
+}
+
+impl Obstacle {
+    fn new(message: impl Into<String>) -> Obstacle {
+        Obstacle { message: message.into(), redacted: None }
+    }
+
+    fn of_port(conflict: &PortConflict, namespace: &str, consequence: &str) -> Obstacle {
+        let redacted = conflict.redacted_for(namespace).map(|message| message + consequence);
+        Obstacle { message: format!("{conflict}{consequence}"), redacted }
+    }
+
+    fn of_owner(what: &str, namespace: &str) -> Obstacle {
+        let redacted = Some(format!("{what} belongs to another namespace"));
+        Obstacle { message: format!("{what} belongs to the namespace {namespace}"), redacted }
+    }
 }
 
 /// The sites by namespace and name. The name is a host, `*` for any host, `KIND/NAME` for a route without a
@@ -48,7 +86,8 @@ pub fn sites(view: &View) -> BTreeMap<Key, Site> {
     sites
 }
 
-fn with_port(host: &str, port: u16) -> String {
+/// `HOST:PORT`, with brackets around an IPv6 address.
+pub fn with_port(host: &str, port: u16) -> String {
     host.parse::<IpAddr>().map_or(format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
 }
 
@@ -63,12 +102,14 @@ fn any_node_address(view: &View) -> String {
     present.chain(view.nodes.values()).flat_map(|node| addresses(node)).next().unwrap_or_default()
 }
 
-/// Why the nodes serve no Ingress.
-fn common_obstacle(view: &View, grants: &Grants<'_>) -> Option<String> {
-    if let Some(taken) = grants.ingresses.first() {
-        return Some(format!("{taken}, so requests on it reach no Ingress"));
-    }
+/// The address of the first of these nodes that has one, or else of any node.
+pub fn node_address<'n>(view: &View, names: impl IntoIterator<Item = &'n str>) -> String {
+    let mut nodes = names.into_iter().filter_map(|name| view.nodes.get(&Key::new("", name)));
+    nodes.find_map(|node| addresses(node).into_iter().next()).unwrap_or_else(|| any_node_address(view))
+}
 
+/// Why the nodes serve no Ingress.
+fn common_obstacle(view: &View) -> Option<String> {
     let serving = || view.nodes.values().filter(|node| !ports(node).is_empty());
     if serving().next().is_none() {
         return Some("no node serves Ingresses".into());
@@ -80,7 +121,7 @@ fn common_obstacle(view: &View, grants: &Grants<'_>) -> Option<String> {
 }
 
 fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'_>) {
-    let common = common_obstacle(view, grants);
+    let common = common_obstacle(view);
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let owners: BTreeMap<_, _> = rejected.iter().map(|(claim, owner)| ((&*claim.by.key, claim.host), owner)).collect();
     let node_ports = view.nodes.values().map(|node| ports(node)).find(|ports| ports.len() == 2).unwrap_or_default();
@@ -88,15 +129,18 @@ fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'
     let mut closed = Vec::new();
     for (key, ingress) in view.ingresses.iter() {
         let is_served = view.is_served(ingress);
-        let obstacle = match is_served {
-            true => common.clone().or_else(|| own_obstacle(view, key, ingress)),
-            false => missing_class(view, ingress).map(|(_, message)| message),
+        let obstacle = match (is_served, grants.ingresses.first()) {
+            (true, Some(taken)) => {
+                Some(Obstacle::of_port(taken, &key.namespace, ", so requests on it reach no Ingress"))
+            }
+            (true, None) => common.clone().or_else(|| own_obstacle(view, key, ingress)).map(Obstacle::new),
+            (false, _) => missing_class(view, ingress).map(|(_, message)| Obstacle::new(message)),
         };
 
         for host in claims::hosts(ingress) {
             let secrets = secrets_of(ingress, &key.namespace, host);
             let ip = ingresses::status_addresses(ingress).into_iter().next().unwrap_or_else(|| any_node_address(view));
-            let taken = owners.get(&(key, host)).map(|owner| format!("the host belongs to the namespace {owner}"));
+            let taken = owners.get(&(key, host)).map(|owner| Obstacle::of_owner("the host", owner));
 
             let name = Key::new(&key.namespace, if host.is_empty() { "*" } else { host });
             let site = sites.entry(name.clone()).or_default();
@@ -119,7 +163,7 @@ fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'
     for name in closed {
         if let Some(site) = sites.get_mut(&name).filter(|site| !site.has_open_rule) {
             let message = "its Ingress denies every client, as `compose up` arranges for a middleware that it lacks";
-            site.obstacle.get_or_insert(message.into());
+            site.obstacle.get_or_insert(Obstacle::new(message));
         }
     }
 }
@@ -182,10 +226,9 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
             let site = sites.entry(Key::new(&identity.key.namespace, own_name)).or_default();
             site.resource.clone_from(&identity.resource.plural);
             site.address = host.unwrap_or_default().into();
-            site.obstacle =
-                Some(fault.map_or("its Gateway does not exist, or has no listener for it".into(), |fault| {
-                    fault.message.clone()
-                }));
+            site.obstacle = Some(Obstacle::new(
+                fault.map_or("its Gateway does not exist, or has no listener for it", |fault| &fault.message),
+            ));
             continue;
         };
 
@@ -193,7 +236,13 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
         let redirects = served.rules.iter().any(|rule| rule.action.filters.redirect.is_some());
         let has_backend = shares().any(|share| share.target.is_some() || share.filters.redirect.is_some());
         let fault = route.resolved.as_ref().err().map(|fault| fault.message.clone());
-        let obstacle = (!redirects && !has_backend).then(|| fault.unwrap_or("no backend has a weight".into()));
+        let obstacle = (!redirects && !has_backend).then(|| match fault {
+            Some(message) => {
+                let redacted = "it can use none of its backends, and its status has the cause";
+                Obstacle { message, redacted: has_foreign_backend(route.object).then(|| redacted.into()) }
+            }
+            None => Obstacle::new("no backend has a weight"),
+        });
 
         for (attachment, host) in served.attachments.iter().flat_map(|to| to.hosts.iter().map(move |host| (to, host))) {
             let listener =
@@ -220,6 +269,11 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
     }
 }
 
+fn has_foreign_backend(route: &Document) -> bool {
+    let mut backends = list_at(&route.json, &["spec", "rules"]).iter().flat_map(|rule| list_at(rule, &["backendRefs"]));
+    backends.any(|backend| backend["namespace"].as_str().is_some_and(|other| other != route.identity.key.namespace))
+}
+
 /// Whether a route names only Gateways that do not exist.
 fn is_orphaned(view: &View, route: &Document) -> bool {
     let is_missing = |parent: &Value| {
@@ -237,18 +291,11 @@ fn of_service_port(
     port: &ServicePort,
     grants: &Grants<'_>,
 ) -> Option<(Key, Site)> {
-    let kind = service.spec.as_ref()?.type_.as_deref().filter(|kind| ["LoadBalancer", "NodePort"].contains(kind))?;
-    let point = ingress_points(service).first().and_then(|point| point.ip.clone().or(point.hostname.clone()));
-    let granted = grants.services.iter().find(|(granted, ..)| *granted == key);
-    let conflict = granted.and_then(|(.., outcome)| outcome.as_ref().err()).map(ToString::to_string);
-
-    let node_port = port.node_port.filter(|_| kind == "NodePort" || conflict.is_some());
-    let (obstacle, detour) = match node_port {
-        Some(_) => (None, conflict),
-        None if is_pooled(service) && point.is_none() => (Some("it has no address from the pool".into()), None),
-        None => (conflict, None),
+    let site = match service.spec.as_ref()?.type_.as_deref() {
+        Some(kind @ ("LoadBalancer" | "NodePort")) => on_all_nodes(view, (key, service), kind, port, grants)?,
+        Some("ExternalName") => return None,
+        _ => on_external_ip(view, (key, service), port).or_else(|| on_loopback(service, port))?,
     };
-    let host = point.filter(|_| node_port.is_none()).unwrap_or_else(|| node_address_of(view, key, service));
 
     let number = u16::try_from(port.port).ok()?;
     let is_udp = port.protocol.as_deref() == Some("UDP");
@@ -260,19 +307,65 @@ fn of_service_port(
     };
 
     let site = Site {
-        address: with_port(&host, node_port.unwrap_or(port.port).try_into().ok()?) + suffix,
+        address: site.address + suffix,
         backends: BTreeSet::from([target]),
         resource: "services".into(),
-        obstacle,
-        detour,
-        ..Site::default()
+        ..site
     };
     Some((Key::new(&key.namespace, format!("service/{}:{number}{suffix}", key.name)), site))
+}
+
+fn on_all_nodes(
+    view: &View,
+    (key, service): (&Key, &Service),
+    kind: &str,
+    port: &ServicePort,
+    grants: &Grants<'_>,
+) -> Option<Site> {
+    let point = ingress_points(service).first().and_then(|point| point.ip.clone().or(point.hostname.clone()));
+    let granted = grants.services.iter().find(|(granted, ..)| *granted == key);
+    let conflict = granted.and_then(|(.., outcome)| outcome.as_ref().err());
+    let conflict = conflict.map(|conflict| Obstacle::of_port(conflict, &key.namespace, ""));
+
+    let node_port = port.node_port.filter(|_| kind == "NodePort" || conflict.is_some());
+    let (obstacle, detour) = match node_port {
+        Some(_) => (None, conflict),
+        None if is_pooled(service) && point.is_none() => (Some(Obstacle::new("it has no address from the pool")), None),
+        None => (conflict, None),
+    };
+    let host = point.filter(|_| node_port.is_none()).unwrap_or_else(|| node_address_of(view, key, service));
+
+    let address = with_port(&host, node_port.unwrap_or(port.port).try_into().ok()?);
+    Some(Site { address, clients: Clients::Outside, obstacle, detour, ..Site::default() })
+}
+
+fn on_external_ip(view: &View, (key, service): (&Key, &Service), port: &ServicePort) -> Option<Site> {
+    let ip = service.spec.as_ref()?.external_ips.as_ref()?.first()?;
+    let has_it = |other: &Service| ingress_points(other).iter().any(|point| point.ip.as_ref() == Some(ip));
+    let holders = view.services.iter().filter(|(_, other)| has_it(other));
+    let owners: BTreeSet<_> = holders.map(|(holder, _)| &holder.namespace).collect();
+
+    let owner = owners.first().filter(|_| !owners.contains(&key.namespace));
+    let obstacle = owner.map(|owner| Obstacle::of_owner("its address", owner));
+    let address = with_port(ip, port.port.try_into().ok()?);
+    Some(Site { address, clients: Clients::Outside, obstacle, ..Site::default() })
+}
+
+fn on_loopback(service: &Service, port: &ServicePort) -> Option<Site> {
+    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+    let granted = conditions.iter().find(|condition| condition.type_ == LOOPBACK)?;
+
+    let address = granted.message.split(',').find_map(|entry| {
+        let (address, protocol) = entry.split_once('/')?;
+        let address: SocketAddr = address.parse().ok()?;
+        let is_port = i32::from(address.port()) == port.port && protocol == port.protocol.as_deref().unwrap_or("TCP");
+        is_port.then_some(address)
+    })?;
+    Some(Site { address: address.to_string(), clients: Clients::Nodes, ..Site::default() })
 }
 
 /// With `externalTrafficPolicy: Local`, only a node with one of its pods serves a Service.
 fn node_address_of(view: &View, key: &Key, service: &Service) -> String {
     let names = if is_local(service) { nodes_with_pods(view, key) } else { BTreeSet::new() };
-    let mut nodes = names.iter().filter_map(|name| view.nodes.get(&Key::new("", name)));
-    nodes.find_map(|node| addresses(node).into_iter().next()).unwrap_or_else(|| any_node_address(view))
+    node_address(view, names.iter().map(String::as_str))
 }

@@ -1,0 +1,98 @@
+//! Lists the host ports of workloads as sites. Such a site belongs to the workload, so it outlasts each pod.
+
+use crate::backends::{Endpoint, PortChecks, PortFault};
+use crate::observations::Observations;
+use crate::workloads::Group;
+use k8s_openapi::api::core::v1::ContainerPort;
+use skiff_health::{Subject, SubjectKind};
+use skiff_reconcile::sites::{Clients, Site, node_address, with_port};
+use skiff_view::Pod;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+pub(crate) struct HostSite<'r, 'o> {
+    /// Its name is like `deployment/web:8080`, or `deployment/web:127.0.0.1:8080` on a single address.
+    pub subject: Subject,
+    pub spec: Site,
+    pub group: &'r Group<'o>,
+    pub endpoints: Vec<Endpoint<'o>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct HostPort<'o> {
+    number: u16,
+    protocol: &'o str,
+    /// `None` for all addresses of the node.
+    ip: Option<IpAddr>,
+}
+
+impl<'o> HostPort<'o> {
+    fn of(port: &'o ContainerPort) -> Option<HostPort<'o>> {
+        let number = u16::try_from(port.host_port?).ok().filter(|number| *number > 0)?;
+        let ip = port.host_ip.as_ref().and_then(|ip| ip.parse::<IpAddr>().ok()).filter(|ip| !ip.is_unspecified());
+        Some(HostPort { number, protocol: port.protocol.as_deref().unwrap_or("TCP"), ip })
+    }
+}
+
+pub(crate) fn sites<'r, 'o>(
+    seen: &Observations,
+    groups: &'r [Group<'o>],
+    checks: &PortChecks<'_>,
+) -> Vec<HostSite<'r, 'o>> {
+    let mut sites = Vec::new();
+
+    for group in groups {
+        let spec = group.template.and_then(|template| template.spec.as_ref());
+        let containers = spec.into_iter().flat_map(|spec| &spec.containers);
+        let of_template = containers.flat_map(|container| container.ports.iter().flatten());
+
+        let staying = group.pods.iter().copied().filter(|pod| !pod.is_finished() && !pod.is_deleting());
+        let ports: BTreeSet<_> = of_template.chain(staying.flat_map(declared)).filter_map(HostPort::of).collect();
+        sites.extend(ports.into_iter().map(|port| site(seen, group, port, checks)));
+    }
+    sites
+}
+
+/// Of the init containers, only sidecars keep running.
+fn declared(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    let sidecars = pod.spec.init_containers.iter().filter(|init| init.restart_policy.as_deref() == Some("Always"));
+    pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports)
+}
+
+fn site<'r, 'o>(
+    seen: &Observations,
+    group: &'r Group<'o>,
+    port: HostPort<'_>,
+    checks: &PortChecks<'_>,
+) -> HostSite<'r, 'o> {
+    let pods = group.pods.iter().copied().filter(|pod| !pod.is_finished());
+    let endpoints: Vec<_> = pods.filter_map(|pod| endpoint(pod, port, checks)).collect();
+
+    let suffix = if port.protocol == "TCP" { String::new() } else { format!("/{}", port.protocol.to_lowercase()) };
+    let (name, address) = if let Some(ip) = port.ip {
+        let address = with_port(&ip.to_string(), port.number);
+        (address.clone(), address)
+    } else {
+        let pods = || endpoints.iter().map(|endpoint| endpoint.pod);
+        let best_first = pods().filter(|pod| pod.is_ready() && !pod.is_suspected).chain(pods());
+        let host = node_address(&seen.view, best_first.filter_map(|pod| pod.node.as_deref()));
+        (port.number.to_string(), with_port(&host, port.number))
+    };
+
+    let name = format!("{}:{name}{suffix}", group.reference());
+    let spec =
+        Site { address: address + &suffix, clients: Clients::Outside, resource: "pods".into(), ..Site::default() };
+    HostSite { subject: Subject::new(SubjectKind::Site, &group.subject.namespace, &name), spec, group, endpoints }
+}
+
+fn endpoint<'o>(pod: &'o Pod, port: HostPort<'_>, checks: &PortChecks<'_>) -> Option<Endpoint<'o>> {
+    let target = declared(pod).find(|declared| HostPort::of(declared).is_some_and(|other| other == port))?;
+    let mut endpoint = checks.endpoint(pod, port.protocol, target.container_port);
+
+    // The only client is the pod's own node, which no policy restricts.
+    if port.ip.is_some_and(|ip| ip.is_loopback()) {
+        endpoint.denial = None;
+        endpoint.fault.take_if(|fault| pod.spec.host_network && matches!(fault, PortFault::LoopbackOnly(_)));
+    }
+    Some(endpoint)
+}
