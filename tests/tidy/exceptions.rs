@@ -70,7 +70,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     // The Gateway API, whose kinds are defined on demand.
     ("controller/reconcile/src/external/gateway", &[]),
     ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
-    ("controller/reconcile/src/external/sites.rs", &["spec.hostnames", "spec.parentRefs"]),
+    ("controller/reconcile/src/external/sites.rs", &["spec.hostnames", "spec.parentRefs", "backendRefs"]),
     // A kubeconfig, and the agent's servers.json.
     ("cli/src/commands/up/user_kubeconfig.rs", &[]),
     ("cli/src/commands/service/health.rs", &["servers"]),

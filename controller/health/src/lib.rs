@@ -55,7 +55,7 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
     let backends = backends::resolve(seen, &checks);
     let groups = workloads::groups(seen);
     let host_sites = host_ports::sites(seen, &groups, &checks);
-    let pods = pods::PodRules::new(seen, &absent, &backends, &host_sites);
+    let pods = pods::PodRules::new(seen, &absent, &backends, host_sites.iter().flat_map(|site| &site.endpoints));
     report.workloads = workloads::evaluate(seen, &pods, &groups, &mut findings);
     let sites = sites::SiteRules { seen, pods: &pods, backends: &backends, groups: &groups };
     sites.evaluate(&host_sites, &mut report, &mut findings);

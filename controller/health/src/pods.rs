@@ -3,7 +3,6 @@
 
 use crate::backends::{Backend, Backends, Endpoint, PortFault};
 use crate::findings::Findings;
-use crate::host_ports::HostSite;
 use crate::machines::{Absence, Absent};
 use crate::observations::Observations;
 use crate::storage;
@@ -53,14 +52,14 @@ pub(crate) struct PodRules<'o> {
 }
 
 impl<'o> PodRules<'o> {
-    pub fn new(
+    pub fn new<'e>(
         seen: &'o Observations,
         absent: &'o Absent<'o>,
-        backends: &Backends<'o>,
-        host_sites: &[HostSite<'_, 'o>],
+        backends: &'e Backends<'o>,
+        behind_host_ports: impl Iterator<Item = &'e Endpoint<'o>>,
     ) -> PodRules<'o> {
         // In the node's network, a port is only declared: the pod may work without it.
-        let of_hosts = host_sites.iter().flat_map(|site| &site.endpoints).filter(|one| !one.pod.spec.host_network);
+        let of_hosts = behind_host_ports.filter(|endpoint| !endpoint.pod.spec.host_network);
 
         let mut faults = BTreeMap::<&str, Option<PortFault>>::new();
         let mut reachable = BTreeSet::new();
