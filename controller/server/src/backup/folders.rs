@@ -2,7 +2,7 @@
 //!
 //! A record comes from a pod that passed admission and has started, and its node confirms it. See docs/decisions/0055.
 
-use super::status;
+use super::event;
 use crate::ServerState;
 use crate::state::Leader;
 use crate::volumes::node;
@@ -125,7 +125,7 @@ pub(super) async fn sync(server: &ServerState) -> anyhow::Result<bool> {
                  folder; to keep its data, copy a backup that has it before that expires",
                 known.folder
             );
-            status::warn(server, "FolderLeftBackups", &message).await;
+            event::warn(server, "FolderLeftBackups", &message).await;
         }
     }
 

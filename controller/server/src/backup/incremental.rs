@@ -6,7 +6,7 @@
 use super::budget::{Budget, Stopped};
 use super::index::{Index, RepositoryRecord};
 use super::reader::{self, Reader};
-use super::{node_job, status};
+use super::{event, node_job};
 use crate::ServerState;
 use anyhow::Context as _;
 use skiff_backup::{BLOBS, CheckedStorage, IMAGES, Place, Recipient, Series, Snapshot, Summary, Volume, VolumeCopy};
@@ -98,7 +98,7 @@ impl<'a> Run<'a> {
                     summary.missing_images.clone_from(&summary.images);
                     summary.image_error = Some(format!("{error:#}"));
                     let message = format!("the backup {} lacks the registry's images: {error:#}", self.backup);
-                    Handle::current().block_on(status::warn(self.server, "ImageBackupFailed", &message));
+                    Handle::current().block_on(event::warn(self.server, "ImageBackupFailed", &message));
                 }
             }
         }
@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
              check those with `skiff backup verify`, and check the storage of {}",
             self.place.location()
         );
-        Handle::current().block_on(status::warn(self.server, "BackupDamaged", &message));
+        Handle::current().block_on(event::warn(self.server, "BackupDamaged", &message));
     }
 
     /// Returns the faulty files. The position in the rotation advances only past intact ones.

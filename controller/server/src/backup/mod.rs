@@ -4,6 +4,7 @@ mod api;
 mod budget;
 mod create;
 mod data;
+mod event;
 mod expire_snapshots;
 mod folder;
 mod folders;

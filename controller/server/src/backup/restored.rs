@@ -123,7 +123,7 @@ async fn take_over_node(shared: &ServerState) -> anyhow::Result<()> {
                  run `skiff backup restore --volumes-only` here, and otherwise `skiff start-empty volume {}`",
                 volume.directory
             );
-            super::status::warn(shared, "VolumeLost", &message).await;
+            super::event::warn(shared, "VolumeLost", &message).await;
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 //! The next backup is due one interval after the newest file in the folder, so restarts do not change the schedule.
 
 use super::folder::{self, MANUAL, SCHEDULED};
-use super::{data, status, upload};
+use super::{data, event, status, upload};
 use crate::ServerState;
 use jiff::{SignedDuration, Timestamp};
 use skiff_backup::{Failure, Summary, VolumeCopy};
@@ -178,7 +178,7 @@ async fn update_status(
 
     let new = shared.backups.borrow().clone();
     if let Some(problem) = new.problem(now).filter(|_| new.error.is_some() && is_news) {
-        status::warn(shared, "BackupFailed", &problem).await;
+        event::warn(shared, "BackupFailed", &problem).await;
     }
     next
 }
@@ -191,7 +191,7 @@ async fn report_overdue(shared: &ServerState) {
         let status = shared.backups.borrow().clone();
         if status.is_overdue(Timestamp::now()) && std::mem::replace(&mut reported, status.deadline) != status.deadline {
             let message = format!("the scheduled backup of server {} is overdue; see `skiff status`", status.server);
-            status::warn(shared, "BackupOverdue", &message).await;
+            event::warn(shared, "BackupOverdue", &message).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Publishes this server's backup status in the store, as events and as metrics, and reads that of all servers.
+//! Publishes this server's backup status in the store and as metrics, and reads that of all servers.
 
 use super::data;
 use super::index::Index;
@@ -9,7 +9,6 @@ use jiff::Timestamp;
 use skiff_backup::{ClusterStatus, Copies, DataItem, Export, GoodCopy, OBJECTS, ServerStatus, Stored};
 use skiff_daemon::metrics::single;
 use skiff_daemon::tasks::TaskResult;
-use skiff_json::json;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -175,19 +174,4 @@ pub(crate) fn metrics(shared: &ServerState) -> String {
     single("skiff_backup_last_timestamp_seconds", "When this server took its newest scheduled backup", last)
         + &single("skiff_backup_failed", "Whether this server's last scheduled backup or upload failed", failed.into())
         + &single("skiff_backup_overdue", "Whether this server's scheduled backup is overdue", overdue.into())
-}
-
-/// Logs a warning, and records it as an event about this server's node.
-pub(super) async fn warn(shared: &ServerState, reason: &str, message: &str) {
-    tracing::warn!("{message}");
-    let Ok(client) = shared.client() else { return };
-    let metadata = json!({"generateName": format!("{}-", reason.to_lowercase()), "namespace": "default"});
-    let (name, now) = (&shared.options.name, format!("{:.0}", Timestamp::now()));
-    let event = json!({
-        "apiVersion": "v1", "kind": "Event", "metadata": metadata,
-        "involvedObject": {"apiVersion": "v1", "kind": "Node", "name": name, "uid": name},
-        "type": "Warning", "reason": reason, "message": message, "source": {"component": "skiff-backup", "host": name},
-        "count": 1, "firstTimestamp": now, "lastTimestamp": now,
-    });
-    skiff_manager::write_event(&client, event).await;
 }
