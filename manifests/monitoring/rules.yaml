@@ -3,9 +3,7 @@ groups:
   - name: skiff-problems
     rules:
       - alert: SkiffProblem
-        expr: |
-          max without (instance) (skiff_problem{severity=~"critical|warning", subject!="Storage",
-            kind!~"QuorumLost|BackupFailing|BackupOverdue|TaskFailing"})
+        expr: max without (instance) (skiff_problem{severity=~"critical|warning"})
         for: 1m
         annotations: &problem
           summary: "{{ $labels.subject }}: {{ $labels.kind }}."
@@ -23,20 +21,26 @@ groups:
           summary: No server receives heartbeats from node {{ $labels.node }}.
           description: Run `skiff status` on the node.
       - alert: SkiffTaskFailing
-        expr: label_replace(skiff:problem{kind="TaskFailing"}, "task", "$1", "subject", `Task [^/]+/[^/]+/(.*?)( \(.*\))?`)
+        expr: skiff_task_failing > 0 and on () skiff:problem{kind="TaskFailing"}
         for: 5m
         labels: *warning
-        annotations: *problem
+        annotations:
+          summary: The task {{ $labels.task }} keeps failing on {{ $labels.instance }}.
+          description: "`skiff status` shows its last error."
       - alert: SkiffBackupFailed
-        expr: skiff:problem{kind="BackupFailing"}
+        expr: skiff_backup_failed > 0 and on () skiff:problem{kind="BackupFailing"}
         for: 5m
         labels: *warning
-        annotations: *problem
+        annotations:
+          summary: The last scheduled backup on {{ $labels.instance }} failed.
+          description: "`skiff status` shows the error."
       - alert: SkiffBackupOverdue
-        expr: skiff:problem{kind="BackupOverdue"}
+        expr: skiff_backup_overdue > 0 and on () skiff:problem{kind="BackupOverdue"}
         for: 15m
         labels: *warning
-        annotations: *problem
+        annotations:
+          summary: The scheduled backup on {{ $labels.instance }} is overdue.
+          description: "`skiff status` on that server shows the last backup."
       - alert: SkiffStorageUnavailable
         expr: skiff:problem{kind="StorageUnavailable"}
         for: 1m

@@ -227,31 +227,36 @@ def problem(kind, subject, severity):
     return f'skiff_problem{{kind="{kind}",subject="{subject}",severity="{severity}"}}'
 
 
+CRITICAL = ("SkiffProblem", "critical", "")
+WARNING = ("SkiffProblem", "warning", "")
 # Each case has the series of a server, and the alerts that then fire with their severity and their own labels.
 ALERTS = [
     ({problem("SiteDown", "Site d/a", "notice"): 1}, []),
-    ({problem("SiteDown", "Site d/a", "critical"): 1}, [("SkiffProblem", "critical", "")]),
+    ({problem("SiteDown", "Site d/a", "critical"): 1}, [CRITICAL]),
     (
         {problem("QuorumLost", "Cluster", "critical"): 1, "skiff_store_has_leader{}": 0},
-        [("SkiffNoLeader", "critical", ',instance="s1"')],
+        [("SkiffNoLeader", "critical", ',instance="s1"'), CRITICAL],
     ),
     (
         {problem("MachineLost", "Machine a1", "critical"): 1, 'skiff_node_silence_seconds{node="a1"}': 99},
-        [("SkiffNodeSilent", "warning", ',node="a1"'), ("SkiffProblem", "critical", "")],
+        [("SkiffNodeSilent", "warning", ',node="a1"'), CRITICAL],
+    ),
+    ({problem("NodeNotReady", "Machine a1", "critical"): 1, 'skiff_node_silence_seconds{node="a1"}': 1}, [CRITICAL]),
+    (
+        {problem("TaskFailing", "Task s1/agent/mounts", "warning"): 1, 'skiff_task_failing{task="mounts"}': 1},
+        [("SkiffTaskFailing", "warning", ',instance="s1",task="mounts"'), WARNING],
     ),
     (
-        {problem("NodeNotReady", "Machine a1", "critical"): 1, 'skiff_node_silence_seconds{node="a1"}': 1},
-        [("SkiffProblem", "critical", "")],
+        {problem("BackupFailing", "Backups s1", "warning"): 1, "skiff_backup_failed{}": 1},
+        [("SkiffBackupFailed", "warning", ',instance="s1"'), WARNING],
     ),
     (
-        {problem("TaskFailing", "Task a1/agent/mounts (d/p)", "warning"): 1},
-        [("SkiffTaskFailing", "warning", ',task="mounts"')],
+        {problem("BackupOverdue", "Backups s1", "warning"): 1, "skiff_backup_overdue{}": 1},
+        [("SkiffBackupOverdue", "warning", ',instance="s1"'), WARNING],
     ),
-    ({problem("BackupFailing", "Backups s1", "warning"): 1}, [("SkiffBackupFailed", "warning", "")]),
-    ({problem("BackupOverdue", "Backups s1", "warning"): 1}, [("SkiffBackupOverdue", "warning", "")]),
     (
         {problem("StorageUnavailable", "Storage", "critical"): 1, "skiff_storage_copies{}": 1},
-        [("SkiffStorageUnavailable", "critical", "")],
+        [("SkiffStorageUnavailable", "critical", ""), CRITICAL],
     ),
     (
         {problem("StorageDegraded", "Storage", "notice"): 1, "skiff_storage_copies{}": 2},
@@ -260,7 +265,7 @@ ALERTS = [
     (
         {problem("StorageDegraded", "Storage", "warning"): 1, "skiff_storage_copies{}": 3}
         | {"skiff_storage_problems{}": 1, "skiff_storage_used_bytes{}": 9, "skiff_storage_capacity_bytes{}": 10},
-        [("SkiffStorageProblem", "warning", ""), ("SkiffStorageAlmostFull", "warning", "")],
+        [("SkiffStorageProblem", "warning", ""), ("SkiffStorageAlmostFull", "warning", ""), WARNING],
     ),
 ]
 
