@@ -141,11 +141,13 @@ def test_a_busy_file_that_takes_most_of_its_disk_is_saved_as_of_one_moment(bench
 def test_backups_with_volumes_stop_above_the_eviction_threshold(bench):
     s1 = bench.boot("s1")
     s1.sh("mount -t tmpfs -o size=2G disk /var/lib")
-    s1.start("server", "--backup-volumes", "--eviction-hard", "nodefs.available<1900Mi")
+    s1.start("server", "--backup-volumes", "--eviction-hard", "nodefs.available<1600Mi")
+    # The agent takes space for its copy of the binary while it starts.
+    wait_until("the agent runs", lambda: "node is running" in s1.log())
     wait_until("a backup fits", lambda: s1.skiff("backup", "create"))
 
-    s1.sh("fallocate -l $(($(df -B1M --output=avail /var/lib | tail -n 1) - 1912))M /var/lib/filler")
-    assert "1920 MiB must stay free" in s1.skiff("backup", "create", check=False).stderr
+    s1.sh("fallocate -l $(($(df -B1M --output=avail /var/lib | tail -n 1) - 1612))M /var/lib/filler")
+    assert "1620 MiB must stay free" in s1.skiff("backup", "create", check=False).stderr
 
 
 def test_a_download_continues_after_each_cut(bench):
