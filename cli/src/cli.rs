@@ -38,7 +38,7 @@ enum Command {
     Backup(backup::BackupArgs),
     Recover(recover::RecoverArgs),
     StartEmpty(start_empty::StartEmptyArgs),
-    NodeShutdown(skiff_node::shutdown::ShutdownArgs),
+    NodeShutdown(skiff_node::pods::shutdown::ShutdownArgs),
     /// Let systemd restart a unit whose cgroup holds pods of a release before 0.2 (for ExecStopPost)
     #[command(hide = true)]
     ReleaseCgroup,
@@ -137,7 +137,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Backup(args) => return block_on(2, backup::run(args)),
         Command::Recover(args) => return block_on(1, recover::run(args)),
         Command::StartEmpty(args) => start_empty::run(&args)?,
-        Command::NodeShutdown(args) => skiff_node::shutdown::request(&args)?,
+        Command::NodeShutdown(args) => skiff_node::pods::shutdown::request(&args)?,
         Command::ReleaseCgroup => handover::release()?,
         Command::Build(args) => return block_on(2, build::run(*args)),
         Command::Compose(args) => return block_on(1, compose::run(*args)),

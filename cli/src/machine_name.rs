@@ -6,7 +6,7 @@ use std::path::Path;
 /// Returns the name of a machine whose flag has the value `given`. Volumes and pods are bound to a node's name, so it
 /// never changes. A server without a node can be renamed with its flag.
 pub fn resolve(data_dir: &Path, given: Option<String>, runs_pods: bool) -> anyhow::Result<String> {
-    if let Some(joined) = skiff_node::identity::joined_name(data_dir).filter(|_| runs_pods) {
+    if let Some(joined) = skiff_node::membership::identity::joined_name(data_dir).filter(|_| runs_pods) {
         if let Some(given) = given.filter(|given| *given != joined) {
             tracing::warn!(
                 "the name {given} is ignored, because this machine has joined as {joined}; to rename it, run \
@@ -26,5 +26,6 @@ pub fn resolve(data_dir: &Path, given: Option<String>, runs_pods: bool) -> anyho
 
 /// Returns the explanation and the fix if this machine was found to be a clone of a running one.
 pub fn duplicate_notice(data_dir: &Path) -> Option<String> {
-    skiff_server::identity::duplicate_notice(data_dir).or_else(|| skiff_node::identity::duplicate_notice(data_dir))
+    skiff_server::identity::duplicate_notice(data_dir)
+        .or_else(|| skiff_node::membership::identity::duplicate_notice(data_dir))
 }

@@ -14,7 +14,7 @@ const NODE_IDENTITY: [&str; 8] = [
     "servers.json",
     "welcome.pb",
     "reached",
-    skiff_node::cluster_pin::FILE,
+    skiff_node::membership::cluster_pin::FILE,
 ];
 
 /// What takes the place of a path in the data directory, and that path.

@@ -100,10 +100,10 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("proto/client/src/kubeconfig/", &[]),
     ("proto/client/src/rest.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
-    ("runtime/src/image/credential_helper.rs", &["credHelpers", "credsStore"]),
-    ("runtime/src/image/distribution.rs", &["errors"]),
+    ("runtime/src/image/auth/credential_helper.rs", &["credHelpers", "credsStore"]),
+    ("runtime/src/image/registry/distribution.rs", &["errors"]),
     ("tests/bench/src/containers.rs", &[]),
-    ("agent/node/src/streams.rs", &["Width", "Height"]),
+    ("agent/node/src/pods/streams.rs", &["Width", "Height"]),
     // The kubelet's configuration.
     ("cli/src/commands/admin/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
     // The kubelet's summary.

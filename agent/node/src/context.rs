@@ -1,10 +1,11 @@
 //! The context of the agent's tasks: the components of a node, opened in the order in which they depend on each other.
 
 use crate::dataplane::DataPlane;
+use crate::flags::options::Options;
 use crate::link::Link;
-use crate::options::Options;
-use crate::statics::StaticPods;
-use crate::{pod_range, volumes};
+use crate::network::pod_range;
+use crate::pods::statics::StaticPods;
+use crate::pods::volumes;
 use anyhow::Context as _;
 use skiff_ceph::NodeStorage;
 use skiff_devices::DeviceManager;

@@ -3,7 +3,7 @@
 
 pub mod probe_pods;
 
-use super::dns::NodeDns;
+use crate::network::dns::NodeDns;
 use axum::{Json, Router, routing::get};
 use serde::{Deserialize, Serialize};
 use skiff_network::Network;
@@ -71,7 +71,7 @@ pub(crate) fn standing_faults(network: &Network, dir: &Path) -> Vec<String> {
 
 /// Reports a second cluster, a missing volume disk, and missing volumes that pods wait for. `dir` is the agent's.
 pub fn data_faults(dir: &Path) -> Vec<String> {
-    let split = match crate::cluster_pin::ClusterPin::load(dir) {
+    let split = match crate::membership::cluster_pin::ClusterPin::load(dir) {
         Ok(pin) => pin.conflict(),
         Err(error) => Some(format!("cannot read which cluster this node follows: {error}")),
     };

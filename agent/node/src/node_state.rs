@@ -1,10 +1,11 @@
 //! Applies the state from the servers to pods, routes, rules, DNS and Ingresses, and acknowledges each revision.
 
 use crate::context::Agent;
-use crate::derived::DerivedNetworkState;
 use crate::link::Link;
+use crate::metrics;
+use crate::network::derived::DerivedNetworkState;
+use crate::network::{dead_nodes, policy_revision};
 use crate::tables::Tables;
-use crate::{dead_nodes, metrics, policy_revision};
 use anyhow::Context as _;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_network::policies::state::Policies;

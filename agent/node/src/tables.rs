@@ -4,7 +4,7 @@
 //! Tables are persistent data structures whose clones share unchanged data, so consumers can cheaply diff them against
 //! the version they last applied.
 
-use crate::isolation_facts::CachedFact;
+use crate::network::isolation_facts::CachedFact;
 use imbl::OrdSet;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use k8s_openapi::api::discovery::v1::EndpointSlice;

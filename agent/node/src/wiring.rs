@@ -4,14 +4,15 @@
 //! manager, the volume manager, replicated storage and the data plane process list their own.
 
 use crate::context::{Agent, open_runtime};
+use crate::flags::check;
+use crate::flags::options::Options;
 use crate::kubelet::{self, Kubelet};
 use crate::link::Link;
 use crate::machine::{self, Machine};
-use crate::options::Options;
-use crate::{
-    admin, cni, dead_nodes, devices, diagnostics, dns, encryption, enrol, flags_check, health, identity, images,
-    node_state, peers, pod_manager, probes, shutdown, storage, streams,
-};
+use crate::membership::{enrol, identity};
+use crate::network::{cni, dead_nodes, dns, encryption, probes};
+use crate::pods::{devices, images, manager, peers, shutdown, storage, streams};
+use crate::{admin, diagnostics, health, node_state};
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
 use skiff_daemon::process;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use skiff_client::{Api, cluster_id};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
-use skiff_node::cluster_pin::{CHOICE_FILE, ClusterPin};
+use skiff_node::membership::cluster_pin::{CHOICE_FILE, ClusterPin};
 use skiff_runtime::durable;
 use skiff_server::backup::{RECOVER, restored};
 use std::path::{Path, PathBuf};

@@ -9,8 +9,8 @@ use skiff_client::registries::PullArgs;
 use skiff_identity::Redacted;
 use skiff_ingress::Ports;
 use skiff_network::virtual_ip;
-use skiff_node::network_args::NetworkArgs;
-use skiff_node::pressure_args::PressureArgs;
+use skiff_node::flags::network_args::NetworkArgs;
+use skiff_node::flags::pressure_args::PressureArgs;
 use skiff_server::{ClusterSettings, HostNetwork, VirtualIpHost};
 use skiff_types::taints;
 use std::ffi::OsString;
@@ -150,7 +150,7 @@ pub struct ServerArgs {
 #[derive(clap::Args, Debug)]
 struct NodeArgs {
     #[command(flatten, next_help_heading = "Pods")]
-    settings: skiff_node::settings::NodeSettings,
+    settings: skiff_node::flags::settings::NodeSettings,
     /// Label of this node, as key=value; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     node_label: Vec<(String, String)>,

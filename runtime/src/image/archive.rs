@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::digest::{Digest, Hashing};
-use super::disk_space::explain_disk_full;
-use super::guard::{CONTENT_BYTES_MAX, TarGuard};
-use super::index::ImageRecord;
+use super::layer::guard::{CONTENT_BYTES_MAX, TarGuard};
+use super::layer::unpack::decompress;
 use super::name::ImageName;
-use super::store::ImageStore;
-use super::unpack::decompress;
+use super::store::content::ImageStore;
+use super::store::disk_space::explain_disk_full;
+use super::store::index::ImageRecord;
 use super::{CONFIG_TYPE, ConfigBlob, Descriptor, INDEX_TYPE, LAYER_TYPE, MANIFEST_TYPE, Manifest};
 use crate::error::{Context, Error, Result, on};
 use crate::sys;

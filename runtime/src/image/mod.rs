@@ -4,63 +4,33 @@
 //! unpacked once, under the digest of its tar, to a directory shared by any number of container overlays. Servers store
 //! only blobs, and nodes only unpacked layers.
 
-mod advice;
 mod archive;
-mod blob_push;
+mod auth;
 mod build;
-mod challenge;
-mod closure_cache;
-mod commit;
-mod copy_up;
-mod credential_helper;
-mod credentials;
 mod digest;
-mod disk_space;
-mod distribution;
 mod document;
-mod download;
 pub mod duration;
-mod elf;
-mod fetch;
-mod guard;
-mod hosts;
-mod index;
-mod layers;
+mod layer;
 mod name;
-mod outline;
-mod packed;
-mod pattern;
-mod pax;
-mod peers;
 mod progress;
-mod providers;
-mod push;
 mod registry;
-mod sharing;
-mod sparse;
-mod ssrf;
 mod store;
-mod tls;
-mod unpack;
-mod unpacked_only;
-mod upload;
-mod zstd;
 
 pub use archive::NamedManifest;
-pub use build::ImageBuilder;
-pub use closure_cache::ManifestClosure;
-pub use commit::ScratchDir;
-pub use credentials::Credentials;
+pub use auth::credentials::Credentials;
+pub use auth::providers::CredentialProviders;
+pub use build::commit::ScratchDir;
+pub use build::from_files::ImageBuilder;
 pub use digest::Digest;
-pub use index::{ImageRecord, LayerRecord, PullAccess};
+pub use layer::peers::{LayerOffer, Peers};
+pub use layer::unpack::{decompress, extract};
 pub use name::ImageName;
-pub use packed::{ImageSummary, ManifestContent};
-pub use peers::{LayerOffer, Peers};
 pub use progress::{ProgressMeter, PullProgress};
-pub use providers::CredentialProviders;
-pub use store::{GcStats, ImageStore, Pin, WriteGuard};
-pub use unpack::{decompress, extract};
-pub use upload::Upload;
+pub use store::closure_cache::ManifestClosure;
+pub use store::content::{GcStats, ImageStore, Pin, WriteGuard};
+pub use store::index::{ImageRecord, LayerRecord, PullAccess};
+pub use store::packed::{ImageSummary, ManifestContent};
+pub use store::upload::Upload;
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use skiff_ingress::certificates::PemKeyPair;
+use skiff_ingress::tls::certificates::PemKeyPair;
 use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
 use skiff_routing::{Action, Attachment, Listener, Match, Part, Port, Route, Rule, Target, WeightedBackend};
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -9,7 +9,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use skiff_ingress::certificates::PemKeyPair;
+use skiff_ingress::tls::certificates::PemKeyPair;
 use skiff_routing::{AltName, Authorities, BackendTls, Listener, Protocol, Rule};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;

@@ -1,11 +1,11 @@
 //! Builds the Ingress and Gateway proxy's routing table (routes, backends, certificates and passwords) from the node's
 //! cached API objects.
 
-use crate::destinations::{Destinations, Purpose};
+use crate::network::destinations::{Destinations, Purpose};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
 use skiff_api::ingress;
-use skiff_ingress::certificates::PemKeyPair;
+use skiff_ingress::tls::certificates::PemKeyPair;
 use skiff_ingress::{Backend, BackendProtocol, Routes, Table};
 use skiff_network::rules;
 use skiff_pods::Key;

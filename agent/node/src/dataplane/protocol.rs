@@ -8,7 +8,7 @@
 //!
 //! The two sides may run different versions of Skiff, so messages may only gain fields.
 
-use crate::ingress_args::IngressArgs;
+use crate::flags::ingress_args::IngressArgs;
 use crate::tables::Tables;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize};

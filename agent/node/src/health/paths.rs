@@ -24,7 +24,8 @@ pub async fn monitor(agent: &Agent, unreachable: &watch::Sender<Vec<String>>) ->
     loop {
         next_round(INTERVAL).await;
         let peers = agent.routed_peers.borrow().clone().unwrap_or_default();
-        let mut names = crate::probes::sample(peers.iter().map(|peer| peer.name.as_str()).collect(), &order, turn);
+        let mut names =
+            crate::network::probes::sample(peers.iter().map(|peer| peer.name.as_str()).collect(), &order, turn);
         names.extend(unreachable.borrow().iter().take(FAILING_MAX - PEER_SAMPLE).cloned());
         turn += 1;
 

@@ -2,7 +2,8 @@
 
 use super::auth::Authorizer;
 use crate::link::Link;
-use crate::{enrol, metrics};
+use crate::membership::enrol;
+use crate::metrics;
 use anyhow::Context as _;
 use axum::Router;
 use axum::body::Body;

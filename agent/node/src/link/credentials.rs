@@ -1,8 +1,8 @@
 //! Maintains the node's credentials: certificate renewal, CA rotation, and rejoining after removal.
 
 use super::{Link, lock};
-use crate::enrol;
-use crate::removed::RemovalAction;
+use crate::membership::enrol;
+use crate::membership::removed::RemovalAction;
 use anyhow::Context as _;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_proto::fleet as pb;

@@ -1,8 +1,8 @@
 //! Stops the agent when a server's response shows that it cannot continue as the node that it started as.
 
 use super::Link;
-use crate::identity::{self, Halt};
-use crate::pod_range;
+use crate::membership::identity::{self, Halt};
+use crate::network::pod_range;
 use anyhow::Context as _;
 use skiff_proto::fleet as pb;
 use std::path::Path;
@@ -36,7 +36,8 @@ impl Link {
             }
             // The stop is not announced, because the node keeps running on the other machine.
             Halt::Duplicate(reason) => {
-                crate::enrol::write(&self.dir().join(identity::DUPLICATE), &reason).context(reason.clone())?;
+                crate::membership::enrol::write(&self.dir().join(identity::DUPLICATE), &reason)
+                    .context(reason.clone())?;
                 anyhow::bail!(identity::duplicate_notice(data_dir).unwrap_or(reason))
             }
         }

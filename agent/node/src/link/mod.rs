@@ -15,13 +15,13 @@ mod outbox;
 mod split;
 mod status;
 
-use super::cluster_pin::ClusterPin;
-use super::enrol::{Enrolled, remember_servers};
-use super::identity::Halt;
 use super::machine::{Machine, NodeState};
-use super::policy_revision;
-use super::removed::{NodeRemoved, RejectionTracker};
 use super::tables::Tables;
+use crate::membership::cluster_pin::ClusterPin;
+use crate::membership::enrol::{Enrolled, remember_servers};
+use crate::membership::identity::Halt;
+use crate::membership::removed::{NodeRemoved, RejectionTracker};
+use crate::network::policy_revision;
 use anyhow::Context as _;
 use failures::StreamFailures;
 use gateway::Gateway;
@@ -511,7 +511,7 @@ impl Link {
     pub fn report_usage(&self, mut usage: pb::Usage) {
         let tables = self.inner.tables.borrow().clone();
         for pod in &mut usage.pods {
-            if let Some(uid) = super::mirror::api_uid(&tables.desired, &pod.namespace, &pod.name, &pod.uid) {
+            if let Some(uid) = crate::pods::mirror::api_uid(&tables.desired, &pod.namespace, &pod.name, &pod.uid) {
                 pod.uid = uid;
             }
         }

@@ -4,7 +4,7 @@
 //! that the other cluster starts no second copy of this node's pods.
 
 use super::{Link, lock};
-use crate::cluster_pin::{CHOICE_FILE, ClusterPin, Survey};
+use crate::membership::cluster_pin::{CHOICE_FILE, ClusterPin, Survey};
 use skiff_client::cluster_id::{self, ID_HEADER, ServerCluster};
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::{Value, json};
@@ -118,7 +118,7 @@ impl Link {
 
         tracing::warn!(cluster = pin.id, "this node now follows the cluster at {}", servers.join(", "));
         self.store_pin(pin);
-        if let Err(error) = crate::enrol::remember_servers(&self.inner.dir, &servers) {
+        if let Err(error) = crate::membership::enrol::remember_servers(&self.inner.dir, &servers) {
             tracing::warn!("could not store the server addresses: {error:#}");
         }
         self.inner.servers.send_replace(servers);

@@ -46,7 +46,7 @@ pub fn agent_apis(settings: &Settings) -> anyhow::Result<Vec<Api>> {
 /// Queries this machine's agent and data plane through the agent's socket, which needs no server.
 pub async fn agent_report(settings: &Settings, request: DebugRequest) -> MachineReport {
     let data_dir = settings.data_dir();
-    let query = tokio::task::spawn_blocking(move || skiff_node::shutdown::process_reports(&data_dir, &request));
+    let query = tokio::task::spawn_blocking(move || skiff_node::pods::shutdown::process_reports(&data_dir, &request));
 
     let machine = MachineReport { kind: "nodes".into(), name: settings.name(), ..Default::default() };
     match query.await.context("querying the agent").flatten() {
@@ -89,7 +89,7 @@ pub async fn check(settings: &Settings) -> anyhow::Result<()> {
     }
     if settings.runs_pods() {
         // The Node may be Ready from before a restart.
-        ensure!(skiff_node::shutdown::is_agent_running(&settings.data_dir()), "the agent is not running yet");
+        ensure!(skiff_node::pods::shutdown::is_agent_running(&settings.data_dir()), "the agent is not running yet");
         let node = node(&apis, &settings.name()).await.context("cannot read this machine's Node")?;
         check_node(&node)?;
         let is_this_machine = node["status"]["nodeInfo"]["bootID"] == skiff_runtime::boot_id().trim();

@@ -91,7 +91,7 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
     let service = format!("skiff-{}", settings.role.name());
     if unit.is_in_use() && unit.pid.is_none() {
         status.problems.push(format!("the service is not running: see `journalctl -u {service}`"));
-    } else if settings.runs_pods() && !skiff_node::shutdown::is_agent_running(&status.data_dir) {
+    } else if settings.runs_pods() && !skiff_node::pods::shutdown::is_agent_running(&status.data_dir) {
         status.problems.push(format!("the agent is not running: see `journalctl -u {service}`"));
     }
 

@@ -1,0 +1,6 @@
+//! The pods' side: the choice of a pod, retries, and pooled connections.
+
+pub(crate) mod http1;
+pub(crate) mod outcomes;
+pub(crate) mod pool;
+pub(crate) mod upstream;

@@ -1,0 +1,325 @@
+//! Backend connection pool, with power-of-two-choices load balancing.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use http::header::HOST;
+use http::uri::{Authority, Scheme};
+use http::{Request, Response, Uri, Version};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::backend::http1::body::PodBody;
+use crate::backend::http1::connection::{Connection, IdleConnections, Stream};
+use crate::backend::http1::exchange;
+use crate::backend::outcomes::{Failures, Outcomes};
+use crate::features::clients::Slot;
+use crate::listener::workers::{self, THREADS};
+use crate::request::upload::{Upload, with_head_of};
+use crate::routing::table::BackendProtocol;
+use crate::tls::connector::Connector;
+use crate::tls::trust::WithId;
+
+/// Connect timeout. In-cluster pods accept immediately, so another pod is tried after this.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longer than the connect timeout, because the TLS handshake needs the pod's process, which may be busy.
+const BACKEND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// HTTP/2 keep-alive ping interval.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+
+/// Maximum pods tried for one request or connection.
+pub const ATTEMPTS_MAX: usize = 3;
+
+/// The backend TLS connector, or `None` for plaintext.
+pub type BackendConnector<'t> = Option<&'t Arc<WithId<Connector>>>;
+
+/// Connections and load counters for all backend pods.
+#[derive(Default)]
+pub struct Pool {
+    /// Keyed by address and connector ID (0 for plaintext), so connections are shared only under the same TLS settings.
+    pods: Mutex<HashMap<(SocketAddr, u64), Arc<PodEndpoint>>>,
+}
+
+/// One port of a backend pod.
+pub struct PodEndpoint {
+    pub at: SocketAddr,
+    pub outcomes: Outcomes,
+    tls: Option<Arc<WithId<Connector>>>,
+    /// Requests whose responses are not yet complete.
+    in_flight: AtomicUsize,
+    /// Each thread has its own connections.
+    idle: [Arc<IdleConnections>; THREADS],
+    /// The HTTP/2 connection that all requests of a thread share.
+    shared: [Mutex<Option<http2::SendRequest<Upload>>>; THREADS],
+}
+
+/// Counts a request as in flight until dropped.
+pub struct InFlightGuard {
+    pub pod: Arc<PodEndpoint>,
+    /// Also counts it against its client's limit.
+    pub _slot: Option<Slot>,
+}
+
+/// A request extension that replaces the connect timeout.
+#[derive(Clone, Copy)]
+pub struct ConnectTimeout(pub Duration);
+
+fn connect_timeout(request: &Request<Upload>) -> Duration {
+    request.extensions().get::<ConnectTimeout>().map_or(CONNECT_TIMEOUT, |limit| limit.0)
+}
+
+/// The reason that a request to a pod failed.
+pub enum SendError {
+    /// The request was not sent, so it can be retried on another pod.
+    NotSent { reason: String },
+    /// The pod may have started processing the request. Only one with a repeatable body is still intact.
+    Lost { reason: String },
+    /// The same on a reused connection, which a healthy pod may have been closing.
+    Stale { reason: String },
+    /// The response is not valid HTTP.
+    Invalid { reason: String },
+    /// The response did not begin within this time.
+    TimedOut(Duration),
+}
+
+impl SendError {
+    pub fn of_exchange(error: &std::io::Error, is_reused: bool) -> SendError {
+        let reason = error_chain(error);
+        match error.kind() {
+            std::io::ErrorKind::InvalidData => SendError::Invalid { reason },
+            _ if is_reused => SendError::Stale { reason },
+            _ => SendError::Lost { reason },
+        }
+    }
+
+    pub fn into_reason(self) -> String {
+        match self {
+            SendError::NotSent { reason }
+            | SendError::Lost { reason }
+            | SendError::Stale { reason }
+            | SendError::Invalid { reason } => reason,
+            SendError::TimedOut(_) => "no response in time".into(),
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl InFlightGuard {
+    pub fn new(pod: Arc<PodEndpoint>) -> InFlightGuard {
+        pod.in_flight.fetch_add(1, Ordering::Relaxed);
+        InFlightGuard { pod, _slot: None }
+    }
+}
+
+impl Drop for InFlightGuard {
+    fn drop(&mut self) {
+        self.pod.in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Picks two untried endpoints, scanning from two offsets. Returns the same one twice if only one remains.
+fn pick_two(all: &[SocketAddr], tried: &[SocketAddr], begin: [usize; 2]) -> Option<[SocketAddr; 2]> {
+    let from = |begin: usize, but: Option<SocketAddr>| {
+        let round = (0..all.len()).map(|n| all[(begin + n) % all.len()]);
+        round.into_iter().find(|at| !tried.contains(at) && Some(*at) != but)
+    };
+    let first = from(begin[0], None)?;
+    Some([first, from(begin[1], Some(first)).unwrap_or(first)])
+}
+
+impl Pool {
+    /// Picks the less busy of two random pods. This balances nearly as well as a full scan, without herding. `None` if
+    /// all were tried.
+    pub fn next(
+        &self,
+        all: &[SocketAddr],
+        tried: &[SocketAddr],
+        tls: BackendConnector<'_>,
+    ) -> Option<Arc<PodEndpoint>> {
+        let begin = [rand::random_range(0..all.len().max(1)), rand::random_range(0..all.len().max(1))];
+        let picked = pick_two(all, tried, begin)?;
+        let (number, mut pods) = (tls.map_or(0, |tls| tls.id), lock(&self.pods));
+        let mut pod = |at| pods.entry((at, number)).or_insert_with(|| Arc::new(PodEndpoint::new(at, tls))).clone();
+        let (first, second) = (pod(picked[0]), (picked[1] != picked[0]).then(|| pod(picked[1])));
+        drop(pods);
+        Some(second.filter(|second| second.in_flight() < first.in_flight()).unwrap_or(first))
+    }
+
+    /// The pods whose latest requests have failed.
+    pub fn failing(&self) -> Vec<(SocketAddr, Failures)> {
+        let now = Instant::now();
+        lock(&self.pods).values().filter_map(|pod| Some((pod.at, pod.outcomes.failures(now)?))).collect()
+    }
+
+    /// Drops pods that are no longer backends, and expired idle connections. Requests in flight are unaffected.
+    pub fn prune(&self, wanted: impl Iterator<Item = SocketAddr>, connectors: impl Iterator<Item = u64>) {
+        let wanted: HashSet<_> = wanted.collect();
+        let connectors: HashSet<_> = connectors.chain([0]).collect();
+        lock(&self.pods).retain(|(at, connector), pod| {
+            pod.idle.iter().for_each(|idle| idle.prune());
+            wanted.contains(at) && connectors.contains(connector)
+        });
+    }
+}
+
+impl PodEndpoint {
+    fn new(at: SocketAddr, tls: BackendConnector<'_>) -> PodEndpoint {
+        PodEndpoint {
+            at,
+            outcomes: Outcomes::default(),
+            tls: tls.cloned(),
+            in_flight: AtomicUsize::new(0),
+            idle: Default::default(),
+            shared: Default::default(),
+        }
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Opens a new connection. `protocol` is the ALPN protocol, if TLS is used.
+    pub async fn dial(&self, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
+        self.dial_within(CONNECT_TIMEOUT, protocol).await
+    }
+
+    async fn dial_within(&self, limit: Duration, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
+        let stream = timeout(limit, TcpStream::connect(self.at)).await;
+        let stream = stream.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())?;
+        let _ = stream.set_nodelay(true);
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        match timeout(BACKEND_HANDSHAKE_TIMEOUT, tls.value.connect(stream, protocol))
+            .await
+            .unwrap_or_else(|late| Err(late.into()))
+        {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => {
+                // Logged because no resource status reports a certificate that violates the policy.
+                tracing::info!(pod = %self.at, %error, "TLS handshake with pod failed");
+                Err(error.to_string())
+            }
+        }
+    }
+
+    /// Sends a request on a pooled or new connection, and returns when the response headers arrive. The futures that
+    /// most requests do not need are boxed.
+    pub async fn send(
+        &self,
+        request: &mut Request<Upload>,
+        protocol: BackendProtocol,
+    ) -> Result<Response<PodBody>, SendError> {
+        if protocol == BackendProtocol::Http2 {
+            return Box::pin(self.send_http2(request)).await;
+        }
+        let connection = self.http1_connection(connect_timeout(request)).await?;
+        let is_reused = connection.is_reused;
+        exchange::send(connection, request, self.idle())
+            .await
+            .map_err(|error| SendError::of_exchange(&error, is_reused))
+    }
+
+    /// This thread's idle HTTP/1 connections.
+    pub fn idle(&self) -> &Arc<IdleConnections> {
+        &self.idle[workers::current()]
+    }
+
+    /// A pooled or new connection.
+    pub async fn http1_connection(&self, connect_timeout: Duration) -> Result<Box<Connection>, SendError> {
+        if let Some(pooled) = self.idle().take() {
+            return Ok(pooled);
+        }
+        self.idle().watch();
+        let stream = Box::pin(self.dial_within(connect_timeout, Some("http/1.1"))).await;
+        stream.map(Connection::new).map_err(|reason| SendError::NotSent { reason })
+    }
+
+    async fn send_http2(&self, request: &mut Request<Upload>) -> Result<Response<PodBody>, SendError> {
+        let not_sent = |reason| SendError::NotSent { reason };
+        *request.uri_mut() = self.absolute_uri(request).ok_or_else(|| not_sent("the request has no host".into()))?;
+        let shared = &self.shared[workers::current()];
+        loop {
+            let pooled = lock(shared).clone().filter(|pooled| !pooled.is_closed());
+            let is_pooled = pooled.is_some();
+            let mut connection = match pooled {
+                Some(pooled) => pooled,
+                None => {
+                    let new = Box::pin(self.dial_http2(connect_timeout(request))).await.map_err(not_sent)?;
+                    lock(shared).insert(new).clone()
+                }
+            };
+            let mut sent = if request.body().is_repeatable() {
+                let body = request.body_mut().take();
+                with_head_of(request, body)
+            } else {
+                std::mem::take(request)
+            };
+            *sent.version_mut() = Version::HTTP_2;
+            let mut error = match connection.try_send_request(sent).await {
+                Ok(response) => return Ok(response.map(PodBody::Http2)),
+                Err(error) => error,
+            };
+            let (unsent, reason) = (error.take_message(), error_chain(&error.into_error()));
+            let Some(unsent) = unsent else {
+                let is_stale = is_pooled && connection.is_closed();
+                return Err(if is_stale { SendError::Stale { reason } } else { SendError::Lost { reason } });
+            };
+            *request = unsent;
+            if !is_pooled {
+                return Err(not_sent(reason));
+            }
+            *lock(shared) = None;
+        }
+    }
+
+    /// Builds an absolute URI, which HTTP/2 uses in place of the Host header.
+    fn absolute_uri(&self, request: &Request<Upload>) -> Option<Uri> {
+        let mut parts = request.uri().clone().into_parts();
+        parts.scheme = Some(if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP });
+        parts.authority = Some(Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?);
+        Uri::from_parts(parts).ok()
+    }
+
+    async fn dial_http2(&self, limit: Duration) -> Result<http2::SendRequest<Upload>, String> {
+        let stream = TokioIo::new(self.dial_within(limit, Some("h2")).await?);
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).adaptive_window(true);
+        let (sender, connection) = builder.handshake(stream).await.map_err(|error| error.to_string())?;
+        tokio::spawn(async move { drop(connection.await) });
+        Ok(sender)
+    }
+}
+
+/// Formats an error with its causes.
+fn error_chain(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn picks_two_untried_endpoints() {
+        let at = |n: u8| SocketAddr::from(([10, 42, 0, n], 80));
+        let all: Vec<_> = (0..4).map(at).collect();
+        let check = |tried: &[u8], begin: [usize; 2], expect: Option<[u8; 2]>| {
+            let tried: Vec<_> = tried.iter().copied().map(at).collect();
+            assert_eq!(pick_two(&all, &tried, begin), expect.map(|both| both.map(at)), "{tried:?} {begin:?}");
+        };
+        check(&[], [0, 2], Some([0, 2]));
+        check(&[], [3, 3], Some([3, 0]));
+        check(&[0, 1], [0, 0], Some([2, 3]));
+        check(&[0, 1, 3], [3, 1], Some([2, 2]));
+        check(&[0, 1, 2, 3], [0, 0], None);
+        assert_eq!(pick_two(&[], &[], [0, 0]), None);
+    }
+}

@@ -1,0 +1,185 @@
+//! The proxy's state for each annotated Ingress on this node: rate limits per client address, verified passwords and
+//! the address of the authentication server. Each Ingress has its own, so one tenant cannot evict another's entries.
+
+use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use ring::digest::{SHA256, digest};
+use skiff_routing::annotations::Limits;
+use tokio::sync::Semaphore;
+
+use crate::features::passwords;
+
+const CLIENTS_MAX: usize = 16_384;
+const VERIFIED_MAX: usize = 1024;
+/// Password hashes computed at once on a node. A namespace gets one of them.
+const HASHERS: usize = 2;
+/// DNS lookups at once for a namespace.
+const LOOKUPS_MAX: usize = 4;
+const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
+
+static HASHING: Semaphore = Semaphore::const_new(HASHERS);
+
+/// Counts a request against its client's limit until dropped.
+pub type Slot = Arc<()>;
+
+/// Keyed by the source of a route, `Ingress NAMESPACE/NAME`.
+#[derive(Default)]
+pub struct IngressStates(Mutex<HashMap<String, Arc<IngressState>>>);
+
+#[derive(Default)]
+pub struct IngressState {
+    clients: Mutex<HashMap<IpAddr, Client>>,
+    /// Digests of a hash with its password, so a changed Secret takes effect at once.
+    verified: Mutex<HashSet<Vec<u8>>>,
+    turns: Turns,
+    resolved: Arc<tokio::sync::Mutex<Option<Resolved>>>,
+}
+
+/// Shared by a namespace, which therefore cannot occupy all blocking threads.
+#[derive(Clone)]
+struct Turns {
+    hashing: Arc<tokio::sync::Mutex<()>>,
+    lookups: Arc<Semaphore>,
+}
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns { hashing: Arc::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+    }
+}
+
+struct Resolved {
+    name: (String, u16),
+    at: Instant,
+    addresses: Vec<SocketAddr>,
+}
+
+struct Client {
+    /// For each rate, when the client's requests so far are paid for (the generic cell rate algorithm).
+    paid_at: [Instant; 2],
+    requests: Slot,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl IngressStates {
+    pub fn get(&self, source: &str) -> Arc<IngressState> {
+        let mut all = lock(&self.0);
+        all.get(source).cloned().unwrap_or_else(|| {
+            let sibling = all.iter().find(|(other, _)| other.split('/').next() == source.split('/').next());
+            let turns = sibling.map(|(_, state)| state.turns.clone()).unwrap_or_default();
+            all.entry(source.into()).or_insert(Arc::new(IngressState { turns, ..IngressState::default() })).clone()
+        })
+    }
+
+    /// Drops the state of Ingresses that are gone.
+    pub fn prune<'s>(&self, sources: impl Iterator<Item = &'s str>) {
+        if !lock(&self.0).is_empty() {
+            let sources: HashSet<_> = sources.collect();
+            lock(&self.0).retain(|source, _| sources.contains(source.as_str()));
+        }
+    }
+}
+
+impl IngressState {
+    /// Counts a request. `None` if its client is over a limit.
+    pub fn admit(&self, limits: &Limits, address: IpAddr, now: Instant) -> Option<Slot> {
+        if limits.exempt.iter().any(|range| range.contains(address)) {
+            return Some(Slot::default());
+        }
+        let mut clients = lock(&self.clients);
+        if clients.len() >= CLIENTS_MAX {
+            // Forget the half that is furthest from its limit.
+            let mut times: Vec<_> = clients.values().map(|one| one.paid_at[0].max(one.paid_at[1])).collect();
+            let median = *times.select_nth_unstable(CLIENTS_MAX / 2).1;
+            clients.retain(|_, one| Arc::strong_count(&one.requests) > 1 || one.paid_at.iter().any(|at| *at > median));
+        }
+        let client = clients.entry(address).or_insert_with(|| Client { paid_at: [now; 2], requests: Slot::default() });
+        if limits.connections.is_some_and(|max| Arc::strong_count(&client.requests) > max as usize) {
+            return None;
+        }
+        let mut paid_at = client.paid_at;
+        for (at, (interval, burst)) in paid_at.iter_mut().zip(limits.rates).filter_map(|(at, rate)| Some((at, rate?))) {
+            if at.saturating_duration_since(now) > interval.saturating_mul(burst) {
+                return None;
+            }
+            *at = now.max(*at) + interval;
+        }
+        client.paid_at = paid_at;
+        Some(client.requests.clone())
+    }
+
+    /// Checks a password off the proxy's threads, and remembers a right one.
+    pub async fn verify(&self, hash: &str, password: Vec<u8>) -> bool {
+        let key = digest(&SHA256, &[hash.as_bytes(), b"\n", &password].concat()).as_ref().to_vec();
+        if lock(&self.verified).contains(&key) {
+            return true;
+        }
+        let turn = self.turns.hashing.clone().lock_owned().await;
+        // A browser sends its first requests in parallel.
+        if lock(&self.verified).contains(&key) {
+            return true;
+        }
+        // The task holds both, because it continues if the client disconnects.
+        let (held, hash) = ((turn, HASHING.acquire().await), hash.to_owned());
+        let outcome = tokio::task::spawn_blocking(move || (passwords::verify(&hash, &password), held)).await;
+        let Ok((true, _held)) = outcome else { return false };
+        let mut verified = lock(&self.verified);
+        if verified.len() >= VERIFIED_MAX {
+            verified.clear();
+        }
+        verified.insert(key);
+        true
+    }
+
+    /// The addresses of an authentication server.
+    pub async fn resolve(&self, host: &str, port: u16) -> Vec<SocketAddr> {
+        let (mut cached, name) = (self.resolved.clone().lock_owned().await, (host.to_owned(), port));
+        let is_fresh = |one: &&Resolved| {
+            let lifetime = if one.addresses.is_empty() { Duration::from_secs(1) } else { ADDRESS_LIFETIME };
+            one.name == name && one.at.elapsed() < lifetime
+        };
+        if let Some(known) = cached.as_ref().filter(is_fresh) {
+            return known.addresses.clone();
+        }
+
+        let lookups = self.turns.lookups.clone();
+        // The task holds the lock, so an Ingress has one lookup at a time.
+        let lookup = tokio::spawn(async move {
+            let _turn = lookups.acquire().await;
+            let found = tokio::net::lookup_host((name.0.trim_matches(['[', ']']), port)).await.into_iter().flatten();
+            let addresses: Vec<_> = found.collect();
+            cached.insert(Resolved { name: name.clone(), at: Instant::now(), addresses }).addresses.clone()
+        });
+        lookup.await.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_allow_a_burst_then_the_rate_for_each_client() {
+        let (state, start) = (IngressState::default(), Instant::now());
+        let mut limits =
+            Limits { rates: [None, Some((Duration::from_millis(500), 10))], connections: None, exempt: Vec::new() };
+        let admitted = |limits: &Limits, client: u8, after_ms: u64| {
+            let now = start + Duration::from_millis(after_ms);
+            let slots: Vec<_> = (0..50).filter_map(|_| state.admit(limits, [192, 0, 2, client].into(), now)).collect();
+            slots.len()
+        };
+        assert_eq!([(1, 0), (2, 0), (1, 499), (1, 1000)].map(|(who, at)| admitted(&limits, who, at)), [11, 11, 0, 2]);
+        (limits.rates, limits.connections) = ([None; 2], Some(3));
+        assert_eq!([admitted(&limits, 1, 0), admitted(&limits, 1, 0)], [3, 3]);
+        for client in 0..2 * CLIENTS_MAX as u32 {
+            state.admit(&limits, client.to_be_bytes().into(), start);
+        }
+        assert!(lock(&state.clients).len() <= CLIENTS_MAX);
+    }
+}

@@ -1,0 +1,140 @@
+//! Expands the NGINX variables in annotation values for one request, and rewrites paths with them.
+
+use std::net::IpAddr;
+use std::ops::Range;
+
+use http::header::{HeaderMap, HeaderValue};
+use http::uri::PathAndQuery;
+use http::{Method, StatusCode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
+use skiff_routing::annotations::{Piece, Template};
+
+use crate::request::request_target::{RequestTarget, bad_request, has_dot_segments};
+use crate::request::response::LocalReply;
+use crate::routing::annotated::cookie;
+use crate::routing::budget::{Budget, Matcher, Overloaded};
+use crate::routing::denied::decoded;
+use crate::routing::site::RouteRule;
+
+const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'\\');
+const NOT_IN_PATH: &AsciiSet = &NOT_IN_URL.add(b'#').add(b'%').add(b'?').add(b'{').add(b'}').add(b'|').add(b'^');
+const NOT_IN_QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// The parts of a request that variables refer to.
+#[derive(Clone, Copy)]
+pub struct Variables<'r> {
+    pub scheme: &'static str,
+    pub client: IpAddr,
+    pub method: &'r Method,
+    pub target: &'r RequestTarget,
+    pub headers: &'r HeaderMap,
+    /// The result of [`path_groups`].
+    pub groups: &'r [Range<usize>],
+}
+
+/// The places in the decoded path of the groups of a rule's regular expression.
+pub async fn path_groups(
+    rule: &RouteRule,
+    target: &RequestTarget,
+    matcher: &Matcher,
+) -> Result<Vec<Range<usize>>, Overloaded> {
+    let Some(pattern) = rule.pattern.clone() else { return Ok(Vec::new()) };
+    let path = decoded(target.path.path());
+    let search = move |budget: &mut Budget| budget.spend(pattern.group_steps(&path)).map(|()| pattern.groups(&path));
+    matcher.run(rule.namespace(), search).await
+}
+
+impl Variables<'_> {
+    /// The value for a header or a hash key.
+    pub fn text(&self, template: &Template) -> Vec<u8> {
+        self.expand(template, false)
+    }
+
+    /// The value as a URL or a part of one. What the request supplies cannot add a query or a parameter.
+    pub fn url(&self, template: &Template) -> String {
+        percent_encode(&self.expand(template, true), NOT_IN_URL).to_string()
+    }
+
+    fn expand(&self, template: &Template, is_url: bool) -> Vec<u8> {
+        let (target, mut all) = (self.target, Vec::new());
+        for piece in &template.0 {
+            let set = if all.contains(&b'?') { NOT_IN_QUERY_VALUE } else { NOT_IN_PATH };
+            let encoded = |value: &[u8], set| percent_encode(value, set).to_string().into_bytes();
+            let field = |value: &[u8]| if is_url { encoded(value, set) } else { value.to_vec() };
+            all.extend(match piece {
+                Piece::Text(text) => text.as_bytes().to_vec(),
+                Piece::Group(number) => {
+                    let path = decoded(target.path.path());
+                    encoded(self.groups.get(*number).and_then(|group| path.get(group.clone())).unwrap_or_default(), set)
+                }
+                Piece::Scheme => self.scheme.into(),
+                Piece::Host => target.host.as_bytes().to_vec(),
+                Piece::HostAndPort => target.raw_host.as_bytes().to_vec(),
+                Piece::RequestUri => target.path.as_str().into(),
+                Piece::EscapedRequestUri => encoded(target.path.as_str().as_bytes(), NOT_IN_QUERY_VALUE),
+                Piece::Path => encoded(&decoded(target.path.path()), set),
+                Piece::Query => target.path.query().unwrap_or_default().into(),
+                Piece::QueryMark => target.path.query().map_or("", |_| "?").into(),
+                Piece::Method => self.method.as_str().into(),
+                Piece::Client => self.client.to_string().into(),
+                Piece::Header(name) => field(self.headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default()),
+                Piece::Cookie(name) => field(cookie(self.headers, name).unwrap_or_default()),
+            });
+        }
+        all
+    }
+
+    /// The new path and query. The request's query is appended unless the target ends with `?`.
+    pub fn rewrite(&self, template: &Template) -> Result<PathAndQuery, LocalReply> {
+        let mut new = self.url(template);
+        if !new.starts_with('/') {
+            new.insert(0, '/');
+        }
+        if new.ends_with('?') {
+            new.pop();
+        } else if let Some(query) = self.target.path.query() {
+            new = format!("{new}{}{query}", if new.contains('?') { '&' } else { '?' });
+        }
+        // With `/shop(.*)` and `/public/$1`, the request `/shop../x` would leave `/public`.
+        let new = new.parse::<PathAndQuery>().ok().filter(|new| !has_dot_segments(new.path()));
+        new.ok_or_else(|| bad_request("the path cannot be rewritten"))
+    }
+
+    pub fn redirect(&self, code: u16, to: &Template) -> LocalReply {
+        let status = StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND);
+        LocalReply::redirect(status, self.url(to))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_routing::annotations::Settings;
+
+    #[test]
+    fn rewrites_as_nginx_and_keeps_request_text_in_its_place() {
+        let check = |path: &str, to: &str, requested: &str, expect: Option<&str>| {
+            let settings = Settings::new("d", [("nginx.ingress.kubernetes.io/rewrite-target", to)]);
+            let pattern = settings.pattern(path, "Prefix").unwrap().unwrap();
+            let request = http::Request::get(requested).header("host", "h").header("x-a", "1&b=2").body(()).unwrap();
+            let variables = Variables {
+                scheme: "http",
+                client: [192, 0, 2, 1].into(),
+                method: request.method(),
+                target: &RequestTarget::from_request(&request).unwrap(),
+                headers: request.headers(),
+                groups: &pattern.groups(&decoded(request.uri().path())),
+            };
+            let found = variables.rewrite(&settings.behavior.rewrite.unwrap()).ok();
+            assert_eq!(found.as_ref().map(PathAndQuery::as_str), expect, "{path} {to} {requested}");
+        };
+        let shop = "/shop(/|$)(.*)";
+        check(shop, "/$2", "/shop", Some("/"));
+        check(shop, "/$2", "/SHOP//a/b?q=%20", Some("/a/b?q=%20"));
+        check(shop, "$2", "/shop/a%20b%3Fc%0d%0a%25$1%C3%BC", Some("/a%20b%3Fc%0D%0A%25$1%C3%BC"));
+        check(shop, "/i.php?p=$2&h=${http_x_a}", "/shop/a&admin=1?q", Some("/i.php?p=a%26admin%3D1&h=1%26b%3D2&q"));
+        check(shop, "/$2$9?", "/shop/a?q", Some("/a"));
+        check("/shop", "/", "/shop/a/b", Some("/"));
+        check("/shop(.*)", "/public/$1", "/shop../secret", None);
+    }
+}

@@ -1,0 +1,238 @@
+//! Client connection handling: serves HTTP requests, or proxies the raw stream to a pod.
+//!
+//! Slow clients are limited by the header timeout, header size, handshake timeout and idle timeout.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http::header::{CONNECTION, HeaderValue};
+use http::{Request, StatusCode};
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use skiff_routing::{Protocol, Transport};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::timeout;
+use tokio_rustls::StartHandshake;
+
+use crate::backend::http1::inbound::Inbound;
+use crate::backend::pool::{ATTEMPTS_MAX, InFlightGuard, PodEndpoint};
+use crate::features::filters;
+use crate::listener::activity::Activity;
+use crate::listener::batch::Batched;
+use crate::listener::head_timer::HeadTimer;
+use crate::listener::limiter::ClientStream;
+use crate::request::client_body::ClientBody;
+use crate::request::headers::ClientInfo;
+use crate::request::proxy::Proxy;
+use crate::request::{forwarded, relay};
+use crate::routing::routes::ListenPort;
+use crate::tls::accept;
+use crate::tls::trust::{ClientCertificate, Verifier};
+
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of the request headers.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Concurrent streams per HTTP/2 connection, and the keep-alive ping interval.
+const STREAMS_MAX: u32 = 128;
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// Start of the HTTP/2 connection preface (RFC 9113, section 3.4). No HTTP/1 method has this prefix.
+const HTTP2: &[u8] = b"PRI";
+
+/// Handles the connections of one port.
+pub struct ConnectionHandler {
+    pub proxy: Arc<Proxy>,
+    pub entry: ListenPort,
+    pub tls: tls::ServerConfigs,
+    pub head_timeout: Duration,
+}
+
+impl ConnectionHandler {
+    /// Serves one client until it disconnects.
+    pub async fn serve(&self, conn: ClientStream, client: IpAddr) -> io::Result<()> {
+        let _ = conn.stream.set_nodelay(true);
+        let mut origin = ClientInfo::new(client, conn.stream.local_addr()?.ip(), self.entry);
+        origin.is_proxied = forwarded::is_trusted(&self.proxy.headers.forwarded_from, client);
+        match self.entry.transport {
+            Transport::Opaque | Transport::Datagram => self.proxy_stream(conn, &origin, None).await,
+            Transport::Plain => {
+                let mut first = [0; HTTP2.len()];
+                let length = timeout(self.head_timeout, conn.stream.peek(&mut first)).await??;
+                self.serve_http(conn, origin, first[..length] == *HTTP2).await
+            }
+            Transport::Tls => self.serve_tls(conn, origin).await,
+        }
+    }
+
+    async fn serve_tls(&self, mut conn: ClientStream, mut origin: ClientInfo) -> io::Result<()> {
+        let (hello, client_hello) = timeout(HANDSHAKE_TIMEOUT, tls::hello(&mut conn.stream)).await??;
+        origin.server_name = Some(tls::name(&hello.client_hello()));
+        let (protocol, verifier) = self.site_requirements(&origin)?;
+        let config = match (protocol, &verifier) {
+            (Some(Protocol::Tls), _) => return self.proxy_stream(conn, &origin, Some(&client_hello)).await,
+            (Some(Protocol::TlsTerminated), _) => self.tls.opaque.clone(),
+            (_, Some(verifier)) => self.tls.with_client_auth(verifier),
+            (_, None) => self.tls.http.clone(),
+        };
+        drop(client_hello);
+        let stream = timeout(HANDSHAKE_TIMEOUT, StartHandshake::from_parts(hello, conn).into_stream(config)).await??;
+        if protocol == Some(Protocol::TlsTerminated) {
+            return self.proxy_stream(stream, &origin, None).await;
+        }
+        let (_, session) = stream.get_ref();
+        if let Some(verifier) = verifier {
+            origin.client_cert = ClientCertificate::new(session.peer_certificates().unwrap_or_default(), &verifier);
+        }
+        let is_http2 = session.alpn_protocol() == Some(b"h2");
+        self.serve_http(stream, origin, is_http2).await
+    }
+
+    /// The protocol of the requested site, and its client certificate verifier if it requires mTLS.
+    fn site_requirements(&self, origin: &ClientInfo) -> io::Result<(Option<Protocol>, Option<Arc<Verifier>>)> {
+        let table = self.proxy.table.borrow();
+        let Some(site) = table.routes.site(self.entry, origin.server_name.as_deref().unwrap_or_default()) else {
+            return Ok((None, None));
+        };
+        if !site.serves_address(origin.local) {
+            return Err(io::Error::other("its Gateway does not listen on this address"));
+        }
+        let verifier = site.clients.as_ref().map(|authorities| {
+            let verifier = table.certificates.trust.verifier(authorities).cloned();
+            verifier.ok_or_else(|| io::Error::other("its listener has no CA for client certificates"))
+        });
+        Ok((site.protocol, verifier.transpose()?))
+    }
+
+    /// The connection's route, and the pods to try in order.
+    fn pods(&self, origin: &ClientInfo, is_passed_through: bool) -> Option<(String, Vec<Arc<PodEndpoint>>)> {
+        let (table, host) = (self.proxy.table.borrow(), origin.server_name.as_deref().unwrap_or_default());
+        let site = table.routes.site(self.entry, host).filter(|site| site.serves_address(origin.local))?;
+        // The site may have changed during the handshake to one whose pods must not receive raw bytes.
+        site.protocol.filter(|protocol| matches!(protocol, Protocol::Tcp | Protocol::Tls | Protocol::TlsTerminated))?;
+        let action = &site.first(host)?.action;
+        let share = filters::pick_weighted(&action.shares)?;
+        let backend = table.backend(share.target.as_ref()?)?;
+        let tls = table.backend_connector(site, share.tls.as_ref().filter(|_| !is_passed_through))?;
+        let mut tried = Vec::new();
+        let next = || self.proxy.pool.next(&backend.endpoints, &tried, tls).inspect(|pod| tried.push(pod.at));
+        Some((action.source.clone(), std::iter::from_fn(next).take(ATTEMPTS_MAX).collect()))
+    }
+
+    /// Proxies raw bytes. For TLS passthrough, `client_hello` holds the bytes already read, which are sent first.
+    async fn proxy_stream(
+        &self,
+        conn: impl AsyncRead + AsyncWrite,
+        origin: &ClientInfo,
+        client_hello: Option<&[u8]>,
+    ) -> io::Result<()> {
+        let found = self.pods(origin, client_hello.is_some());
+        let (route, pods) = found.ok_or_else(|| io::Error::other("no route has a backend for it"))?;
+        if !self.proxy.quota.admit(&origin.charge, &route) {
+            return Err(io::Error::other(format!("the namespace of {route} has too many connections")));
+        }
+        for pod in pods {
+            let _busy = InFlightGuard::new(pod.clone());
+            let Ok(mut stream) = Box::pin(pod.dial(None)).await else { continue };
+            let (client, host) = (origin.client, origin.server_name.as_deref().unwrap_or_default());
+            tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.at);
+            stream.write_all(client_hello.unwrap_or_default()).await?;
+            return copy_both(conn, stream, self.head_timeout).await;
+        }
+        Err(io::Error::other(format!("no pod of {route} accepted the connection")))
+    }
+
+    async fn serve_http<S>(&self, stream: S, origin: ClientInfo, is_http2: bool) -> io::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let (visits, mut draining) = (Activity::new(), self.proxy.draining.subscribe());
+        let is_uploading = Arc::new(AtomicBool::new(false));
+        let context = Arc::new((self.proxy.clone(), origin, is_uploading.clone()));
+        let (visited, shared) = (visits.clone(), context.clone());
+        let service = service_fn(move |request: Request<Incoming>| {
+            let (visit, shared) = (is_http2.then(|| visited.begin()), shared.clone());
+            // Boxed once, to avoid copying the future at each step before it is spawned.
+            Box::pin(async move {
+                let (proxy, origin, is_uploading) = &*shared;
+                // hyper cannot skip unread chunks, even if they have all arrived.
+                let is_chunked = !is_http2 && request.body().size_hint().exact().is_none();
+                let mut response = proxy.serve(origin, request.map(|body| ClientBody::new(body, is_http2))).await;
+
+                let is_over_quota = response.status() == StatusCode::SERVICE_UNAVAILABLE && !origin.charge.is_held();
+                let is_rejected_early =
+                    || response.status().as_u16() >= 300 && (is_chunked || is_uploading.load(Ordering::Relaxed));
+                let is_last = !is_http2 && (is_over_quota || is_rejected_early() || *proxy.draining.borrow());
+                // Closing an idle connection would race with the client's next request. This way the client knows
+                // first.
+                if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response.map(|body| body.with_guard(visit)))
+            })
+        });
+        if !is_http2 {
+            let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout);
+            let Some((stream, input, deadline)) = relayed.await? else { return Ok(()) };
+            let stream = Inbound::new(stream, input, is_uploading);
+            let mut builder = http1::Builder::new();
+            builder.timer(HeadTimer::new(deadline)).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
+            let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+            return connection.await.map_err(io::Error::other);
+        }
+        let drain = async { drop(draining.wait_for(|is| *is).await) };
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_INTERVAL);
+        builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);
+        let [stream, batch] = Batched::pair(stream);
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            ended = batch.drive(connection.as_mut()) => return ended,
+            () = visits.idle(self.head_timeout) => {}
+            () = drain => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        // A client that ignores GOAWAY is disconnected after a second timeout.
+        tokio::select! {
+            ended = batch.drive(connection) => ended,
+            () = visits.idle(2 * self.head_timeout) => Ok(()),
+        }
+    }
+}
+
+/// Copies in both directions until both close. After the pod closes, the client has `linger` to do the same, because it
+/// holds a connection slot.
+async fn copy_both(
+    client: impl AsyncRead + AsyncWrite,
+    pod: impl AsyncRead + AsyncWrite,
+    linger: Duration,
+) -> io::Result<()> {
+    let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
+    let (mut up, mut down) = (pin!(copy_one(from_client, to_pod)), pin!(copy_one(from_pod, to_client)));
+    tokio::select! {
+        ended = &mut up => { ended?; down.await }
+        ended = &mut down => { ended?; timeout(linger, up).await? }
+    }
+}
+
+async fn copy_one(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    tokio::io::copy(&mut from, &mut to).await?;
+    to.shutdown().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn client_is_disconnected_after_pod_closes() {
+        let ((_silent, client), (_, pod)) = (tokio::io::duplex(8), tokio::io::duplex(8));
+        let ended = timeout(Duration::from_secs(30), copy_both(client, pod, Duration::from_millis(10))).await;
+        assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+}

@@ -1,0 +1,343 @@
+//! The Ingress proxy server: binds the ports that have routes, accepts connections and drains them on shutdown. A port
+//! in use is reported and retried.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use nix::sys::socket::{setsockopt, sockopt};
+use skiff_daemon::tasks::{self, TaskResult, Tasks};
+use skiff_routing::{Report, Transport};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tokio::time::timeout;
+
+use crate::backend::pool::Pool;
+use crate::features::clients::IngressStates;
+use crate::features::mirror::Mirrors;
+use crate::listener::connection::{ConnectionHandler, HANDSHAKE_TIMEOUT};
+use crate::listener::flows::Flows;
+use crate::listener::limiter::{ClientLimits, ClientStream, ConnectionLimiter};
+use crate::listener::proxy_protocol::{self, TrustedProxies};
+use crate::listener::quota::Quota;
+use crate::listener::sockets::Sockets;
+use crate::listener::udp::UdpPort;
+use crate::listener::workers::Workers;
+use crate::request::forwarded;
+use crate::request::headers::HeaderOptions;
+use crate::request::proxy::Proxy;
+use crate::routing::budget::Matcher;
+use crate::routing::routes::ListenPort;
+use crate::routing::site::Site;
+use crate::routing::table::Table;
+use crate::tls::accept;
+
+/// Retry interval for a port that is in use.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which idle backend connections are closed.
+const POOL_PRUNE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The node's Ingress ports. `None` disables one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ports {
+    pub http: Option<u16>,
+    pub https: Option<u16>,
+}
+
+/// The status of the node's listeners.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ListenerStatus {
+    /// The bound Ingress ports.
+    pub ports: Vec<u16>,
+    /// Errors for Ingress ports that could not be bound.
+    pub errors: Vec<String>,
+    pub gateways: Report,
+    pub gateway_errors: Vec<String>,
+}
+
+/// The ingress proxy. It stops when dropped.
+pub struct Server {
+    _tasks: Tasks,
+    listening: watch::Receiver<ListenerStatus>,
+    proxy: Arc<Proxy>,
+    limiter: ConnectionLimiter,
+}
+
+/// State shared by all ports.
+struct Shared {
+    proxy: Arc<Proxy>,
+    limiter: ConnectionLimiter,
+    flows: Flows,
+    relays: TrustedProxies,
+    limits: ClientLimits,
+    sockets: Sockets,
+}
+
+impl Server {
+    /// Starts serving the latest routing table.
+    pub fn start(
+        ports: Ports,
+        limits: ClientLimits,
+        relays: TrustedProxies,
+        table: watch::Receiver<Arc<Table>>,
+    ) -> Server {
+        Server::start_on(Sockets::default(), ports, limits, relays, HeaderOptions::default(), table)
+    }
+
+    /// As [`Server::start`], claiming and registering its sockets in `sockets`.
+    pub fn start_on(
+        sockets: Sockets,
+        ports: Ports,
+        limits: ClientLimits,
+        relays: TrustedProxies,
+        headers: HeaderOptions,
+        table: watch::Receiver<Arc<Table>>,
+    ) -> Server {
+        let (pool, https_port, draining) = (Pool::default(), ports.https, watch::Sender::new(false));
+        let (mirrors, flows) = (Mirrors::default(), Flows::new(limits.flows));
+        let (quota, upgrade_idle_timeout) = (Quota::new(limits.connections), limits.upgrade_idle_timeout);
+        let response_counts = Default::default();
+        let proxy = Arc::new(Proxy {
+            table,
+            workers: Workers::default(),
+            pool,
+            mirrors,
+            quota,
+            headers,
+            matcher: Matcher::default(),
+            states: IngressStates::default(),
+            upgrade_idle_timeout,
+            https_port,
+            response_counts,
+            draining,
+        });
+        let limiter = ConnectionLimiter::new(&limits);
+        let shared_state =
+            Arc::new(Shared { proxy: proxy.clone(), limiter: limiter.clone(), flows, relays, limits, sockets });
+        let (status_tx, listening) = watch::channel(ListenerStatus::default());
+
+        let tasks = Tasks::new(());
+        tasks
+            .with(shared_state)
+            .spawn("ingress-listeners", move |shared| run_listeners(shared, ports, status_tx.clone()));
+        tasks.with(proxy.clone()).spawn("ingress-pool", prune_pool);
+        Server { _tasks: tasks, listening, proxy, limiter }
+    }
+
+    /// Stops accepting and waits until every connection has closed. HTTP/1 connections close after their next response
+    /// and HTTP/2 connections get GOAWAY. WebSockets and TCP streams run to their end, so the caller sets the deadline.
+    pub async fn drain(&self) {
+        self.proxy.draining.send_replace(true);
+        self.proxy.draining.closed().await;
+        self.limiter.wait_empty().await;
+    }
+
+    /// Watches the listener status.
+    pub fn listening(&self) -> watch::Receiver<ListenerStatus> {
+        self.listening.clone()
+    }
+
+    /// The pods whose latest HTTP requests have failed.
+    pub fn failing_backends(&self) -> Vec<(std::net::SocketAddr, crate::Failures)> {
+        self.proxy.pool.failing()
+    }
+
+    /// Response counts, indexed by the first digit of the status code.
+    pub fn response_counts(&self) -> [u64; 6] {
+        std::array::from_fn(|class| self.proxy.response_counts[class].load(Ordering::Relaxed))
+    }
+}
+
+async fn prune_pool(proxy: Arc<Proxy>) -> TaskResult {
+    let mut table = proxy.table.clone();
+    loop {
+        let now = table.borrow_and_update().clone();
+        proxy.pool.prune(now.endpoints(), now.certificates.trust.connectors());
+        proxy.matcher.prune();
+        proxy.states.prune(now.routes.annotated().map(|(rule, _)| rule.action.source.as_str()));
+        tokio::select! {
+            changed = table.changed() => if changed.is_err() { return Ok(()) },
+            () = tokio::time::sleep(POOL_PRUNE_INTERVAL) => {}
+        }
+    }
+}
+
+type OpenPorts = BTreeMap<ListenPort, OpenPort>;
+
+struct OpenPort {
+    /// Differs from the requested port if that is 0.
+    bound: u16,
+    task: Tasks,
+    /// For UDP: closes when the last response has been relayed.
+    drained: Option<oneshot::Receiver<()>>,
+}
+
+async fn run_listeners(
+    shared_state: Arc<Shared>,
+    ports: Ports,
+    status_tx: watch::Sender<ListenerStatus>,
+) -> TaskResult {
+    let (mut table, mut draining) = (shared_state.proxy.table.clone(), shared_state.proxy.draining.subscribe());
+    let own = [(ports.http, Transport::Plain), (ports.https, Transport::Tls)].into_iter();
+    let own: Vec<_> =
+        own.filter_map(|(port, transport)| Some(ListenPort { port: port?, transport, has_ingresses: true })).collect();
+    let mut open = OpenPorts::new();
+    while !*draining.borrow() {
+        let newest = table.borrow_and_update().clone();
+        let now = reconcile_ports(&shared_state, &own, &newest, &mut open).await;
+        let again = !now.errors.is_empty() || !now.gateway_errors.is_empty();
+        status_tx.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+        tokio::select! {
+            changed = table.changed() => if changed.is_err() { return Ok(()) },
+            _ = draining.changed() => {}
+            () = tokio::time::sleep(BIND_RETRY_INTERVAL), if again => {}
+        }
+    }
+    // UDP ports stop reading on their own, and relay outstanding responses first.
+    open.retain(|entry, _| entry.transport == Transport::Datagram);
+    for drained in open.values_mut().filter_map(|port| port.drained.take()) {
+        drained.await.unwrap_or_default();
+    }
+    Ok(())
+}
+
+/// Opens and closes ports to match the table. `own` lists the Ingress ports.
+async fn reconcile_ports(
+    shared_state: &Arc<Shared>,
+    own: &[ListenPort],
+    table: &Table,
+    open: &mut OpenPorts,
+) -> ListenerStatus {
+    let mut now = ListenerStatus::default();
+    let of_ingresses = if table.routes.has_ingresses() { own } else { &[] };
+    let mut of_gateways = Vec::new();
+    for (port, transport) in table.routes.ports() {
+        match own.iter().find(|entry| entry.transport.socket(entry.port) == transport.socket(port)) {
+            Some(entry) if entry.transport != transport => {
+                now.gateway_errors.push(format!("port {port} is reserved for Ingresses with a different protocol"));
+            }
+            shared => of_gateways.push(ListenPort { port, transport, has_ingresses: shared.is_some() }),
+        }
+    }
+    let gone: Vec<_> =
+        open.extract_if(.., |entry, _| !of_ingresses.contains(entry) && !of_gateways.contains(entry)).collect();
+    for (_, port) in gone {
+        // Wait for the close, because the port may be rebound immediately for another protocol.
+        port.task.shutdown().await;
+    }
+    let wanted = of_ingresses.iter().map(|entry| (*entry, false)).chain(of_gateways.iter().map(|entry| (*entry, true)));
+    for (entry, is_of_gateway) in wanted.collect::<Vec<_>>() {
+        match ensure_open(shared_state, entry, open).await {
+            Ok(at) if is_of_gateway => now.gateways.ports.push(entry.transport.socket(at)),
+            Ok(at) => now.ports.push(at),
+            Err(error) => {
+                let errors = if is_of_gateway { &mut now.gateway_errors } else { &mut now.errors };
+                errors.push(format!("port {} cannot be bound: {error}", entry.transport.socket(entry.port)));
+            }
+        }
+    }
+    let secrets = table.routes.listeners().flat_map(Site::all_secrets);
+    let unusable: BTreeSet<_> = secrets.filter(|secret| table.certificates.invalid.contains_key(*secret)).collect();
+    // Those of Gateways come first, because the report is cut short and their status depends on it.
+    let others = table.certificates.broken.iter().filter(|secret| !unusable.contains(secret));
+    now.gateways.unusable = unusable.iter().copied().chain(others).cloned().collect();
+    now.gateways.passwords = table.unusable_passwords();
+    now
+}
+
+async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut OpenPorts) -> io::Result<u16> {
+    if let Some(port) = open.get(&entry) {
+        return Ok(port.bound);
+    }
+
+    let task = Tasks::new(()).about(entry.transport.socket(entry.port).to_string());
+    if entry.transport == Transport::Datagram {
+        let ((port, at), shared_state) = (UdpPort::open(&shared_state.sockets, entry.port)?, shared_state.clone());
+        let draining = shared_state.proxy.draining.subscribe();
+        let (serving, drained) = oneshot::channel();
+        task.spawn_once("ingress-port", async move {
+            shared_state.flows.serve(port, entry, shared_state.proxy.table.clone(), draining).await;
+            drop(serving);
+            Ok(())
+        });
+        open.insert(entry, OpenPort { bound: at, task, drained: Some(drained) });
+        return Ok(at);
+    }
+    let (listener, registration) = shared_state.sockets.listen(entry.port)?;
+    let (at, proxy) = (listener.local_addr()?.port(), shared_state.proxy.clone());
+    // Accepted connections inherit these options, so the kernel closes dead or stalled ones.
+    let ClientLimits { head_timeout, stall_timeout, .. } = shared_state.limits;
+    setsockopt(&listener, sockopt::KeepAlive, &true)?;
+    setsockopt(&listener, sockopt::TcpKeepIdle, &60)?;
+    setsockopt(&listener, sockopt::TcpKeepInterval, &15)?;
+    setsockopt(&listener, sockopt::TcpUserTimeout, &(stall_timeout.as_millis() as u32))?;
+    let tls = tls::ServerConfigs::new(proxy.table.clone(), entry).map_err(io::Error::other)?;
+
+    let handler = Arc::new(ConnectionHandler { proxy, entry, tls, head_timeout });
+    let listener = Arc::new(listener);
+    task.with(shared_state.clone()).spawn("ingress-port", move |shared| {
+        // The socket stays registered for as long as the task exists.
+        let _registration = &registration;
+        accept_loop(shared, listener.clone(), handler.clone())
+    });
+    open.insert(entry, OpenPort { bound: at, task, drained: None });
+    Ok(at)
+}
+
+async fn accept_loop(
+    shared_state: Arc<Shared>,
+    listener: Arc<TcpListener>,
+    handler: Arc<ConnectionHandler>,
+) -> TaskResult {
+    let port = handler.entry.port;
+    loop {
+        match listener.accept().await {
+            Ok((stream, from)) => {
+                // Acquired after `accept`, so that idle listeners hold no slots.
+                let Some(permit) = shared_state.limiter.acquire().await else { return Ok(()) };
+                let (shared, handler, from) = (shared_state.clone(), handler.clone(), from.ip().to_canonical());
+                let stream = stream.into_std();
+                shared_state.proxy.workers.spawn(async move {
+                    if let Err(error) = admit(&shared, &handler, (stream, permit), from).await {
+                        tracing::debug!(%from, port, %error, "client connection failed");
+                    }
+                });
+            }
+            Err(error) => {
+                tasks::report_item_error(&format!("accepting a client connection: {error}"));
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+async fn admit(
+    shared_state: &Shared,
+    handler: &ConnectionHandler,
+    (stream, permit): (io::Result<std::net::TcpStream>, OwnedSemaphorePermit),
+    mut client: IpAddr,
+) -> io::Result<()> {
+    // Registers the socket with this thread's runtime.
+    let mut stream = TcpStream::from_std(stream?)?;
+    // Limits apply to the real client behind a load balancer.
+    if (shared_state.relays)(client) {
+        let named = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream, client)).await?;
+        client = named.ok_or_else(|| io::Error::other("missing PROXY protocol header"))?;
+    }
+
+    // A proxy in front carries the connections of many clients.
+    let slot = if forwarded::is_trusted(&shared_state.proxy.headers.forwarded_from, client) {
+        None
+    } else {
+        Some(
+            shared_state
+                .limiter
+                .admit(client)
+                .ok_or_else(|| io::Error::other("too many connections from this client"))?,
+        )
+    };
+    handler.serve(ClientStream::new(stream, (permit, slot)), client).await
+}

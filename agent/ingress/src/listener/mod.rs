@@ -1,0 +1,14 @@
+//! The clients' side: ports, connections, their limits and their threads.
+
+pub(crate) mod activity;
+pub(crate) mod batch;
+pub(crate) mod connection;
+pub(crate) mod flows;
+pub(crate) mod head_timer;
+pub(crate) mod limiter;
+pub(crate) mod listen;
+pub(crate) mod proxy_protocol;
+pub(crate) mod quota;
+pub(crate) mod sockets;
+pub(crate) mod udp;
+pub(crate) mod workers;

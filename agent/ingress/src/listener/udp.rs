@@ -1,0 +1,104 @@
+//! UDP socket bound to all local addresses. Replies must come from the address that the client used, which requires
+//! packet info control messages.
+//!
+//! Source: ip(7), `IP_PKTINFO`; RFC 3542, section 6.
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+
+use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+use nix::sys::socket::{
+    self, AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrStorage,
+    setsockopt, sockopt,
+};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+
+use crate::listener::sockets::{Registration, Sockets};
+
+/// Upper bound on the size of a datagram.
+pub const DATAGRAM_BYTES_MAX: usize = 64 << 10;
+
+/// A wildcard UDP socket that tracks the local address of each datagram.
+pub struct UdpPort {
+    socket: UdpSocket,
+    _registration: Registration,
+}
+
+/// The endpoints of a datagram. A dual-stack socket uses IPv4-mapped IPv6 addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct UdpEndpoints {
+    pub client: SocketAddr,
+    pub local: IpAddr,
+}
+
+fn bind(port: u16) -> io::Result<OwnedFd> {
+    let open =
+        |family| socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None);
+    // One socket for both families, where the kernel has IPv6.
+    let (own, any) = match open(AddressFamily::Inet6) {
+        Ok(own) => {
+            setsockopt(&own, sockopt::Ipv6V6Only, &false)?;
+            setsockopt(&own, sockopt::Ipv6RecvPacketInfo, &true)?;
+            (own, IpAddr::from(Ipv6Addr::UNSPECIFIED))
+        }
+        Err(_) => {
+            let own = open(AddressFamily::Inet)?;
+            setsockopt(&own, sockopt::Ipv4PacketInfo, &true)?;
+            (own, IpAddr::from(Ipv4Addr::UNSPECIFIED))
+        }
+    };
+    socket::bind(own.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
+    Ok(own)
+}
+
+impl UdpPort {
+    /// Opens the port and returns its number; port 0 picks a free one.
+    pub fn open(sockets: &Sockets, port: u16) -> io::Result<(UdpPort, u16)> {
+        let inherited = sockets.claim(SockType::Datagram, (Ipv4Addr::UNSPECIFIED, port).into());
+        let socket = UdpSocket::from_std(inherited.map_or_else(|| bind(port), Ok)?.into())?;
+        let (at, _registration) = (socket.local_addr()?.port(), sockets.register(&socket)?);
+        Ok((UdpPort { socket, _registration }, at))
+    }
+
+    /// Receives a datagram into `buffer`, and returns its length and endpoints.
+    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, UdpEndpoints)> {
+        let mut control = nix::cmsg_space!(in6_pktinfo);
+        let read = || {
+            let mut pieces = [IoSliceMut::new(buffer)];
+            let message: socket::RecvMsg<'_, '_, SockaddrStorage> =
+                socket::recvmsg(self.socket.as_raw_fd(), &mut pieces, Some(&mut control), MsgFlags::empty())?;
+            let local = message.cmsgs()?.find_map(|cmsg| match cmsg {
+                ControlMessageOwned::Ipv6PacketInfo(to) => Some(IpAddr::from(to.ipi6_addr.s6_addr)),
+                ControlMessageOwned::Ipv4PacketInfo(to) => Some(IpAddr::from(to.ipi_addr.s_addr.to_ne_bytes())),
+                _ => None,
+            });
+            let client = message.address.and_then(|from| {
+                let of_six = from.as_sockaddr_in6().map(|from| SocketAddr::from(*from));
+                of_six.or_else(|| from.as_sockaddr_in().map(|from| SocketAddr::from(*from)))
+            });
+            let (client, local) = client.zip(local).ok_or_else(|| io::Error::other("a datagram has no addresses"))?;
+            Ok((message.bytes, UdpEndpoints { client, local }))
+        };
+        self.socket.async_io(Interest::READABLE, read).await
+    }
+
+    /// Sends without blocking. The datagram is dropped if the send buffer is full.
+    pub fn reply(&self, datagram: &[u8], ends: UdpEndpoints) -> nix::Result<usize> {
+        let send = |from: ControlMessage<'_>| {
+            let to = SockaddrStorage::from(ends.client);
+            socket::sendmsg(self.socket.as_raw_fd(), &[IoSlice::new(datagram)], &[from], MsgFlags::empty(), Some(&to))
+        };
+        match ends.local {
+            IpAddr::V6(ip) => {
+                let from = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: ip.octets() }, ipi6_ifindex: 0 };
+                send(ControlMessage::Ipv6PacketInfo(&from))
+            }
+            IpAddr::V4(ip) => {
+                let own = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
+                send(ControlMessage::Ipv4PacketInfo(&in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: own, ipi_addr: own }))
+            }
+        }
+    }
+}

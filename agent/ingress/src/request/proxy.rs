@@ -1,0 +1,530 @@
+//! HTTP reverse proxy: routes one request, applies filters and forwards it to a pod.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, STRICT_TRANSPORT_SECURITY};
+use http::{Method, Request, Response, StatusCode, Uri, Version};
+use hyper::body::Body as _;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, WeightedBackend};
+use tokio::sync::watch;
+
+use crate::backend::http1::body::PodBody;
+use crate::backend::pool::{InFlightGuard, Pool, SendError};
+use crate::backend::upstream::{Attempts, Upstream, gateway_timeout};
+use crate::features::access::Check;
+use crate::features::changes::Changes;
+use crate::features::clients::IngressStates;
+use crate::features::cors::CorsRequest;
+use crate::features::filters;
+use crate::features::mirror::{self, Mirrors};
+use crate::features::variables::{Variables, path_groups};
+use crate::listener::quota::{Charge, Quota};
+use crate::listener::workers::Workers;
+use crate::request::client_body::ClientBody;
+use crate::request::forwarded::Forwarded;
+use crate::request::headers::{self, ClientInfo, HeaderOptions};
+use crate::request::request_target::{RequestTarget, bad_request, validate};
+use crate::request::response::{LocalReply, ResponseBody};
+use crate::request::tunnel;
+use crate::request::upload::{BUFFERED_BYTES_MAX, BodyFault, Progress, Upload, with_head_of};
+use crate::routing::annotated::Annotated;
+use crate::routing::budget::Matcher;
+use crate::routing::ingresses::CHALLENGES;
+use crate::routing::site::{RouteRule, Site};
+use crate::routing::table::{BackendProtocol, Table};
+
+/// State shared by all requests.
+pub struct Proxy {
+    pub table: watch::Receiver<Arc<Table>>,
+    pub workers: Workers,
+    pub pool: Pool,
+    pub mirrors: Mirrors,
+    pub quota: Quota,
+    pub matcher: Matcher,
+    pub headers: HeaderOptions,
+    pub states: IngressStates,
+    pub upgrade_idle_timeout: Duration,
+    /// The port for HTTPS redirects, or `None` if HTTPS is disabled.
+    pub https_port: Option<u16>,
+    /// Response counts, indexed by the first digit of the status code. Index 0 counts the requests that their
+    /// clients abandoned before the response.
+    pub response_counts: [AtomicU64; 6],
+    /// True once the process drains. Tasks that must finish first hold a receiver.
+    pub draining: watch::Sender<bool>,
+}
+
+/// Counts a request when it is dropped, so also if the request is cancelled.
+pub struct ResponseCounter<'p> {
+    counts: &'p [AtomicU64; 6],
+    class: usize,
+}
+
+impl ResponseCounter<'_> {
+    pub fn finish(mut self, status: StatusCode) {
+        self.class = usize::from(status.as_u16() / 100).min(5);
+    }
+}
+
+impl Drop for ResponseCounter<'_> {
+    fn drop(&mut self) {
+        self.counts[self.class].fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The routing decision for a request.
+struct RouteDecision<'t> {
+    table: &'t Table,
+    site: &'t Site,
+    choice: &'t RouteRule,
+    /// `None` if all backend weights are zero.
+    share: Option<&'t WeightedBackend>,
+    /// Only for Ingresses with annotations.
+    changes: Option<&'t Changes<'t>>,
+}
+
+/// A rule that forwards requests unchanged to one HTTP/1 backend.
+pub struct PlainRoute<'t> {
+    pub service: &'t Target,
+    pub to: Upstream<'t>,
+    pub terms: &'t ProxyOptions,
+}
+
+impl<'t> RouteDecision<'t> {
+    /// The rule's filters, then the backend's.
+    fn filters(&self) -> impl DoubleEndedIterator<Item = &'t Filters> + use<'t> {
+        std::iter::once(&self.choice.action.filters).chain(self.share.map(|share| &share.filters))
+    }
+
+    fn upstream(&self, target: &Target, tls: Option<&BackendTls>, is_grpc: bool) -> Result<Upstream<'t>, LocalReply> {
+        let unavailable = |message: &str| LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message);
+        let backend = self.table.backend(target).ok_or_else(|| unavailable("the backend service does not exist"))?;
+        if backend.endpoints.is_empty() {
+            return Err(unavailable("the backend service has no ready pods"));
+        }
+        let tls = self
+            .table
+            .backend_connector(self.site, tls)
+            .ok_or_else(|| unavailable("TLS to the service cannot be set up"))?;
+        let is_http2 = is_grpc || self.changes.is_some_and(|changes| changes.behavior.backend_http2);
+        let app_protocol = if is_http2 { BackendProtocol::Http2 } else { backend.protocol };
+        let retries = self.changes.map(|changes| changes.behavior.retries).unwrap_or_default();
+        Ok(Upstream { backend, retries, app_protocol, tls, preferred: self.changes.and_then(|changes| changes.pod) })
+    }
+}
+
+impl Proxy {
+    /// Handles a request. Errors become responses.
+    pub async fn serve(&self, origin: &ClientInfo, request: Request<ClientBody>) -> Response<ResponseBody> {
+        let reported = || Forwarded::read(request.headers(), &self.headers.forwarded_from);
+        let behind_proxy = origin.is_proxied.then(|| Box::new(origin.behind_proxy(reported())));
+        let origin = behind_proxy.as_deref().unwrap_or(origin);
+
+        let is_logged = tracing::enabled!(target: "access", tracing::Level::DEBUG);
+        let started = is_logged.then(|| (Instant::now(), request.method().clone()));
+        let (table, mut requested, mut route) = (self.table.borrow().clone(), None, "");
+        let mut queued_rule = None;
+        let response = async {
+            validate(&request)?;
+            let requested = &*requested.insert(RequestTarget::from_request(&request)?);
+            if let Some(to_client_response) = table.routes.challenge(requested.path.path()) {
+                return Ok(Response::new(ResponseBody::Local(Some(to_client_response.clone().into()))));
+            }
+
+            let site = site_for(&table, origin, requested)?;
+            let rule = match site.find(&requested.host, &request) {
+                Ok(rule) => rule,
+                Err(costly) => {
+                    let search = site.find_queued(&requested.host, with_head_of(&request, ()), costly, &self.matcher);
+                    queued_rule = Box::pin(search).await?;
+                    queued_rule.as_ref()
+                }
+            };
+            let decision = self.admit(&table, site, rule.ok_or_else(|| no_rule(requested))?, (origin, requested))?;
+            route = &decision.choice.action.source;
+            if let Some(annotated) = &decision.choice.annotated {
+                // Boxed, so that other requests do not pay for the size of this future.
+                return Ok(Box::pin(self.serve_annotated(annotated, &decision, (origin, requested), request)).await);
+            }
+            let cors = decision.filters().rev().find_map(|filters| filters.cors.as_ref());
+            let cors = cors.map(|cors| (cors, Box::new(CorsRequest::from_request(&request))));
+            let mut response = match cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight()) {
+                true => Response::new(ResponseBody::Local(None)),
+                false => {
+                    self.apply_rule(&decision, (origin, requested), request).await.unwrap_or_else(LocalReply::response)
+                }
+            };
+            // Errors need CORS headers too, or the page could not read their status.
+            if let Some((cors, cors_request)) = cors {
+                cors_request.apply(cors, response.headers_mut());
+            }
+            Ok(response)
+        };
+        let counter = self.count_response();
+        let mut response = response.await.unwrap_or_else(LocalReply::response);
+        if let Some(hsts) = self.headers.hsts_for(origin) {
+            response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(|| hsts.clone());
+        }
+
+        let status = response.status().as_u16();
+        counter.finish(response.status());
+        if let Some((started, method)) = started {
+            let url = requested.map(|requested| format!("{}{}", requested.host, requested.path.path()));
+            let (port, took_ms) = (origin.entry.port, started.elapsed().as_millis() as u64);
+            tracing::debug!(target: "access", client = %origin.client, port, %method, url, route, status, took_ms);
+        }
+        response
+    }
+
+    pub fn count_response(&self) -> ResponseCounter<'_> {
+        ResponseCounter { counts: &self.response_counts, class: 0 }
+    }
+
+    /// Routes a request for the fast path. `None` if [`Proxy::serve`] would do anything other than forward it, or would
+    /// choose among backends: a second choice there would skew their weights.
+    pub fn plain_route<'t>(
+        &self,
+        table: &'t Table,
+        origin: &ClientInfo,
+        requested: &RequestTarget,
+        request: &Request<()>,
+    ) -> Option<PlainRoute<'t>> {
+        if origin.is_proxied
+            || tracing::enabled!(target: "access", tracing::Level::DEBUG)
+            || requested.path.path().starts_with(CHALLENGES)
+        {
+            return None;
+        }
+
+        let site = site_for(table, origin, requested).ok()?;
+        let rule = site.find(&requested.host, request).ok()??;
+        let decision = self.admit(table, site, rule, (origin, requested)).ok()?;
+        let share = decision.share?;
+        let none = Filters::default();
+        let (service, terms) = (share.target.as_ref()?, &rule.action.terms);
+        let to = decision.upstream(service, share.tls.as_ref(), false).ok()?;
+        let is_plain = rule.annotated.is_none()
+            && rule.action.shares.len() == 1
+            && decision.filters().all(|filters| *filters == none)
+            && terms.whole_timeout.is_none()
+            && to.app_protocol == BackendProtocol::Http1;
+        is_plain.then_some(PlainRoute { service, to, terms })
+    }
+
+    async fn serve_annotated(
+        &self,
+        annotated: &Annotated,
+        decision: &RouteDecision<'_>,
+        (origin, target): (&ClientInfo, &RequestTarget),
+        request: Request<ClientBody>,
+    ) -> Response<ResponseBody> {
+        let (&RouteDecision { table, site, choice: rule, .. }, behavior) = (decision, &*annotated.behavior);
+        let cors = behavior.cors.as_ref().map(|cors| (cors, CorsRequest::for_ingress(&request, cors)));
+        // Browsers send no credentials with a preflight, so it comes before authentication.
+        let is_preflight = cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight());
+        let response = async {
+            if is_preflight {
+                let mut response = Response::new(ResponseBody::Local(None));
+                *response.status_mut() = StatusCode::NO_CONTENT;
+                return Ok(response);
+            }
+            let ((head, body), state) = (request.into_parts(), &*self.states.get(&rule.action.source));
+            let matcher = &self.matcher;
+            let groups = path_groups(rule, target, matcher).await?;
+            let request = Variables {
+                scheme: origin.scheme,
+                client: origin.client.to_canonical(),
+                method: &head.method,
+                target,
+                headers: &head.headers,
+                groups: &groups,
+            };
+            let check = Check { table, pool: &self.pool, matcher, site, rule, annotated, state, origin, request };
+            let changes = Changes::decide(behavior, check).await?;
+            let share = rule.action.shares.get(changes.backend);
+            let decision = RouteDecision { table, site, choice: rule, share, changes: Some(&changes) };
+            self.apply_rule(&decision, (origin, target), Request::from_parts(head, body)).await
+        };
+        let mut response = response.await.unwrap_or_else(LocalReply::response);
+        if let Some((cors, cors_request)) = cors {
+            cors_request.apply(cors, response.headers_mut());
+        }
+        response
+    }
+
+    /// Checks that a request may use its rule, and selects a backend.
+    fn admit<'t>(
+        &self,
+        table: &'t Table,
+        site: &'t Site,
+        choice: &'t RouteRule,
+        (origin, requested): (&ClientInfo, &RequestTarget),
+    ) -> Result<RouteDecision<'t>, LocalReply> {
+        if choice.is_denied {
+            let message =
+                "this route has an access restriction that is not enforced here; see the events of its Ingress";
+            return Err(LocalReply::new(StatusCode::FORBIDDEN, message));
+        }
+        if !self.quota.admit(&origin.charge, &choice.action.source) {
+            let message = "this route's namespace has too many connections on this node; try again later";
+            return Err(LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        }
+        let is_forced = choice.annotated.as_ref().is_some_and(|annotated| annotated.behavior.force_https);
+        let wants_https = is_forced || (site.has_tls && choice.action.terms.to_https && self.https_port.is_some());
+        // An ACME challenge comes before there is a certificate.
+        if wants_https && origin.scheme == "http" && !requested.path.path().starts_with(CHALLENGES) {
+            let to = Redirect {
+                scheme: Some("https".into()),
+                port: self.https_port.filter(|_| !origin.is_proxied),
+                status_code: Some(308),
+                ..Redirect::default()
+            };
+            return Err(redirect(&to, choice, (origin, requested)));
+        }
+        Ok(RouteDecision { table, site, choice, share: filters::pick_weighted(&choice.action.shares), changes: None })
+    }
+
+    /// Applies the selected rule.
+    async fn apply_rule(
+        &self,
+        decision: &RouteDecision<'_>,
+        from: (&ClientInfo, &RequestTarget),
+        request: Request<ClientBody>,
+    ) -> Result<Response<ResponseBody>, LocalReply> {
+        let mut response = match decision.filters().find_map(|filters| filters.redirect.as_ref()) {
+            Some(to) => redirect(to, decision.choice, from).response(),
+            None => {
+                let is_grpc = is_grpc(&request, decision.choice);
+                let Some(WeightedBackend { target: Some(target), tls, .. }) = decision.share else {
+                    // Clients of gRPC read 503 as UNAVAILABLE.
+                    let status =
+                        if is_grpc { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR };
+                    return Err(LocalReply::new(status, "the route has no usable backend"));
+                };
+                let to = decision.upstream(target, tls.as_ref(), is_grpc)?;
+                self.forward(&to, decision, from, request)
+                    .await
+                    .inspect_err(|reply| log_failure(target, from.1, reply))?
+            }
+        };
+        for edits in decision.filters().filter_map(|filters| filters.response.as_ref()) {
+            filters::edit_headers(response.headers_mut(), edits);
+        }
+        Ok(response)
+    }
+
+    async fn forward(
+        &self,
+        to: &Upstream<'_>,
+        decision: &RouteDecision<'_>,
+        (origin, requested): (&ClientInfo, &RequestTarget),
+        mut request: Request<ClientBody>,
+    ) -> Result<Response<ResponseBody>, LocalReply> {
+        let terms = &decision.choice.action.terms;
+        let length = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        if length.is_some_and(|length| length > terms.body_bytes_max) {
+            return Err(body_too_large(terms));
+        }
+        let protocol = headers::upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
+        let client = protocol.as_ref().map(|_| hyper::upgrade::on(&mut request));
+        let (mut parts, body) = request.into_parts();
+        let (body, progress) = Upload::new(body, terms.body_bytes_max);
+        headers::to_pod(&mut parts.headers, origin, &requested.raw_host);
+        if let Some(protocol) = protocol {
+            headers::set_upgrade(&mut parts.headers, protocol);
+        }
+        parts.uri = rewritten(decision, requested, &mut parts.headers)?;
+        decision.changes.inspect(|changes| changes.edit_request(&mut parts));
+        let mut request = Request::from_parts(parts, body);
+        let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
+        if needs_buffering(&request, to.app_protocol) {
+            Box::pin(buffer(request.body_mut(), &progress, terms)).await?;
+        }
+        // Upgraded connections are not mirrored.
+        if client.is_none() {
+            self.mirror(decision, &mut request);
+        }
+
+        let (mut response, mut busy) = tokio::select! {
+            biased;
+            sent = self.send(&mut request, &progress, to, terms) => sent?,
+            Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(gateway_timeout(limit)),
+        };
+        let mut idle_timeout = self.upgrade_idle_timeout;
+        if let Some(changes) = decision.changes {
+            changes.edit_response(&mut response, busy.pod.at, &decision.choice.when.path);
+            busy._slot.clone_from(&changes.slot);
+            idle_timeout = idle_timeout.max(changes.behavior.read_timeout.unwrap_or_default());
+        }
+        let client = client.map(|client| (client, origin.charge.clone(), idle_timeout));
+        Ok(to_client_response(response, busy, client, deadline))
+    }
+
+    fn mirror(&self, decision: &RouteDecision<'_>, request: &mut Request<Upload>) {
+        for one in decision.filters().flat_map(|filters| &filters.mirrors).filter(|one| mirror::is_sampled(one)) {
+            if let Ok(to) = decision.upstream(&one.target, one.tls.as_ref(), is_grpc(request, decision.choice))
+                && let Some(pod) = self.pool.next(&to.backend.endpoints, &[], to.tls)
+            {
+                self.mirrors.copy(request, pod, to.app_protocol);
+            }
+        }
+    }
+
+    /// Tries pods in turn until one responds or the failure is final.
+    async fn send(
+        &self,
+        request: &mut Request<Upload>,
+        progress: &Progress,
+        to: &Upstream<'_>,
+        terms: &ProxyOptions,
+    ) -> Result<(Response<PodBody>, InFlightGuard), LocalReply> {
+        let mut attempts = Attempts::new(request.method().is_idempotent() && request.body().is_repeatable());
+        let uri = request.uri().clone();
+        loop {
+            let busy = attempts.next_pod(&self.pool, to)?;
+            let attempt = busy.pod.outcomes.begin();
+            let sent =
+                progress.with_idle_timeout(terms.answer_timeout, pin!(busy.pod.send(request, to.app_protocol))).await;
+            let error = match sent {
+                Some(Ok(response)) => {
+                    attempt.finish(Some(response.status()), uri.path());
+                    return Ok((response, busy));
+                }
+                Some(Err(error)) => error,
+                None => SendError::TimedOut(terms.answer_timeout),
+            };
+
+            if let Some(fault) = progress.fault() {
+                attempt.discard();
+                return Err(body_failed(fault, terms));
+            }
+            attempt.finish(None, uri.path());
+            attempts.failed(&busy.pod, error, to)?;
+        }
+    }
+}
+
+fn no_rule(requested: &RequestTarget) -> LocalReply {
+    LocalReply::new(StatusCode::NOT_FOUND, format!("there is no rule for {}{}", requested.host, requested.path.path()))
+}
+
+fn site_for<'t>(table: &'t Table, origin: &ClientInfo, requested: &RequestTarget) -> Result<&'t Site, LocalReply> {
+    let site = table.routes.site(origin.entry, &requested.host).filter(|site| site.serves_address(origin.local));
+    let site = site.ok_or_else(|| no_rule(requested))?;
+    // A client may reuse a connection for any name in the certificate, but a listener serves only connections whose
+    // SNI selected it.
+    let other_name = origin.server_name.as_ref().filter(|name| **name != requested.host);
+    let is_other = |first: &Site| !std::ptr::eq(first, site) && first.protocol.or(site.protocol).is_some();
+    if matches!(site.protocol, Some(Protocol::Tls | Protocol::TlsTerminated))
+        || !table.certificates.trust.admits(site, &origin.client_cert)
+        || other_name.is_some_and(|name| table.routes.site(origin.entry, name).is_none_or(is_other))
+    {
+        return Err(LocalReply::new(StatusCode::MISDIRECTED_REQUEST, "this host requires a separate connection"));
+    }
+    Ok(site)
+}
+
+pub fn log_failure(service: &Target, requested: &RequestTarget, LocalReply { status, message, .. }: &LocalReply) {
+    tracing::info!(%service, url = format!("{}{}", requested.host, requested.path.path()), %status, "{message}");
+}
+
+/// Whether the pod must be reached over HTTP/2. gRPC-Web needs no trailers, and is ordinary HTTP.
+fn is_grpc<B>(request: &Request<B>, rule: &RouteRule) -> bool {
+    let suffix = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(headers::GRPC));
+    let Some(suffix) = suffix else { return false };
+    matches!(suffix, [] | [b'+' | b';' | b' ', ..]) || rule.action.source.starts_with("GRPCRoute ")
+}
+
+fn redirect(to: &Redirect, choice: &RouteRule, (origin, requested): (&ClientInfo, &RequestTarget)) -> LocalReply {
+    let path = filters::path(&requested.path, &choice.path, to.path.as_ref());
+    let location = filters::location(to, (origin.scheme, &requested.host, origin.port), &path);
+    let status = to.status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
+    LocalReply::redirect(status, location)
+}
+
+fn body_too_large(terms: &ProxyOptions) -> LocalReply {
+    let bytes = terms.body_bytes_max;
+    let limit = if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") };
+    let message = format!("the request body exceeds the limit of {limit}");
+    LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+}
+
+fn body_failed(fault: BodyFault, terms: &ProxyOptions) -> LocalReply {
+    match fault {
+        BodyFault::TooLong => body_too_large(terms),
+        BodyFault::Broken => bad_request("the request body is incomplete or has invalid chunks"),
+    }
+}
+
+/// A short body is read first if the request can then be retried, or if servers expect its length.
+fn needs_buffering(request: &Request<Upload>, protocol: BackendProtocol) -> bool {
+    if request.body().is_repeatable() {
+        return false;
+    }
+    match request.body().size_hint().exact() {
+        Some(length) => length <= BUFFERED_BYTES_MAX && request.method().is_idempotent(),
+        None => {
+            protocol == BackendProtocol::Http1 && (request.method().is_safe() || request.method() == Method::DELETE)
+        }
+    }
+}
+
+async fn buffer(body: &mut Upload, progress: &Progress, terms: &ProxyOptions) -> Result<(), LocalReply> {
+    let limit = terms.whole_timeout.unwrap_or(ProxyOptions::TIMEOUT_MAX);
+    match tokio::time::timeout(limit, progress.with_idle_timeout(terms.answer_timeout, pin!(body.buffer()))).await {
+        Ok(Some(outcome)) => outcome.map_err(|fault| body_failed(fault, terms)),
+        Ok(None) | Err(_) => {
+            Err(LocalReply::new(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))
+        }
+    }
+}
+
+/// Applies the request filters to the headers, and returns the rewritten path.
+fn rewritten(
+    decision: &RouteDecision<'_>,
+    requested: &RequestTarget,
+    headers: &mut http::HeaderMap,
+) -> Result<Uri, LocalReply> {
+    let mut path = requested.path.clone();
+    for Filters { request, rewrite, .. } in decision.filters() {
+        request.iter().for_each(|edits| filters::edit_headers(headers, edits));
+        let Some(rewrite) = rewrite else { continue };
+        if let Some(host) = rewrite.hostname.as_ref().and_then(|host| host.parse().ok()) {
+            headers.insert(HOST, host);
+        }
+        if let Some(new) = &rewrite.path {
+            let new = filters::path(&requested.path, &decision.choice.path, Some(new));
+            path = new.parse().map_err(|_| bad_request("the path cannot be rewritten"))?;
+        }
+    }
+    Ok(path.into())
+}
+
+/// Converts a pod's response for the client. After an upgrade, tunnels the two connections.
+fn to_client_response(
+    mut response: Response<PodBody>,
+    busy: InFlightGuard,
+    client: Option<(OnUpgrade, Charge, Duration)>,
+    deadline: Option<Pin<Box<tokio::time::Sleep>>>,
+) -> Response<ResponseBody> {
+    let protocol =
+        headers::upgrade(response.headers()).filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
+    headers::to_client(response.headers_mut());
+    *response.version_mut() = Version::default();
+    let Some((protocol, (client, charge, idle_timeout))) = protocol.zip(client) else {
+        return response.map(|body| ResponseBody::Streamed { body, deadline, _busy: busy, _visit: None });
+    };
+    headers::set_upgrade(response.headers_mut(), protocol);
+    let (head, body) = response.into_parts();
+    tokio::spawn(async move {
+        if let (Ok(client), PodBody::Upgraded(pod)) = (client.await, body) {
+            tunnel::run(TokioIo::new(client), pod.stream, pod.input.bytes, idle_timeout).await;
+        }
+        drop((busy, charge));
+    });
+    Response::from_parts(head, ResponseBody::Local(None))
+}

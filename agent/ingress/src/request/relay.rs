@@ -1,0 +1,238 @@
+//! The fast path of an HTTP/1.1 client connection: relays simple requests whose rule forwards them unchanged.
+//!
+//! It shares routing, retries and the pool with the general path, but builds no header maps and no future for each
+//! request. At the first request that needs more, the connection moves to hyper with that request unread.
+
+use std::future::poll_fn;
+use std::io::{self, Write as _};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use http::{HeaderValue, Method, StatusCode};
+use hyper::body::Body as _;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::{Instant, Sleep};
+
+use crate::backend::http1::body::PodBody;
+use crate::backend::http1::connection::Input;
+use crate::backend::http1::exchange::read_head;
+use crate::backend::http1::response::Head;
+use crate::backend::pool::{CONNECT_TIMEOUT, InFlightGuard, PodEndpoint, SendError};
+use crate::backend::upstream::Attempts;
+use crate::request::headers::ClientInfo;
+use crate::request::proxy::{PlainRoute, Proxy, log_failure};
+use crate::request::response::LocalReply;
+use crate::request::simple::{self, Routable, SimpleRequest};
+
+/// Data up to this size is copied behind what precedes it, so that a short response is one write.
+const COPY_BYTES_MAX: usize = 8 << 10;
+
+struct Client<S> {
+    stream: S,
+    input: Input,
+    /// Set to the earliest deadline so far, and moved only when it expires.
+    timer: Pin<Box<Sleep>>,
+}
+
+/// One request on its way to a pod.
+struct Exchange<'r> {
+    proxy: &'r Proxy,
+    method: &'r Method,
+    hsts: Option<&'r HeaderValue>,
+    request: SimpleRequest,
+    /// The request, and then the head of the response.
+    output: &'r mut Vec<u8>,
+}
+
+/// A pod's response, whose head is in the output.
+struct Relayed {
+    status: StatusCode,
+    body: PodBody,
+    is_chunked: bool,
+}
+
+/// Serves requests until the connection ends, or until one needs the general path. Then returns the connection, its
+/// unread input and the deadline for the head of that request.
+pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    proxy: &Proxy,
+    origin: &ClientInfo,
+    stream: S,
+    head_timeout: Duration,
+) -> io::Result<Option<(S, Input, Instant)>> {
+    let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep(head_timeout)) };
+    let (mut routable, mut output, mut is_last) = (Routable::default(), Vec::new(), false);
+    let hsts = proxy.headers.hsts_for(origin);
+    while !is_last {
+        let deadline = Instant::now() + head_timeout;
+        if client.input.bytes.is_empty() && poll_fn(|cx| client.poll_request(deadline, cx)).await? == 0 {
+            break;
+        }
+        let table = proxy.table.borrow().clone();
+        let request = routable.read(&client.input.bytes, origin, table.routes.matches_headers(), &mut output);
+        let routed = request.zip(routable.target.as_ref()).and_then(|(request, target)| {
+            let route = proxy.plain_route(&table, origin, target, &routable.request)?;
+            (request.body_length as u64 <= route.terms.body_bytes_max).then_some((request, target, route))
+        });
+        let Some((request, target, route)) = routed else {
+            return Ok(Some((client.stream, client.input, deadline)));
+        };
+        client.input.bytes.advance(request.length);
+        let counter = proxy.count_response();
+        let mut exchange = Exchange { proxy, method: routable.request.method(), hsts, request, output: &mut output };
+        let (mut response, _busy) = match exchange.run(&route, target.path.path(), &mut client).await? {
+            Ok((response, busy)) => (response, Some(busy)),
+            Err(reply) => {
+                log_failure(route.service, target, &reply);
+                (exchange.fail(&reply), None)
+            }
+        };
+        is_last = exchange.request.is_last || response.status == StatusCode::SWITCHING_PROTOCOLS;
+        counter.finish(response.status);
+        // A long response must not retain an old table.
+        drop(table);
+        client.respond(&mut output, &mut response).await?;
+    }
+    client.stream.shutdown().await.map(|()| None)
+}
+
+impl Exchange<'_> {
+    /// The outer error is that of the client.
+    async fn run<S: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        route: &PlainRoute<'_>,
+        path: &str,
+        client: &mut Client<S>,
+    ) -> io::Result<Result<(Relayed, InFlightGuard), LocalReply>> {
+        let limit = route.terms.answer_timeout;
+        let mut attempts = Attempts::new(self.method.is_idempotent());
+        loop {
+            let busy = match attempts.next_pod(&self.proxy.pool, &route.to) {
+                Ok(busy) => busy,
+                Err(reply) => return Ok(Err(reply)),
+            };
+
+            let attempt = busy.pod.outcomes.begin();
+            let sent = {
+                let deadline = Instant::now() + limit;
+                let mut pending = pin!(self.send(&busy.pod));
+                poll_fn(|cx| {
+                    if let Poll::Ready(outcome) = pending.as_mut().poll(cx) {
+                        return Poll::Ready(io::Result::Ok(outcome));
+                    }
+                    client.check_open(cx)?;
+                    client.poll_deadline(deadline, cx).map(|()| Ok(Err(SendError::TimedOut(limit))))
+                })
+                .await?
+            };
+
+            attempt.finish(sent.as_ref().ok().map(|response| response.status), path);
+            let error = match sent {
+                Ok(response) => return Ok(Ok((response, busy))),
+                Err(error) => error,
+            };
+            if let Err(reply) = attempts.failed(&busy.pod, error, &route.to) {
+                return Ok(Err(reply));
+            }
+        }
+    }
+
+    async fn send(&mut self, pod: &PodEndpoint) -> Result<Relayed, SendError> {
+        let mut connection = pod.http1_connection(CONNECT_TIMEOUT).await?;
+        let is_reused = connection.is_reused;
+        let failed = |error| SendError::of_exchange(&error, is_reused);
+        connection.stream.write_all(self.output).await.map_err(failed)?;
+        connection.stream.flush().await.map_err(failed)?;
+
+        let method = self.method;
+        let rewrite = |head: &Head<'_>| {
+            self.request.is_last |= *self.proxy.draining.borrow();
+            Ok((
+                head.status,
+                head.framing,
+                simple::write_head(self.output, head, method, self.request.is_last, self.hsts),
+            ))
+        };
+        let (status, framing, is_chunked) =
+            read_head(&mut connection.stream, &mut connection.input, method, rewrite).await.map_err(failed)?;
+        Ok(Relayed { status, body: PodBody::http1(connection, framing, pod.idle(), None), is_chunked })
+    }
+
+    fn fail(&mut self, reply: &LocalReply) -> Relayed {
+        self.request.is_last |= *self.proxy.draining.borrow();
+        simple::write_error(self.output, reply, self.method, self.request.is_last, self.hsts);
+        Relayed { status: reply.status, body: PodBody::Complete(Bytes::new()), is_chunked: false }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
+    fn poll_deadline(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        if deadline < self.timer.deadline() {
+            self.timer.as_mut().reset(deadline);
+        }
+        loop {
+            ready!(self.timer.as_mut().poll(cx));
+            if self.timer.deadline() >= deadline {
+                return Poll::Ready(());
+            }
+            self.timer.as_mut().reset(deadline);
+        }
+    }
+
+    fn poll_request(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        match self.input.poll_fill(&mut self.stream, cx) {
+            Poll::Pending => self.poll_deadline(deadline, cx).map(|()| Err(io::ErrorKind::TimedOut.into())),
+            read => read,
+        }
+    }
+
+    /// Fails if the client has disconnected, and wakes the task when it does. Reads no further than its next request.
+    fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.input.bytes.is_empty() && self.input.poll_fill(&mut self.stream, cx)? == Poll::Ready(0) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, output: &mut Vec<u8>, more: &[u8]) -> io::Result<()> {
+        match more {
+            [] => self.stream.write_all(output).await?,
+            _ => self.stream.write_all_buf(&mut output.as_slice().chain(more)).await?,
+        }
+        output.clear();
+        self.stream.flush().await
+    }
+
+    /// Writes the head in `output`, then the body. Trailers are dropped, because a simple request does not accept them.
+    async fn respond(&mut self, output: &mut Vec<u8>, response: &mut Relayed) -> io::Result<()> {
+        while !response.body.is_end_stream() {
+            let next = poll_fn(|cx| match Pin::new(&mut response.body).poll_frame(cx) {
+                Poll::Ready(frame) => Poll::Ready(frame.transpose().map_err(io::Error::other)),
+                Poll::Pending if !output.is_empty() => Poll::Ready(Ok(None)),
+                Poll::Pending => self.check_open(cx).map_or_else(|error| Poll::Ready(Err(error)), |()| Poll::Pending),
+            });
+            let Some(frame) = next.await? else {
+                // The pod has sent nothing more, or the body has ended.
+                if !response.body.is_end_stream() {
+                    self.write(output, &[]).await?;
+                }
+                continue;
+            };
+            let Ok(data) = frame.into_data() else { continue };
+            if response.is_chunked {
+                let _ = write!(output, "{:x}\r\n", data.len());
+            }
+            if output.len() + data.len() > COPY_BYTES_MAX {
+                self.write(output, &data).await?;
+            } else {
+                output.extend_from_slice(&data);
+            }
+            output.extend_from_slice(if response.is_chunked { b"\r\n" } else { b"" });
+        }
+        output.extend_from_slice(if response.is_chunked { b"0\r\n\r\n" } else { b"" });
+        self.write(output, &[]).await?;
+        output.shrink_to(2 * COPY_BYTES_MAX);
+        Ok(())
+    }
+}

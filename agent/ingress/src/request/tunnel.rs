@@ -1,0 +1,50 @@
+//! Copies bytes between a client and a pod after an HTTP upgrade, until both have closed or neither has sent anything
+//! for too long.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+use crate::listener::activity::Activity;
+
+const BUFFER_BYTES: usize = 8 << 10;
+
+/// `early` holds the bytes that arrived with the pod's response.
+pub async fn run(
+    client: impl AsyncRead + AsyncWrite,
+    pod: impl AsyncRead + AsyncWrite,
+    early: BytesMut,
+    idle_timeout: Duration,
+) {
+    let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
+    // A copy, which releases the read buffer.
+    let from_pod = io::Cursor::new(early.to_vec()).chain(from_pod);
+    drop(early);
+    let activity = Activity::new();
+    let both = async { tokio::try_join!(copy(from_client, to_pod, &activity), copy(from_pod, to_client, &activity)) };
+    tokio::select! {
+        // On an error, the other side sees its own connection close.
+        _ = both => {}
+        () = activity.idle(idle_timeout) => {}
+    }
+}
+
+async fn copy(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    activity: &Arc<Activity>,
+) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        if length == 0 {
+            return to.shutdown().await;
+        }
+        drop(activity.begin());
+        to.write_all(&buffer[..length]).await?;
+        to.flush().await?;
+    }
+}

@@ -1,0 +1,10 @@
+//! Finds the rule for a request. The tables here are built from Ingresses and routes, and never change afterwards.
+
+pub(crate) mod annotated;
+pub(crate) mod budget;
+pub(crate) mod denied;
+pub(crate) mod hosts;
+pub(crate) mod ingresses;
+pub mod routes;
+pub(crate) mod site;
+pub mod table;

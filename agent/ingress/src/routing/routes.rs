@@ -1,0 +1,297 @@
+//! The ingress proxy's routing table: selects a virtual host (`Site`) by listening port, then by host name.
+//!
+//! Ingresses and Gateways may share a port. If both match a host, an explicit host beats a catch-all, and then the
+//! older wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::Ingress;
+use skiff_routing::{Listener, Part, Route, Socket, Target, Transport};
+
+use crate::routing::annotated::Annotated;
+use crate::routing::hosts::{key, keys, single_label_keys};
+use crate::routing::ingresses::{self, CHALLENGES};
+use crate::routing::site::{HostRules, RouteRule, Site};
+
+/// A port of this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ListenPort {
+    pub port: u16,
+    pub transport: Transport,
+    /// Whether this is an Ingress port.
+    pub has_ingresses: bool,
+}
+
+/// Sites by host key.
+type Sites = BTreeMap<String, Site>;
+
+/// All Ingress and Gateway routes of a node.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Routes {
+    ingresses: Sites,
+    listeners: BTreeMap<Socket, (Transport, Sites)>,
+    challenges: Vec<String>,
+    authorities: BTreeMap<String, Arc<str>>,
+    matches_headers: bool,
+}
+
+impl Routes {
+    /// Merges Ingresses and Gateway parts. Routes created in the same second stay in input order.
+    pub fn new<'a>(all: impl IntoIterator<Item = &'a Ingress>, parts: impl IntoIterator<Item = &'a Part>) -> Routes {
+        let (mut merged, mut routes) = (Routes { ingresses: ingresses::sites(all), ..Routes::default() }, Vec::new());
+        for part in parts {
+            match part {
+                Part::Listeners(listeners) => listeners.iter().for_each(|listener| merged.listen(listener)),
+                Part::Route(route) => routes.push(route),
+                Part::Challenges(authorizations) => merged.challenges.clone_from(authorizations),
+                Part::Authority { name, pem } => drop(merged.authorities.insert(name.clone(), pem.as_str().into())),
+            }
+        }
+        routes.sort_by_key(|route| route.since);
+        routes.into_iter().for_each(|route| merged.attach(route));
+        let matches_headers = merged.sites().flat_map(Site::rules).any(RouteRule::matches_headers);
+        Routes { matches_headers, ..merged }
+    }
+
+    fn listen(&mut self, listener: &Listener) {
+        let Listener { host, protocol, since, secrets, clients, client_secret, addresses, .. } = listener.clone();
+        let (_, sites) = self.listeners.entry(listener.socket()).or_insert((protocol.transport(), Sites::new()));
+        let site =
+            Site { protocol: Some(protocol), since, secrets, clients, client_secret, addresses, ..Site::default() };
+        sites.insert(key(&host).to_owned(), site);
+    }
+
+    fn attach(&mut self, route: &Route) {
+        let choices = route.rules.iter().flat_map(|rule| {
+            let action = Arc::new(rule.action.clone());
+            rule.matches.iter().map(move |when| RouteRule::new(when.clone(), action.clone()))
+        });
+        let choices: Vec<_> = choices.collect();
+        for at in &route.attachments {
+            let socket = Socket { port: at.port, is_udp: at.is_udp };
+            let site = self.listeners.get_mut(&socket).and_then(|(_, sites)| sites.get_mut(key(&at.listener_host)));
+            let Some(site) = site else { continue };
+            for host in &at.hosts {
+                let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
+                let paths =
+                    Arc::make_mut(site.hosts.entry(key(host).to_owned()).or_insert_with(|| HostRules::new(since)));
+                paths.since = paths.since.min(since);
+                choices.iter().for_each(|choice| paths.add(choice.clone()));
+            }
+        }
+    }
+
+    /// `host` is in lower case and without a port.
+    pub(crate) fn site(&self, entry: ListenPort, host: &str) -> Option<&Site> {
+        let listeners = self.listeners.get(&entry.transport.socket(entry.port));
+        let listeners = listeners.filter(|(transport, _)| *transport == entry.transport);
+        let listener = listeners.and_then(|(_, sites)| keys(host).find_map(|key| sites.get_key_value(key)));
+        let ingress = single_label_keys(host).into_iter().find_map(|key| self.ingresses.get_key_value(key));
+        let candidates = ingress.filter(|_| entry.has_ingresses).into_iter().chain(listener);
+        let best = candidates.min_by_key(|(key, site)| {
+            let named = if key.is_empty() { site.claimed_since(host) } else { Some(site.since) };
+            (named.unwrap_or(i64::MAX), !site.hosts.contains_key(""), site.since)
+        });
+        best.map(|(_, site)| site)
+    }
+
+    /// The ACME key authorization for a challenge path.
+    pub(crate) fn challenge(&self, path: &str) -> Option<&String> {
+        let token = path.strip_prefix(CHALLENGES)?;
+        self.challenges.iter().find(|answer| answer.split('.').next() == Some(token))
+    }
+
+    /// The PEM bundle of a named CA.
+    pub(crate) fn ca_bundle(&self, name: &str) -> Option<&Arc<str>> {
+        self.authorities.get(name)
+    }
+
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = &Site> {
+        self.listeners.values().flat_map(|(_, sites)| sites.values())
+    }
+
+    pub(crate) fn sites(&self) -> impl Iterator<Item = &Site> {
+        self.ingresses.values().chain(self.listeners())
+    }
+
+    /// The rules of Ingresses with annotations that act on requests.
+    pub(crate) fn annotated(&self) -> impl Iterator<Item = (&RouteRule, &Annotated)> {
+        self.ingresses.values().flat_map(Site::rules).filter_map(|rule| Some((rule, &**rule.annotated.as_ref()?)))
+    }
+
+    /// The Gateway listener ports.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (u16, Transport)> {
+        self.listeners.iter().map(|(socket, (transport, _))| (socket.port, *transport))
+    }
+
+    /// The referenced TLS Secrets, as `NAMESPACE/NAME`.
+    pub fn secrets(&self) -> BTreeSet<&String> {
+        self.sites().flat_map(Site::all_secrets).collect()
+    }
+
+    /// All backends that any route references.
+    pub fn targets(&self) -> BTreeSet<&Target> {
+        let backends = self.sites().flat_map(Site::rules).flat_map(|rule| rule.action.backends());
+        let for_auth = self.annotated().filter_map(|(_, annotated)| annotated.auth_target.as_ref());
+        backends.map(|(target, _)| target).chain(for_auth).collect()
+    }
+
+    /// Whether any rule has a condition on headers.
+    pub(crate) fn matches_headers(&self) -> bool {
+        self.matches_headers
+    }
+
+    pub fn has_ingresses(&self) -> bool {
+        !self.ingresses.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+    use skiff_routing::{Action, Attachment, Match, Pair, Pattern, Protocol, Rule, Subject};
+
+    fn listener(host: &str, since: i64) -> Part {
+        Part::Listeners(vec![Listener {
+            port: 80,
+            host: host.into(),
+            protocol: Protocol::Http,
+            since,
+            ..Listener::default()
+        }])
+    }
+
+    fn route(name: &str, since: i64, [listener, host]: [&str; 2], when: Match) -> Part {
+        let attachments = vec![Attachment {
+            port: 80,
+            listener_host: listener.into(),
+            hosts: vec![host.into()],
+            ..Attachment::default()
+        }];
+        let action = Action { source: name.into(), ..Action::default() };
+        Part::Route(Route { since, attachments, rules: vec![Rule { matches: vec![when], action }] })
+    }
+
+    /// `METHOD HOST PATH HEADER...`, each header with the value 1.
+    fn check(routes: &Routes, request_line: &str, expect: &str) {
+        let words: Vec<_> = request_line.split(' ').collect();
+        let request = http::Request::builder().method(words[0]).uri(words[2]);
+        let request = words[3..].iter().fold(request, |request, name| request.header(*name, "1")).body(()).unwrap();
+        let site = routes.site(ListenPort { port: 80, transport: Transport::Plain, has_ingresses: true }, words[1]);
+        let found = site.and_then(|site| site.find(words[1], &request).unwrap());
+        assert_eq!(found.map_or("-", |choice| &choice.action.source), expect, "{request_line}");
+    }
+
+    #[test]
+    fn most_specific_rule_wins() {
+        let at = |path: &str| Match { path: path.into(), ..Match::default() };
+        let ones = |names: &[&str]| names.iter().map(|name| Pair { name: (*name).into(), value: "1".into() }).collect();
+        let parts = [
+            route("newer", 2, ["", ""], at("/")),
+            route("older", 1, ["", ""], at("/")),
+            route("query", 3, ["", ""], Match { query: ones(&["q", "r"]), ..at("/") }),
+            route("header", 3, ["", ""], Match { headers: ones(&["A"]), ..at("/") }),
+            route("headers", 3, ["", ""], Match { headers: ones(&["a", "b"]), ..at("/") }),
+            route("method", 3, ["", ""], Match { method: Some("PUT".into()), ..at("/") }),
+            route("last", 3, ["", ""], Match { last: Some("Say".into()), ..at("/") }),
+            route("prefix", 3, ["", ""], at("/p/")),
+            route("exact", 3, ["", ""], Match { is_exact: true, ..at("/p") }),
+            route("wild", 3, ["", "*.w"], Match { headers: ones(&["a"]), ..at("/") }),
+            listener("", 0),
+            listener("*.own.w", 0),
+        ];
+        let routes = Routes::new([], &parts);
+        check(&routes, "GET h /px b", "older");
+        check(&routes, "GET h /?r=%31&q=1", "query");
+        check(&routes, "GET h /?r=2&r=1&q=1", "older");
+        check(&routes, "GET h /?r=1&q=1 a", "header");
+        check(&routes, "GET h / a b", "headers");
+        check(&routes, "PUT h / a b", "method");
+        check(&routes, "POST h /any.Service/Say a b", "last");
+        check(&routes, "PUT h /p/x a b", "prefix");
+        check(&routes, "PUT h /p", "exact");
+        check(&routes, "GET x.y.w /p a", "wild");
+        check(&routes, "GET x.y.w /p", "exact");
+        check(&routes, "GET w / a", "header");
+        check(&routes, "GET x.own.w / a", "-");
+    }
+
+    #[test]
+    fn path_regex_ranks_between_exact_and_prefix() {
+        let fitting = |all: &[(Subject, &str)]| {
+            let patterns = all.iter().map(|(subject, text)| (subject.clone(), Pattern::new(text).unwrap())).collect();
+            Match { patterns, ..Match::default() }
+        };
+        let parts = [
+            route("any", 1, ["", ""], Match::default()),
+            route("prefix", 1, ["", ""], Match { path: "/v1".into(), ..Match::default() }),
+            route("path", 2, ["", ""], fitting(&[(Subject::Path, r"/v\d")])),
+            route("exact", 3, ["", ""], Match { path: "/v2".into(), is_exact: true, ..Match::default() }),
+            route("header", 3, ["", ""], fitting(&[(Subject::Header("a".into()), r"\d")])),
+            route("query", 3, ["", ""], fitting(&[(Subject::Query("q".into()), "a b+")])),
+            route("method", 3, ["", ""], fitting(&[(Subject::Method, "^Get.*")])),
+            route("call", 4, ["", ""], fitting(&[(Subject::Service, r"a\..*$"), (Subject::Method, "Get.*")])),
+            listener("", 0),
+        ];
+        let routes = Routes::new([], &parts);
+        check(&routes, "GET h /v1?x", "path");
+        check(&routes, "GET h /v1/x a", "prefix");
+        check(&routes, "GET h /v2", "exact");
+        check(&routes, "GET h /v33", "any");
+        check(&routes, "GET h /?q=a%20bb a", "header");
+        check(&routes, "GET h /?q=a%20bb", "query");
+        check(&routes, "GET h /?q=c&q=a%20b", "any");
+        check(&routes, "POST h /a.S/GetOne", "call");
+        check(&routes, "POST h /b.S/GetOne", "method");
+        check(&routes, "POST h /a.S/Put", "any");
+    }
+
+    #[test]
+    fn costly_conditions_of_any_kind_exceed_the_budget_of_a_proxy_thread() {
+        let long = "a".repeat(4000);
+        let request = http::Request::get(format!("/{long}/{long}?q={long}")).header("h", &long).body(()).unwrap();
+        let subjects =
+            [Subject::Path, Subject::Service, Subject::Method, Subject::Header("h".into()), Subject::Query("q".into())];
+        let patterned = subjects
+            .map(|subject| Match { patterns: vec![(subject, Pattern::new(".*a.{20}b").unwrap())], ..Match::default() });
+        let literal = Match { query: vec![Pair::default(); 16], ..Match::default() };
+
+        for when in patterned.into_iter().chain([literal]) {
+            let routes = Routes::new([], &[listener("", 0), route("costly", 1, ["", ""], when.clone())]);
+            assert!(routes.listeners().next().unwrap().find("h", &request).is_err(), "{when:?}");
+            check(&routes, "GET h /a/b?q=a h", "-");
+        }
+    }
+
+    #[test]
+    fn older_of_ingress_and_gateway_owns_host() {
+        let both = |host: &str, gateway: (&str, i64), attached: (&str, i64), expect: &str| {
+            let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+            let ingress = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"},
+                "spec": {"rules": [{"host": host}], "defaultBackend": backend}});
+            let parts =
+                [listener(gateway.0, gateway.1), route("G", attached.1, [gateway.0, attached.0], Match::default())];
+            check(&Routes::new([&skiff_json::from_value(ingress).unwrap()], &parts), "GET a.x /", expect);
+        };
+        both("a.x", ("a.x", 9), ("a.x", 1), "Ingress /");
+        both("a.x", ("*.x", 1), ("*.x", 9), "G");
+        both("a.x", ("", 1), ("", 1), "Ingress /");
+        both("a.x", ("", 1), ("a.x", 9), "Ingress /");
+        both("a.x", ("", 1), ("a.x", 2), "G");
+        both("", ("", 9), ("a.x", 9), "G");
+        both("", ("", 1), ("b.x", 1), "Ingress /");
+    }
+
+    #[test]
+    fn editing_an_old_route_does_not_take_the_host_of_an_ingress() {
+        let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+        let ingress = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"},
+            "spec": {"rules": [{"host": "a.x"}], "defaultBackend": backend}});
+        let Part::Route(mut edited) = route("G", 1, ["", "a.x"], Match::default()) else { unreachable!() };
+        edited.attachments[0].claimed_at.insert("a.x".into(), 9);
+        let routes = Routes::new([&skiff_json::from_value(ingress).unwrap()], &[listener("", 1), Part::Route(edited)]);
+        check(&routes, "GET a.x /", "Ingress /");
+    }
+}

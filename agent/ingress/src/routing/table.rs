@@ -1,0 +1,133 @@
+//! Immutable snapshot of the ingress proxy's configuration: routes, TLS certificates and backends. Clones share
+//! unchanged data.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use k8s_openapi::api::core::v1::Secret;
+use skiff_routing::annotations::BasicAuth;
+use skiff_routing::{BackendTls, Target};
+
+use crate::features::passwords::Passwords;
+use crate::routing::routes::Routes;
+use crate::routing::site::Site;
+use crate::tls::certificates::Certificates;
+use crate::tls::connector::Connector;
+use crate::tls::trust::WithId;
+
+/// The HTTP version used toward pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum BackendProtocol {
+    #[default]
+    Http1,
+    /// With prior knowledge, without negotiation.
+    Http2,
+}
+
+impl BackendProtocol {
+    /// Derives the protocol from a port's `appProtocol`. Source: Kubernetes documentation, "Service", "Application
+    /// protocol".
+    pub fn from_app_protocol(app_protocol: Option<&str>) -> BackendProtocol {
+        match app_protocol {
+            Some("kubernetes.io/h2c" | "h2c" | "grpc") => BackendProtocol::Http2,
+            _ => BackendProtocol::Http1,
+        }
+    }
+}
+
+/// The endpoints of a Service port.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Backend {
+    pub endpoints: Vec<SocketAddr>,
+    pub protocol: BackendProtocol,
+}
+
+/// Decides where the `auth-url` of an Ingress may lead.
+pub trait AuthFilter: std::fmt::Debug + Send + Sync {
+    /// `service` is the one that has the address `to` as an endpoint, if the URL names one.
+    fn check(
+        &self,
+        namespace: &str,
+        to: SocketAddr,
+        service: Option<&Target>,
+    ) -> Result<(), Box<dyn std::error::Error>>;
+}
+
+impl PartialEq for dyn AuthFilter {
+    fn eq(&self, other: &dyn AuthFilter) -> bool {
+        std::ptr::addr_eq(self, other)
+    }
+}
+
+/// Everything needed to route a request.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Table {
+    pub routes: Arc<Routes>,
+    pub certificates: Arc<Certificates>,
+    /// Without a filter, `auth-url` can name only Services.
+    pub auth_filter: Option<Arc<dyn AuthFilter>>,
+    backends: OrdMap<Target, Arc<Backend>>,
+    /// Keyed by Secret (`NAMESPACE/NAME`) and by whether it is read as a map.
+    passwords: Arc<BTreeMap<(String, bool), Passwords>>,
+}
+
+impl Table {
+    /// `None` if the Service or port does not exist.
+    pub fn backend(&self, target: &Target) -> Option<&Arc<Backend>> {
+        self.backends.get(target)
+    }
+
+    /// The TLS connector for a route, or `Some(None)` for plaintext. `None` if TLS is required but unavailable; there
+    /// is no plaintext fallback.
+    pub(crate) fn backend_connector(
+        &self,
+        site: &Site,
+        tls: Option<&BackendTls>,
+    ) -> Option<Option<&Arc<WithId<Connector>>>> {
+        tls.map_or(Some(None), |tls| self.certificates.trust.connector(site, tls).map(Some))
+    }
+
+    /// Loads the passwords that the routes reference. `secret` looks up a Secret by namespace and name.
+    pub fn load_passwords<'s>(&mut self, secret: impl Fn(&str, &str) -> Option<&'s Secret>) {
+        let mut all = BTreeMap::new();
+        for (rule, annotated) in self.routes.annotated() {
+            let Some(BasicAuth { secret: name, is_map, .. }) = &annotated.behavior.access.basic else { continue };
+            if let Some(found) = secret(rule.namespace(), name) {
+                let key = (format!("{}/{name}", rule.namespace()), *is_map);
+                all.entry(key).or_insert_with(|| Passwords::new(found, *is_map));
+            }
+        }
+        self.passwords = Arc::new(all);
+    }
+
+    pub(crate) fn passwords(&self, namespace: &str, auth: &BasicAuth) -> Option<&Passwords> {
+        self.passwords.get(&(format!("{namespace}/{}", auth.secret), auth.is_map))
+    }
+
+    /// The Secrets without users or with an unsupported hash.
+    pub(crate) fn unusable_passwords(&self) -> Vec<String> {
+        self.passwords.iter().filter(|(_, one)| one.has_problem).map(|((secret, _), _)| secret.clone()).collect()
+    }
+
+    pub fn set_backend(&mut self, target: &Target, backend: Option<Backend>) {
+        match backend {
+            None => drop(self.backends.remove(target)),
+            Some(now) if self.backends.get(target).is_some_and(|known| **known == now) => {}
+            Some(now) => drop(self.backends.insert(target.clone(), Arc::new(now))),
+        }
+    }
+
+    /// Drops backends that no route references.
+    pub fn prune_backends(&mut self) {
+        let wanted = self.routes.targets();
+        let gone: Vec<_> = self.backends.keys().filter(|target| !wanted.contains(target)).cloned().collect();
+        gone.iter().for_each(|target| drop(self.backends.remove(target)));
+    }
+
+    /// The endpoints of all backends.
+    pub fn endpoints(&self) -> impl Iterator<Item = SocketAddr> {
+        self.backends.values().flat_map(|backend| backend.endpoints.iter().copied())
+    }
+}

@@ -1,0 +1,87 @@
+//! TLS server setup. The ClientHello is read first, because its SNI decides between termination and passthrough.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::server::{Accepted, Acceptor, ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+use crate::routing::routes::ListenPort;
+use crate::routing::table::Table;
+use crate::tls::trust::Verifier;
+
+const HELLO_BYTES_MAX: usize = 64 << 10;
+
+/// Selects the certificate by SNI from the latest table.
+#[derive(Debug)]
+struct SniResolver(watch::Receiver<Arc<Table>>, ListenPort);
+
+impl ResolvesServerCert for SniResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (table, name) = (self.0.borrow(), name(&hello));
+        table.certificates.find(table.routes.site(self.1, &name)?, &name, hello.signature_schemes()).cloned()
+    }
+}
+
+/// The normalized SNI name, or empty if there is none.
+pub fn name(hello: &ClientHello<'_>) -> String {
+    hello.server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// The TLS server configurations of one port.
+pub struct ServerConfigs {
+    pub http: Arc<ServerConfig>,
+    /// For terminated TLS with arbitrary content, so without ALPN.
+    pub opaque: Arc<ServerConfig>,
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+}
+
+impl ServerConfigs {
+    pub fn new(table: watch::Receiver<Arc<Table>>, entry: ListenPort) -> Result<ServerConfigs, rustls::Error> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let mut opaque = builder.clone().with_no_client_auth().with_cert_resolver(Arc::new(SniResolver(table, entry)));
+        opaque.ticketer = rustls::crypto::ring::Ticketer::new()?;
+        let mut http = opaque.clone();
+        http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(ServerConfigs { http: Arc::new(http), opaque: Arc::new(opaque), builder })
+    }
+
+    /// A configuration that requires a client certificate. Resumption is disabled, because a session may predate the
+    /// requirement or the current CA.
+    pub fn with_client_auth(&self, verifier: &Verifier) -> Arc<ServerConfig> {
+        let builder = self.builder.clone().with_client_cert_verifier(verifier.value.clone());
+        let mut config = builder.with_cert_resolver(self.http.cert_resolver.clone());
+        config.alpn_protocols.clone_from(&self.http.alpn_protocols);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Arc::new(config)
+    }
+}
+
+/// Reads the ClientHello, and returns it with all bytes consumed.
+pub async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
+    let (mut acceptor, mut received) = (Acceptor::default(), Vec::with_capacity(2048));
+    loop {
+        let known = received.len();
+        if known > HELLO_BYTES_MAX || stream.read_buf(&mut received).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let mut new = &received[known..];
+        while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
+        match acceptor.accept() {
+            Ok(Some(accepted)) => return Ok((accepted, received)),
+            Ok(None) => {}
+            Err((error, mut alert)) => {
+                let mut alert_bytes = Vec::new();
+                alert.write_all(&mut alert_bytes)?;
+                let _ = stream.try_write(&alert_bytes);
+                return Err(io::Error::other(error));
+            }
+        }
+    }
+}

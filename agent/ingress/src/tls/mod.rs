@@ -1,0 +1,6 @@
+//! TLS towards clients and towards pods: certificates, trusted CAs and handshakes.
+
+pub(crate) mod accept;
+pub mod certificates;
+pub(crate) mod connector;
+pub(crate) mod trust;

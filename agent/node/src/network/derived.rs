@@ -1,0 +1,388 @@
+//! Desired network state of the node (Service rules, NetworkPolicy isolation and routes), derived from the agent's
+//! cached API objects (`Tables`).
+//!
+//! Updates are incremental: the diff between the previous and current tables selects the services and nodes to
+//! recompute. The result depends only on the current tables, not on the order of changes.
+
+use super::isolation::{NamespaceEvaluator, PodTraits};
+use crate::tables::Tables;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use skiff_daemon::supervise;
+use skiff_network::policies::state::{Member, Policies};
+use skiff_network::{Cidr, Peer, ProtectedAddresses, ServiceState, rules};
+use skiff_pods::{Key, PodEvent};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The node's desired network state, updated incrementally from the tables.
+pub struct DerivedNetworkState {
+    here: rules::LocalNode,
+    /// The tables that were last applied.
+    applied: Tables,
+    nodes: BTreeMap<String, NodeAddresses>,
+    servers: Vec<IpAddr>,
+    /// Addresses that no Service may claim: the cluster's ranges, nodes and servers.
+    protected: ProtectedAddresses,
+    pub rules: ServiceState,
+    /// By Service: the addresses that this node announces on its L2 segment.
+    pub announced: BTreeMap<Key, Vec<IpAddr>>,
+    /// NetworkPolicy state for this node's pods.
+    pub policies: Policies,
+    /// By pod uid: a warning for each pod whose policies are over a limit.
+    pub policy_warnings: BTreeMap<String, PodEvent>,
+    /// By Service: the addresses in its load balancer's status.
+    assigned: BTreeMap<Key, Vec<IpAddr>>,
+    /// The other nodes.
+    pub peers: Arc<Vec<Peer>>,
+}
+
+/// A node's addresses and pod ranges.
+#[derive(Debug, PartialEq)]
+struct NodeAddresses {
+    addresses: Vec<IpAddr>,
+    /// `None` until the node has a pod CIDR.
+    peer: Option<Peer>,
+}
+
+impl NodeAddresses {
+    fn of(node: &Node) -> NodeAddresses {
+        let addresses = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        let peer = || {
+            let spec = node.spec.as_ref()?;
+            let ranges = spec.pod_cidrs.as_deref().unwrap_or(spec.pod_cidr.as_slice());
+            let peer = Peer {
+                name: node.metadata.name.clone()?,
+                node_ips: addresses().filter(|a| a.type_ == "InternalIP").flat_map(|a| a.address.parse()).collect(),
+                pod_cidrs: ranges.iter().flat_map(|range| range.parse()).collect(),
+                key: super::encryption::key_of(node),
+            };
+            (!peer.node_ips.is_empty() && !peer.pod_cidrs.is_empty()).then_some(peer)
+        };
+        NodeAddresses { addresses: addresses().filter_map(|a| a.address.parse().ok()).collect(), peer: peer() }
+    }
+}
+
+impl DerivedNetworkState {
+    /// Creates an empty state. `ranges` are the cluster's CIDRs.
+    pub fn new(node: String, ranges: Vec<Cidr>) -> DerivedNetworkState {
+        DerivedNetworkState {
+            here: rules::LocalNode { node, zone: None },
+            announced: BTreeMap::new(),
+            applied: Tables::default(),
+            nodes: BTreeMap::new(),
+            servers: Vec::new(),
+            protected: ProtectedAddresses { ranges, ..ProtectedAddresses::default() },
+            rules: ServiceState::default(),
+            policies: Policies::default(),
+            policy_warnings: BTreeMap::new(),
+            assigned: BTreeMap::new(),
+            peers: Arc::default(),
+        }
+    }
+
+    /// Updates the state from the current tables and server addresses.
+    pub fn update(&mut self, now: &Tables, servers: &[IpAddr]) {
+        self.update_policies(now);
+        let mut services = self.applied.services_changed(now);
+        let is_reassigned = self.update_assignments(now, &services);
+        if self.update_nodes(now, servers) || is_reassigned {
+            let external = |service: &&Key| now.desired.services.get(service).is_some_and(|s| rules::is_external(s));
+            services.extend(now.desired.services.keys().filter(external).cloned());
+        }
+        let own = now.nodes.get(&(String::new(), self.here.node.clone()));
+        let zone = own.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"));
+        if self.here.zone.as_ref() != zone {
+            self.here.zone = zone.cloned();
+            services.extend(now.desired.services.keys().cloned());
+        }
+        for key in &services {
+            // A malformed Service must not block the others.
+            let _ =
+                supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key, now));
+        }
+        self.applied = now.clone();
+    }
+
+    fn update_service(&mut self, key: &Key, now: &Tables) {
+        let (namespace, name) = key;
+        let (service, slices) = (now.desired.services.get(key), now.slices_of(key));
+        let ports = service.map(|service| rules::ports(service, &slices, &self.here, &self.protected));
+        self.rules.set(namespace, name, ports.unwrap_or_default());
+        match service.filter(|service| skiff_api::ingress::announcer(service) == Some(&self.here.node)) {
+            Some(service) => self.announced.insert(key.clone(), rules::announceable(service, &self.protected)),
+            None => self.announced.remove(key),
+        };
+    }
+
+    fn update_policies(&mut self, now: &Tables) {
+        let applied = self.applied.clone();
+        for ((group, _), before, after) in applied.peers.differences(&now.peers) {
+            self.policies.change_group(group, &members(before), &members(after));
+        }
+        let (before, after) = (&applied.desired.pods, &now.desired.pods);
+        let policies = applied.policies.differences(&now.policies);
+        let mut namespaces: BTreeSet<&str> = policies.map(|((namespace, _), ..)| namespace.as_str()).collect();
+        let input = |pod: &Arc<Pod>| (uid(pod).to_owned(), PodTraits::of(pod));
+        for ((namespace, _), was, is) in before.differences(after) {
+            if was.map(input) != is.map(input) {
+                namespaces.insert(namespace);
+                if let Some(was) = was {
+                    self.policies.set_pod(uid(was), None);
+                    self.policy_warnings.remove(uid(was));
+                }
+            }
+        }
+        // The pods of a namespace share its limit, so they are evaluated together, oldest first.
+        for name in namespaces {
+            let mut namespace = NamespaceEvaluator::new(now.policies.namespace(name).map(|policy| &**policy).collect());
+            let mut pods: Vec<_> = after.namespace(name).collect();
+            pods.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|at| at.0));
+            pods.into_iter().for_each(|pod| self.isolate(&mut namespace, pod));
+        }
+    }
+
+    fn isolate(&mut self, policies: &mut NamespaceEvaluator<'_>, pod: &Pod) {
+        let [namespace, name] =
+            [&pod.metadata.namespace, &pod.metadata.name].map(|text| text.clone().unwrap_or_default());
+        let decided = supervise::catch_panic("pod", &format!("{namespace}/{name}"), || {
+            Some(policies.decide(&PodTraits::of(pod)?))
+        });
+        // If evaluation fails, the pod's traffic is denied.
+        let (isolation, problem) = decided.ok().flatten().unzip();
+        self.policies.set_pod(uid(pod), isolation);
+        self.policy_warnings.remove(uid(pod));
+        if let Some(message) = problem.flatten() {
+            let (reason, api_uid) = ("NetworkPolicyTooLarge".into(), pod.metadata.uid.clone().unwrap_or_default());
+            let event =
+                PodEvent { namespace, name, uid: api_uid, warning: true, reason, message, ..PodEvent::default() };
+            self.policy_warnings.insert(uid(pod).to_owned(), event);
+        }
+    }
+
+    /// Returns true if load balancer addresses changed.
+    fn update_assignments(&mut self, now: &Tables, changed: &BTreeSet<Key>) -> bool {
+        let mut differs = false;
+        for key in changed {
+            let ips: Vec<_> =
+                now.desired.services.get(key).into_iter().flat_map(|one| rules::assigned_ips(one)).collect();
+            differs |= self.assigned.remove(key).unwrap_or_default() != ips;
+            self.assigned.extend((!ips.is_empty()).then(|| (key.clone(), ips)));
+        }
+        if differs {
+            self.protected.assigned.clear();
+            for ((namespace, _), ip) in self.assigned.iter().flat_map(|(key, ips)| ips.iter().map(move |ip| (key, ip)))
+            {
+                self.protected.assigned.entry(*ip).or_default().insert(namespace.clone());
+            }
+        }
+        differs
+    }
+
+    /// Returns true if the protected addresses changed.
+    fn update_nodes(&mut self, now: &Tables, servers: &[IpAddr]) -> bool {
+        let mut moved = false;
+        for ((_, name), _, after) in self.applied.nodes.differences(&now.nodes) {
+            let place = after.map(|node| NodeAddresses::of(node));
+            if self.nodes.get(name) != place.as_ref() {
+                moved = true;
+                match place {
+                    Some(place) => drop(self.nodes.insert(name.clone(), place)),
+                    None => drop(self.nodes.remove(name)),
+                }
+            }
+        }
+        if moved {
+            let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
+            self.peers = Arc::new(others.filter_map(|(_, place)| place.peer.clone()).collect());
+        }
+        if !moved && self.servers == servers {
+            return false;
+        }
+        self.servers = servers.to_vec();
+        let nodes = self.nodes.values().flat_map(|place| place.addresses.iter());
+        let addresses = nodes.chain(servers).copied().collect();
+        let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
+        let others = others.flat_map(|(_, place)| place.addresses.iter().copied()).collect();
+        let now = ProtectedAddresses { addresses, others, ..self.protected.clone() };
+        let before = std::mem::replace(&mut self.protected, now);
+        before != self.protected
+    }
+}
+
+fn uid(pod: &Pod) -> &str {
+    crate::pods::mirror::local_uid(pod)
+}
+
+fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {
+    part.into_iter().flat_map(|part| part.iter()).filter_map(|text| text.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dataplane::{DataPlaneState, Update};
+    use skiff_api::ingress::PORTS;
+    use skiff_json::{Value, json};
+    use skiff_proto::fleet::Object;
+
+    fn object(resource: &str, namespace: &str, name: &str, json: Option<&Value>) -> Object {
+        Object {
+            resource: resource.into(),
+            namespace: namespace.into(),
+            name: name.into(),
+            json: json.map(|json| json.to_string().into_bytes()).unwrap_or_default().into(),
+            ..Object::default()
+        }
+    }
+
+    fn empty() -> DerivedNetworkState {
+        DerivedNetworkState::new("n0".into(), vec!["10.42.0.0/15".parse().unwrap()])
+    }
+
+    /// A deterministic pseudo-random generator.
+    fn rng(seed: u64) -> impl FnMut(u64) -> u64 {
+        let mut random = skiff_test_support::Random::new(seed);
+        move |end| random.below(end)
+    }
+
+    /// Generates an object from a small name space, so that Services collide on addresses and ports, slices change
+    /// owners, and pods belong to several Services.
+    fn random_object(rng: &mut impl FnMut(u64) -> u64) -> (&'static str, &'static str, String, Value) {
+        let namespace = ["a", "b"][rng(2) as usize];
+        match rng(11) {
+            0 | 1 => {
+                let name = format!("s{}", rng(4));
+                let ports = json!([{"name": "p", "port": 80 + rng(2), "nodePort": 30000 + rng(3)}]);
+                let spec = match rng(4) {
+                    0 => json!({"clusterIP": "None", "ports": ports}),
+                    1 => json!({"type": "ExternalName", "externalName": "example.com"}),
+                    2 => json!({"clusterIP": format!("10.43.0.{}", rng(5)), "ports": ports,
+                        "externalIPs": [format!("192.0.2.{}", rng(5))]}),
+                    _ => json!({"clusterIP": format!("10.43.0.{}", rng(5)), "ports": ports}),
+                };
+                let metadata = json!({"name": name, "namespace": namespace});
+                let status = json!({"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", rng(9))}]}});
+                ("services", namespace, name, json!({"metadata": metadata, "spec": spec, "status": status}))
+            }
+            2 | 3 => {
+                let endpoint = |n| json!({"addresses": [format!("10.42.0.{n}")], "conditions": {"ready": n % 3 != 0}});
+                let endpoints: Vec<_> = (0..rng(4)).map(|_| endpoint(rng(6))).collect();
+                let labels = json!({"kubernetes.io/service-name": format!("s{}", rng(4))});
+                let slice = json!({"metadata": {"labels": labels}, "addressType": "IPv4", "endpoints": endpoints,
+                    "ports": [{"name": "p", "port": 8080}]});
+                ("endpointslices", namespace, format!("x{}", rng(5)), slice)
+            }
+            4 | 5 => {
+                let name = format!("p{}", rng(4));
+                let uid = format!("{namespace}/{name}/{}", rng(3));
+                let metadata = json!({"namespace": namespace, "uid": uid, "labels": {"l": rng(3).to_string()}});
+                let ports = json!([{"name": "http", "containerPort": 80 + rng(2)}]);
+                let spec = json!({"hostNetwork": rng(5) == 0, "containers": [{"name": "c", "ports": ports}]});
+                ("pods", namespace, name, json!({"metadata": metadata, "spec": spec}))
+            }
+            6 => {
+                let labels = |n: u64| json!({"matchLabels": {"l": n.to_string()}});
+                let ingress = json!([{"from": [{"podSelector": labels(rng(3))}], "ports": [{"port": "http"}]}]);
+                let spec = json!({"podSelector": labels(rng(3)), "policyTypes": ["Ingress"], "ingress": ingress});
+                let policy = json!({"metadata": {"namespace": namespace}, "spec": spec});
+                ("networkpolicies", namespace, format!("y{}", rng(4)), policy)
+            }
+            7 => {
+                let part: Vec<_> = (0..1 + rng(3)).map(|_| format!("10.42.0.{}", rng(6))).collect();
+                ("peers", ["g", "h"][rng(2) as usize], format!("n{}", rng(3)), json!(part))
+            }
+            8 => {
+                let port = if rng(2) == 0 { json!({"name": "p"}) } else { json!({"number": 80}) };
+                let backend = json!({"service": {"name": format!("s{}", rng(4)), "port": port}});
+                let path = json!({"path": format!("/{}", rng(2)), "pathType": "Prefix", "backend": backend});
+                let rules = json!([{"host": format!("h{}", rng(2)), "http": {"paths": [path]}}]);
+                let spec = json!({"rules": rules, "tls": [{"secretName": format!("t{}", rng(2))}]});
+                let name = format!("i{}", rng(3));
+                let metadata = json!({"name": name, "namespace": namespace});
+                ("ingresses", namespace, name, json!({"metadata": metadata, "spec": spec}))
+            }
+            9 => {
+                let data = if rng(2) == 0 { json!({"tls.crt": "eA==", "tls.key": "eA=="}) } else { json!({}) };
+                ("secrets", namespace, format!("t{}", rng(2)), json!({"metadata": {}, "data": data}))
+            }
+            _ => {
+                let name = format!("n{}", rng(3));
+                let addresses = json!([{"type": "InternalIP", "address": format!("192.0.2.{}", rng(5))}]);
+                let spec = if rng(3) == 0 { json!({}) } else { json!({"podCIDR": format!("10.42.{}.0/24", rng(3))}) };
+                let ports = if rng(4) == 0 { "" } else { "80,443" };
+                let metadata = json!({"name": name, "annotations": {PORTS: ports}});
+                let node = json!({"metadata": metadata, "spec": spec, "status": {"addresses": addresses}});
+                ("nodes", "", name, node)
+            }
+        }
+    }
+
+    /// After any sequence of changes, the incremental state equals a full rebuild.
+    #[test]
+    fn incremental_state_matches_full_rebuild() {
+        for seed in 0..12 {
+            let mut dice = rng(seed);
+            let (mut tables, mut kept, mut servers) = (Tables::default(), empty(), Vec::new());
+            // The data plane process is updated by deltas.
+            let served = || DataPlaneState::new("n0".into(), "cluster.local", IpAddr::from([10, 43, 0, 10]));
+            let (mut fed, mut sent) = (served(), None);
+            let mut there: BTreeMap<(&str, &str, String), Value> = BTreeMap::new();
+            for step in 0..100 {
+                let mut news = Vec::new();
+                for _ in 0..dice(3) {
+                    let (resource, namespace, name, value) = random_object(&mut dice);
+                    let gone = dice(4) == 0;
+                    news.push(object(resource, namespace, &name, (!gone).then_some(&value)));
+                    match gone {
+                        true => drop(there.remove(&(resource, namespace, name))),
+                        false => drop(there.insert((resource, namespace, name), value)),
+                    }
+                }
+                let all: Vec<_> = there
+                    .iter()
+                    .map(|((of, namespace, name), value)| object(of, namespace, name, Some(value)))
+                    .collect();
+                match dice(10) {
+                    0 => tables.apply(&all, step, true),
+                    _ => tables.apply(&news, step, false),
+                }
+                if dice(10) == 0 {
+                    servers = vec![IpAddr::from([192, 0, 2, dice(5) as u8])];
+                }
+                // Intermediate states may be skipped.
+                if dice(3) == 0 {
+                    continue;
+                }
+                kept.update(&tables, &servers);
+                let (mut whole, mut anew) = (Tables::default(), empty());
+                whole.apply(&all, step, true);
+                anew.update(&whole, &servers);
+                let at = format!("seed {seed}, step {step}");
+                assert_eq!(kept.rules, anew.rules, "{at}");
+                assert_eq!(kept.peers, anew.peers, "{at}");
+                assert_eq!(kept.policies, anew.policies, "{at}");
+                fed.apply(&Update::between(sent.replace(tables.clone()).as_ref(), &tables));
+                let mut direct = served();
+                direct.apply(&Update { objects: all, is_snapshot: true, ..Update::default() });
+                // Filters are compared by identity.
+                direct.ingress.auth_filter.clone_from(&fed.ingress.auth_filter);
+                assert_eq!((&fed.ingress, &fed.zone), (&direct.ingress, &direct.zone), "{at}");
+            }
+        }
+    }
+
+    #[test]
+    fn external_ip_yields_to_a_load_balancer_of_another_namespace() {
+        let (mut tables, mut derived) = (Tables::default(), empty());
+        let spec = json!({"clusterIP": "10.43.0.1", "ports": [{"port": 80}], "externalIPs": ["198.51.100.1"]});
+        let naming = json!({"metadata": {"namespace": "a", "name": "s"}, "spec": spec});
+        let balancer = json!({"metadata": {}, "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}}});
+        for (namespace, service, expect) in [("a", Some(&naming), 1), ("b", Some(&balancer), 0), ("b", None, 1)] {
+            tables.apply(&[object("services", namespace, "s", service)], 1, false);
+            derived.update(&tables, &[]);
+            let none = ServiceState::default();
+            assert_eq!(none.differences(&derived.rules).next().unwrap().1.unwrap().external_ips.len(), expect);
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Pod network reachability probes to other nodes, a few peers at a time in rotation
+//! (docs/decisions/0035-inter-node-network.md).
+//!
+//! A failed probe may be the fault of either side. A node considers itself cut off only if no peer responds although
+//! the servers confirm that two of them are Ready and reach others. A node that was never Ready then stays NotReady.
+//! Any other node only stops accepting pods, because NotReady would evict its pods.
+
+use crate::context::Agent;
+use crate::link::Link;
+use crate::machine::Condition;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use skiff_client::grpc;
+use skiff_daemon::tasks::TaskResult;
+use skiff_network::{Network, Overlay};
+use skiff_proto::fleet::NodeNames;
+use skiff_types::keys::{NETWORK_CONDITION, PEER_SAMPLE, PEERS_REACHABLE};
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A single witness may be wrong or malicious.
+const WITNESSES_MIN: usize = 2;
+/// Marker file, created when the node first becomes Ready.
+const WAS_READY: &str = "was-ready";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Reachability {
+    Alone,
+    Reachable,
+    /// No peer responds, but too few are known to be healthy.
+    Undecided,
+    /// Witnesses failed to respond once; they may have just crashed.
+    Suspect,
+    CutOff,
+}
+
+impl Reachability {
+    /// Returns the state after a round in which no peer responded.
+    fn after_failed_round(self, witnesses: usize) -> Reachability {
+        match self {
+            _ if witnesses < WITNESSES_MIN => Reachability::Undecided,
+            Reachability::Suspect | Reachability::CutOff => Reachability::CutOff,
+            _ => Reachability::Suspect,
+        }
+    }
+
+    fn condition(self, fault: &str) -> Condition {
+        let (reason, message) = match self {
+            Reachability::Alone => ("NoPeers", "there is no other node".into()),
+            Reachability::Reachable => {
+                (PEERS_REACHABLE, "ICMP, TCP, UDP and large packets pass to another node and back".into())
+            }
+            Reachability::Undecided | Reachability::Suspect => {
+                ("Undecided", format!("no peer responds, which may be a fault of the peers; {fault}"))
+            }
+            Reachability::CutOff => {
+                ("NoPeerAnswers", format!("nodes that reach other nodes do not respond to this one; {fault}"))
+            }
+        };
+        Condition { kind: NETWORK_CONDITION, status: self == Reachability::CutOff, reason, message }
+    }
+}
+
+/// Probes peers and marks the node Ready: immediately if it was Ready before, otherwise when the probes allow it.
+pub async fn run(agent: &Agent) -> TaskResult {
+    let Agent { options, link, network, .. } = agent;
+    let is_off = options.network.no_peer_probes || options.network.overlay() == Overlay::None;
+    let is_ready = is_off || link.dir().join(WAS_READY).exists() || !network.pods().is_empty();
+    if is_ready {
+        mark_ready(link);
+    }
+
+    if is_off { Ok(()) } else { probe_loop(agent, is_ready).await }
+}
+
+fn mark_ready(link: &Link) {
+    link.change_state(|state| state.is_network_up = true);
+    if let Err(error) = std::fs::write(link.dir().join(WAS_READY), "") {
+        tracing::warn!("could not record this node's readiness in {}: {error}", link.dir().display());
+    }
+}
+
+async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
+    let Agent { link, network, .. } = agent;
+    let mut routed = agent.routed_peers.subscribe();
+    let order = RandomState::new();
+    let mut turn = 0;
+    let mut reachability = Reachability::Alone;
+    let mut pause = PAUSE_MIN;
+
+    loop {
+        let peers = routed.wait_for(Option::is_some).await?.clone().unwrap_or_default();
+        let names = sample(peers.iter().map(|peer| peer.name.as_str()).collect(), &order, turn);
+        let survey = |name: &String| tokio::spawn(fault(network.clone(), name.clone()));
+        let mut surveys: FuturesUnordered<_> = names.iter().map(survey).collect();
+        // Skip the wait if no probe result could block readiness.
+        if !is_ready && witnesses(link, &names).await.is_some_and(|count| count < WITNESSES_MIN) {
+            is_ready = true;
+            mark_ready(link);
+        }
+        let mut faults = Vec::new();
+        while let Some(Ok(Some(fault))) = surveys.next().await {
+            faults.push(fault);
+        }
+        let now = match faults.len() {
+            _ if names.is_empty() => Reachability::Alone,
+            failed if failed < names.len() => Reachability::Reachable,
+            _ => match witnesses(link, &names).await {
+                Some(count) => reachability.after_failed_round(count),
+                None => {
+                    tokio::time::sleep(PAUSE_MIN).await;
+                    continue;
+                }
+            },
+        };
+        if !is_ready && !matches!(now, Reachability::Suspect | Reachability::CutOff) {
+            is_ready = true;
+            mark_ready(link);
+        }
+        pause = if now == reachability { PAUSE_MAX.min(2 * pause) } else { PAUSE_MIN };
+        if now != reachability {
+            tracing::debug!(?now, ?faults, "the reachability of other nodes has changed");
+            report_condition(link, now.condition(faults.first().map_or("", String::as_str)));
+        }
+        (reachability, turn) = (now, turn + 1);
+        surveys.count().await;
+        tokio::time::sleep(PAUSE_MIN).await;
+        // In a small cluster, probe a new node immediately. In a large one, nodes join too often for that.
+        tokio::select! {
+            () = tokio::time::sleep(pause - PAUSE_MIN) => {}
+            Ok(()) = routed.changed(), if peers.len() < PEER_SAMPLE => {}
+        }
+    }
+}
+
+fn report_condition(link: &Link, condition: Condition) {
+    if condition.status {
+        tracing::warn!("{}", condition.message);
+        link.warn(condition.reason, condition.message.clone());
+    }
+    link.change_state(|state| state.reachability = Some(condition));
+}
+
+/// Selects the peers for this round. Each node uses a random order, so no peer is probed by all at once or can choose
+/// its position.
+pub fn sample(mut names: Vec<&str>, order: &RandomState, turn: usize) -> Vec<String> {
+    names.sort_by_cached_key(|name| order.hash_one(name));
+    (0..PEER_SAMPLE.min(names.len())).map(|nth| names[(turn * PEER_SAMPLE + nth) % names.len()].to_owned()).collect()
+}
+
+async fn fault(network: Network, node: String) -> Option<String> {
+    let found = match network.probe_node(node.clone()).await {
+        Ok(paths) if paths.is_empty() => "the node is gone, or its pods use another IP family".into(),
+        Ok(paths) => paths.into_iter().find_map(|path| path.fault)?,
+        Err(error) => format!("{error:#}"),
+    };
+    Some(format!("to {node}: {found}"))
+}
+
+/// Returns how many of these peers should have responded, according to the first server to reply, or `None` if none
+/// does.
+async fn witnesses(link: &Link, names: &[String]) -> Option<usize> {
+    if names.len() < WITNESSES_MIN {
+        return Some(0);
+    }
+    let mut requests = JoinSet::new();
+    for channel in link.servers().iter().flat_map(|server| link.channel(server)) {
+        let names = NodeNames { names: names.to_vec() };
+        requests
+            .spawn(async move { tokio::time::timeout(SERVER_TIMEOUT, grpc::client(channel).witnesses(names)).await });
+    }
+    loop {
+        match requests.join_next().await? {
+            Ok(Ok(Ok(response))) => return Some(response.into_inner().names.len()),
+            // An older server without this call.
+            Ok(Ok(Err(status))) if status.code() == tonic::Code::Unimplemented => return Some(0),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cut_off_requires_two_witnesses_in_two_rounds() {
+        let check = |probe_loop: &[usize], expect: bool| {
+            let reachability =
+                probe_loop.iter().copied().fold(Reachability::Reachable, Reachability::after_failed_round);
+            assert_eq!(reachability.condition("").status, expect, "{probe_loop:?}");
+        };
+        check(&[1, 1, 1], false);
+        check(&[8], false);
+        check(&[8, 0, 8], false);
+        check(&[2, 2], true);
+        check(&[2, 2, 0], false);
+    }
+
+    #[test]
+    fn samples_all_peers_in_rotation() {
+        for count in [0_usize, 3, 100] {
+            let (names, order): (Vec<_>, _) = ((0..count).map(|n| n.to_string()).collect(), RandomState::new());
+            let probe_loop =
+                (0..=count / PEER_SAMPLE).map(|turn| sample(names.iter().map(String::as_str).collect(), &order, turn));
+            let tried = probe_loop.inspect(|round| assert_eq!(round.len(), count.min(PEER_SAMPLE))).flatten();
+            assert_eq!(tried.collect::<std::collections::BTreeSet<_>>().len(), count);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Image sources of a node, in order: the local store, the cluster's servers, then a registry. Also reports images in
+//! the Node status.
+
+use crate::context::Agent;
+use crate::link::Link;
+use crate::network::destinations::{Destinations, Purpose};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use skiff_client::grpc;
+use skiff_client::transfer;
+use skiff_daemon::tasks::TaskResult;
+use skiff_json::json;
+use skiff_pods::{EnsuredImage, ImageError, ImageLocks, ImageSource, PullPolicy, RegistryImages};
+use skiff_proto::fleet as pb;
+use skiff_runtime::destination::TenantFilter;
+use skiff_runtime::image::{ProgressMeter, PullProgress};
+use skiff_runtime::{ImageRecord, ImageStore};
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+/// Name prefix of images that exist only in the cluster.
+const CLUSTER_IMAGE_PREFIX: &str = "skiff.local/";
+
+/// How long a container with a cached image waits to check whether the cluster has a newer one.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum number of images in the Node status, and the refresh interval (both as in the kubelet).
+const LISTED_MAX: usize = 50;
+const LISTED_EVERY: Duration = Duration::from_secs(10);
+
+/// Periodically reports the largest images in the Node status.
+pub async fn report(agent: &'static Agent) -> TaskResult {
+    let listed = |image: ImageRecord| {
+        let names = [image.repo_digests, image.names].concat();
+        json!({"names": names, "sizeBytes": image.size_bytes})
+    };
+
+    loop {
+        let mut images = tokio::task::spawn_blocking(|| agent.runtime.images().list()).await?;
+        images.sort_by_key(|image| Reverse(image.size_bytes));
+        agent.link.change_state(|state| state.images = Some(images.into_iter().take(LISTED_MAX).map(listed).collect()));
+
+        tokio::time::sleep(LISTED_EVERY).await;
+    }
+}
+
+/// The node's image store, filled from the cluster's servers or a registry.
+pub struct ClusterImages {
+    store: ImageStore,
+    registry: Arc<RegistryImages>,
+    link: Link,
+    node: String,
+    /// Pods of one Deployment request the same image together.
+    transfers: ImageLocks,
+}
+
+impl ClusterImages {
+    pub fn new(store: ImageStore, link: Link, node: String) -> Self {
+        let registry = Arc::new(RegistryImages::new(store.clone()));
+        ClusterImages { store, registry, link, node, transfers: ImageLocks::default() }
+    }
+}
+
+impl ImageSource for ClusterImages {
+    fn destination_filter(&self, namespace: &str) -> Option<TenantFilter> {
+        let tables = self.link.tables();
+        let node = self.node.clone();
+        let namespace = namespace.to_owned();
+
+        // A registry decides how long a pull lasts, so each request is checked against the current state.
+        Some(Arc::new(move |to| {
+            let destinations = Destinations::new(&tables.borrow(), &node);
+            destinations.check(&namespace, to, Purpose::ImagePull)
+        }))
+    }
+
+    fn ensure(
+        &self,
+        image: String,
+        policy: PullPolicy,
+        pull_configs: Vec<Vec<u8>>,
+        progress: watch::Sender<PullProgress>,
+    ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
+        let (store, registry, link, transfers) =
+            (self.store.clone(), self.registry.clone(), self.link.clone(), self.transfers.clone());
+        Box::pin(async move {
+            let here = || store.resolve(&image).map(|found| found.id.to_string());
+            let wants_cluster = match (policy, here()) {
+                (PullPolicy::Never, _) => false,
+                (PullPolicy::IfNotPresent, Some(id)) => is_replaced(&link, &image, &id).await,
+                _ => true,
+            };
+            if !wants_cluster {
+                return registry.ensure(image, policy, pull_configs, progress).await;
+            }
+            let transfer = transfers.lock(&image).await;
+            let here = here();
+            let is_usable = here.is_some() && policy == PullPolicy::IfNotPresent;
+            let is_missing = here.is_none();
+            let stored = from_cluster(&store, &link, &image, here, &progress).await;
+            drop(transfer);
+            match stored {
+                // An image imported into the cluster needs no registry, regardless of the pull policy.
+                ClusterFetch::UpToDate | ClusterFetch::Fetched => {
+                    let found = registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
+                    Ok(EnsuredImage { present: matches!(stored, ClusterFetch::UpToDate), ..found })
+                }
+                ClusterFetch::NotFound if is_missing && image.starts_with(CLUSTER_IMAGE_PREFIX) => {
+                    let why = "the cluster has no such image; `skiff image ls` lists the available images".into();
+                    Err(ImageError::Pull { image, why })
+                }
+                ClusterFetch::Failed(error @ ImageError::NoSpace { .. }) if !is_usable => Err(error),
+                ClusterFetch::Failed(error) if image.starts_with(CLUSTER_IMAGE_PREFIX) && !is_usable => Err(error),
+                ClusterFetch::NotFound | ClusterFetch::Failed(_) => {
+                    registry.ensure(image, policy, pull_configs, progress).await
+                }
+            }
+        })
+    }
+}
+
+/// Whether the name was imported or built again since this node got the image `id`. Without a server's response, the
+/// image here is used.
+async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
+    let lookups = link
+        .servers()
+        .into_iter()
+        .filter_map(|addr| link.shared_channel(&addr).ok())
+        .map(|channel| lookup(channel, image));
+    let mut lookups: FuturesUnordered<_> = lookups.collect();
+    let first = async {
+        while let Some(response) = lookups.next().await {
+            if let Ok(stored) = response {
+                return stored.is_some_and(|stored| stored.digest != id);
+            }
+        }
+        false
+    };
+    tokio::time::timeout(REFRESH_WAIT_MAX, first).await.unwrap_or(false)
+}
+
+/// Looks up an image on one server, for this architecture.
+async fn lookup(channel: Channel, image: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
+    let request = pb::ImageRequest {
+        reference: image.to_owned(),
+        architecture: skiff_runtime::image::architecture().to_owned(),
+        ..Default::default()
+    };
+    Ok(grpc::client(channel).images(request).await?.into_inner().images.into_iter().next())
+}
+
+/// The result of fetching an image from the cluster's servers.
+enum ClusterFetch {
+    /// The node already had the cluster's version.
+    UpToDate,
+    /// The image was downloaded.
+    Fetched,
+    /// The cluster has the image, but the download failed.
+    Failed(ImageError),
+    NotFound,
+}
+
+/// Fetches the image from the first server that has it. `here` is the ID of the local image of that name, which a later
+/// import may have replaced.
+async fn from_cluster(
+    store: &ImageStore,
+    link: &Link,
+    image: &str,
+    here: Option<String>,
+    progress: &watch::Sender<PullProgress>,
+) -> ClusterFetch {
+    let report = |now| progress.send_modify(|current| *current = now);
+    let mut outcome = ClusterFetch::NotFound;
+    for addr in link.servers() {
+        let Ok(channel) = link.channel(&addr) else { continue };
+        let Ok(Some(stored)) = lookup(channel.clone(), image).await else { continue };
+        if here.as_ref() == Some(&stored.digest) {
+            return ClusterFetch::UpToDate;
+        }
+        let Err(error) = transfer::fetch_unpacked(store, channel, &stored, &ProgressMeter::new(&report)).await else {
+            return ClusterFetch::Fetched;
+        };
+        tracing::warn!(addr, image, "failed to fetch an image from a server: {error:#}");
+        let image = image.to_owned();
+        if error.downcast_ref().is_some_and(skiff_runtime::Error::is_disk_full) {
+            return ClusterFetch::Failed(ImageError::NoSpace { image, why: error.to_string() });
+        }
+        outcome = ClusterFetch::Failed(ImageError::Pull { image, why: format!("{error:#}") });
+    }
+    outcome
+}

@@ -1,0 +1,171 @@
+//! Incremental image builds: commits a directory as a layer, and layers with a configuration as an image.
+//!
+//! Nothing is unpacked again: the overlayfs upper directory of one step becomes a lower layer of the next.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use crate::error::{Context, Result, on};
+use crate::image::digest::{Digest, Hashing};
+use crate::image::name::ImageName;
+use crate::image::store::content::ImageStore;
+use crate::image::store::index::{ImageRecord, LayerRecord};
+use crate::image::{CONFIG_TYPE, Descriptor, LAYER_TYPE};
+use crate::overlay::{Overlay, create_upper_dirs, with_mounted};
+use crate::sys;
+
+/// A temporary directory on the store's file system, removed on drop.
+#[derive(Debug)]
+pub struct ScratchDir {
+    path: PathBuf,
+}
+
+impl ScratchDir {
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        // Leftovers are removed with the process's directory.
+        let _ = skiff_tree::remove_dir_all(&self.path);
+    }
+}
+
+/// Writes a layer's tar with gzip. The header has no time stamp, so the same files give the same blob.
+fn compress(file: fs::File, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<LayerRecord> {
+    let gzip = flate2::write::GzEncoder::new(Hashing::new(file), flate2::Compression::fast());
+    let mut tar = Hashing::new(io::BufWriter::with_capacity(1 << 18, gzip));
+    write(&mut tar)?;
+    let (buffer, diff_id, _) = tar.finish();
+    let (_, blob, _) = buffer.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?.finish();
+    Ok(LayerRecord { diff_id, blob })
+}
+
+impl ImageStore {
+    /// Creates an empty temporary directory.
+    pub fn scratch(&self) -> Result<ScratchDir> {
+        let path = self.temporary();
+        fs::create_dir_all(&path).context(on("make", &path))?;
+        Ok(ScratchDir { path })
+    }
+
+    /// Converts layers, lowest first, to the form of [`crate::ContainerSpec::layers`].
+    pub fn names(&self, layers: &[LayerRecord]) -> Vec<String> {
+        layers.iter().rev().map(LayerRecord::dir_name).collect()
+    }
+
+    /// Converts a directory below [`ImageStore::scratch`] to a layer name like those of [`ImageStore::names`].
+    pub fn layer_name_of(&self, dir: &Path) -> String {
+        let layers = self.layers_dir();
+        let below = layers.parent().and_then(|top| dir.strip_prefix(top).ok());
+        below.map_or_else(|| dir.to_owned(), |below| Path::new("..").join(below)).to_string_lossy().into_owned()
+    }
+
+    /// Whether a layer is stored both unpacked and as a blob.
+    pub fn has_layer(&self, layer: &LayerRecord) -> bool {
+        self.has_blob(&layer.blob) && self.layers_dir().join(layer.dir_name()).is_dir()
+    }
+
+    /// Mounts the layers (from [`ImageStore::names`]) and runs `work` on their root. With `own`, a scratch directory,
+    /// the mount is writable and changes go to `upper` in it. The mounts are private to `work` and disappear when it
+    /// returns or the process exits.
+    ///
+    /// # Errors
+    /// Mounting fails; it requires root.
+    pub fn with_mounted<T: Send>(
+        &self,
+        layers: &[String],
+        own: Option<&Path>,
+        work: impl FnOnce(&OwnedFd) -> T + Send,
+    ) -> Result<T> {
+        let place = self.scratch()?;
+        let (root, empty) = (place.path().join("root"), place.path().join("empty"));
+        for dir in [&root, &empty] {
+            fs::create_dir(dir).context(on("make", dir))?;
+        }
+        if let Some(own) = own {
+            create_upper_dirs(own).context(on("make", own))?;
+        }
+        // Overlayfs requires at least two directories.
+        let mut layers = layers.to_vec();
+        layers.push(self.layer_name_of(&empty));
+        let overlay = Overlay { layers_dir: &self.layers_dir(), layers: &layers, own, plain: true };
+        with_mounted(&overlay, &root, work).context(|| format!("mount {} layers (this needs root)", layers.len() - 1))
+    }
+
+    /// Stores `dir`, created in a scratch directory, as a layer. `write` must write the equivalent tar; this is not
+    /// verified.
+    pub fn commit_layer(
+        &self,
+        dir: &Path,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<LayerRecord> {
+        let temporary = self.temporary();
+        let what = || "write a layer".to_owned();
+        let file = fs::File::create(&temporary).context(on("write", &temporary))?;
+        let written = compress(file, write);
+        if written.is_err() {
+            let _ = fs::remove_file(&temporary);
+        }
+        let layer = written.context(what)?;
+        let blob = self.blob_path(&layer.blob);
+        fs::rename(&temporary, &blob).context(on("store", &blob))?;
+        let place = self.layers_dir().join(layer.dir_name());
+        // The same layer may have been stored concurrently.
+        match fs::rename(dir, &place) {
+            Err(error) if !place.is_dir() => Err(error).context(on("store", &place)),
+            _ => Ok(layer),
+        }
+    }
+
+    /// Flushes all committed layers to disk. Call it before persisting a reference to them.
+    pub fn sync(&self) -> Result<()> {
+        let dir = self.layers_dir();
+        let handle = fs::File::open(&dir).context(on("open", &dir))?;
+        // SAFETY: plain syncfs on an open descriptor.
+        sys::check(unsafe { libc::syncfs(handle.as_raw_fd()) } as libc::c_long).map(drop).context(on("sync", &dir))
+    }
+
+    /// The full configuration of an image (OCI image specification, config.md).
+    pub fn configuration(&self, image: &Digest) -> Result<serde_json::Value> {
+        self.document(image)
+    }
+
+    /// Creates an image from stored layers, lowest first. `configuration` is the full configuration, which lists them.
+    pub fn commit_image(
+        &self,
+        configuration: &[u8],
+        layers: &[LayerRecord],
+        names: &[ImageName],
+    ) -> Result<ImageRecord> {
+        let _writing = self.writing();
+        let (digest, size) = self.put_blob(configuration, None)?;
+        let config =
+            Descriptor { media_type: CONFIG_TYPE.into(), digest: digest.to_string(), size, ..Descriptor::default() };
+        let layers = layers.iter().map(|layer| self.descriptor(layer)).collect::<Result<Vec<_>>>()?;
+        self.add_parts(config, layers, names)
+    }
+
+    fn descriptor(&self, layer: &LayerRecord) -> Result<Descriptor> {
+        let path = self.blob_path(&layer.blob);
+        let file = fs::File::open(&path).context(on("read", &path))?;
+        let size = file.metadata().context(on("read", &path))?.len();
+        let mut head = Vec::new();
+        file.take(4).read_to_end(&mut head).context(on("read", &path))?;
+        let compression = match head.as_slice() {
+            [0x1f, 0x8b, ..] => "+gzip",
+            [0x28, 0xb5, 0x2f, 0xfd] => "+zstd",
+            _ => "",
+        };
+        Ok(Descriptor {
+            media_type: format!("{LAYER_TYPE}{compression}"),
+            digest: layer.blob.to_string(),
+            size,
+            ..Descriptor::default()
+        })
+    }
+}

@@ -1,0 +1,166 @@
+//! Resumable blob download: each new connection continues where the last one failed (RFC 9110, "Range Requests").
+//!
+//! The manifest gives the blob's length and digest. Extra bytes are rejected, and a download that makes almost no
+//! progress is aborted.
+
+use std::time::Duration;
+
+use reqwest::header::CONTENT_RANGE;
+use reqwest::{Response, StatusCode};
+use tokio::time::{Instant, timeout_at};
+
+use super::distribution::{RegistryError, Repository};
+use crate::image::blocking;
+use crate::image::digest::Digest;
+use crate::image::store::content::ImageStore;
+use crate::image::store::upload::Upload;
+
+/// Bytes buffered before each write.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A connection that delivers less, in total or within [`PROGRESS_WINDOW`], has made no progress.
+const MIN_PROGRESS_BYTES: u64 = 64 << 10;
+const PROGRESS_WINDOW: Duration = Duration::from_secs(60);
+/// Backoff before reconnecting, indexed by consecutive connections without progress.
+const BACKOFF_MS: [u64; 4] = [0, 100, 500, 2000];
+
+/// Downloads a blob of `size` bytes into the store. `on_bytes` counts each byte once.
+pub async fn download(
+    store: &ImageStore,
+    repository: &Repository,
+    (blob, size): (&Digest, u64),
+    on_bytes: &(dyn Fn(u64) + Sync),
+) -> Result<(), RegistryError> {
+    let mut body = Body { repository, blob, size, have: 0, connection: None, stalled_attempts: 0 };
+    let mut upload = store.upload()?;
+    while body.have < size {
+        let mut piece = Vec::new();
+        while body.have < size && piece.len() < CHUNK_BYTES {
+            on_bytes(body.read(&mut piece).await?);
+        }
+        upload = blocking(move || write(upload, &piece)).await?;
+    }
+    Ok(upload.commit_as("the blob from the registry", blob)?)
+}
+
+fn write(mut upload: Upload, piece: &[u8]) -> crate::error::Result<Upload> {
+    upload.store().ensure_space(piece.len() as u64)?;
+    upload.write(piece).map(|()| upload)
+}
+
+/// A blob's byte stream across reconnects.
+struct Body<'a> {
+    repository: &'a Repository,
+    blob: &'a Digest,
+    size: u64,
+    have: u64,
+    connection: Option<Connection>,
+    /// Consecutive connections without progress.
+    stalled_attempts: usize,
+}
+
+struct Connection {
+    response: Response,
+    /// Bytes already received when it was opened.
+    had: u64,
+    /// Blob offset of its next byte.
+    at: u64,
+    /// The offset that it must reach, and the deadline for that.
+    due: (u64, Instant),
+}
+
+impl Body<'_> {
+    /// Appends the next bytes, possibly none, and returns their count.
+    async fn read(&mut self, to: &mut Vec<u8>) -> Result<u64, RegistryError> {
+        let before = self.have;
+        if let Err(fault) = self.receive(to).await {
+            let gained = self.connection.take().map_or(0, |connection| self.have - connection.had);
+            self.stalled_attempts = if gained < MIN_PROGRESS_BYTES { self.stalled_attempts + 1 } else { 0 };
+            let Some(pause) = pause(&fault, self.stalled_attempts) else { return Err(fault) };
+            tracing::debug!(blob = %self.blob, self.have, "download interrupted, resuming: {fault}");
+            tokio::time::sleep(pause).await;
+        }
+        Ok(self.have - before)
+    }
+
+    async fn receive(&mut self, to: &mut Vec<u8>) -> Result<(), RegistryError> {
+        let Some(connection) = &mut self.connection else { return self.connect().await };
+        let Ok(Ok(Some(piece))) = timeout_at(connection.due.1, connection.response.chunk()).await else {
+            return Err(RegistryError::Interrupted(self.have, self.size));
+        };
+        let known = (self.have - connection.at).min(piece.len() as u64);
+        connection.at += piece.len() as u64;
+        if connection.at > self.size {
+            return Err(RegistryError::Length(format!("more than {}", self.size), self.size));
+        }
+        if connection.at >= connection.due.0 {
+            connection.due = due(connection.at);
+        }
+        to.extend_from_slice(&piece[known as usize..]);
+        self.have = self.have.max(connection.at);
+        Ok(())
+    }
+
+    async fn connect(&mut self) -> Result<(), RegistryError> {
+        let response = self.repository.blob(self.blob.as_str(), self.have).await?;
+        let range = response.headers().get(CONTENT_RANGE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let range = (response.status() == StatusCode::PARTIAL_CONTENT).then_some(range);
+        let at = start(range, response.content_length(), self.have, self.size)?;
+        self.connection = Some(Connection { response, had: self.have, at, due: due(at) });
+        Ok(())
+    }
+}
+
+fn due(at: u64) -> (u64, Instant) {
+    (at + MIN_PROGRESS_BYTES, Instant::now() + PROGRESS_WINDOW)
+}
+
+/// The blob offset at which a response starts. A registry without range support sends the entire blob.
+fn start(range: Option<&str>, length: Option<u64>, have: u64, size: u64) -> Result<u64, RegistryError> {
+    let Some(range) = range else {
+        let wrong = length.filter(|length| *length != size);
+        return wrong.map_or(Ok(0), |length| Err(RegistryError::Length(length.to_string(), size)));
+    };
+    let first = range.strip_prefix("bytes ").and_then(|range| range.split('-').next()?.parse().ok());
+    let wrong = || RegistryError::Malformed("part of a blob", format!("it does not continue from byte {have}"));
+    first.filter(|first| *first <= have).ok_or_else(wrong)
+}
+
+/// The backoff before reconnecting; `None` if the error is permanent or retries are exhausted.
+fn pause(fault: &RegistryError, stalled_attempts: usize) -> Option<Duration> {
+    BACKOFF_MS.get(stalled_attempts).filter(|_| fault.is_transient()).copied().map(Duration::from_millis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn computes_response_start_offset() {
+        let check = |range, length, expect| assert_eq!(start(range, length, 40, 100).ok(), expect, "{range:?}");
+        check(None, Some(100), Some(0));
+        check(None, None, Some(0));
+        check(None, Some(99), None);
+        check(None, Some(u64::MAX), None);
+        check(Some("bytes 40-99/100"), Some(60), Some(40));
+        check(Some("bytes 32-63/*"), None, Some(32));
+        check(Some("bytes 41-99/100"), Some(59), None);
+        check(Some(""), Some(60), None);
+    }
+
+    #[test]
+    fn retries_only_transient_errors() {
+        let check = |fault: RegistryError, stalled_attempts, expect: Option<u64>| {
+            assert_eq!(
+                pause(&fault, stalled_attempts),
+                expect.map(Duration::from_millis),
+                "{fault} {stalled_attempts}"
+            );
+        };
+        check(RegistryError::Interrupted(1, 2), 0, Some(0));
+        check(RegistryError::Interrupted(1, 2), 3, Some(2000));
+        check(RegistryError::Interrupted(1, 2), 4, None);
+        check(RegistryError::Status(StatusCode::BAD_GATEWAY, String::new()), 1, Some(100));
+        check(RegistryError::Status(StatusCode::TOO_MANY_REQUESTS, String::new()), 1, None);
+        check(RegistryError::Length("3".into(), 2), 0, None);
+    }
+}

@@ -1,0 +1,56 @@
+//! Image push (OCI distribution specification, "Push"). Blobs that the registry already has are skipped.
+
+use super::advice::{Attempt, explain};
+use super::blob_push::{Blob, push_blob, retrying};
+use super::distribution::{RegistryError, Repository};
+use crate::error::{Error, Result};
+use crate::image::auth::credentials::Credentials;
+use crate::image::digest::Digest;
+use crate::image::name::ImageName;
+use crate::image::store::content::ImageStore;
+
+impl ImageStore {
+    /// Pushes a manifest or index and everything it references under the name `to`. `on_bytes` receives the size of
+    /// each piece of a blob that is sent.
+    pub async fn push(
+        &self,
+        root: &Digest,
+        to: &ImageName,
+        credentials: Option<&Credentials>,
+        on_bytes: impl Fn(u64) + Clone + Send + Sync + 'static,
+    ) -> Result<()> {
+        let _writing = self.writing();
+        let origin = self.hosts().origin(to)?;
+        let attempt = Attempt { registry: &to.registry, with_password: credentials.is_some(), pushing: true };
+        let fault = |fault: RegistryError| Error::Push { image: to.to_string(), reason: explain(attempt, &fault) };
+        let repository = Repository::new(&origin, credentials.cloned()).map_err(fault)?.for_pushing();
+        repository.authenticate().await.map_err(fault)?;
+        // An index is pushed after the manifests that it lists.
+        let mut order = vec![root.clone()];
+        let mut at = 0;
+        while let Some(manifest) = order.get(at).cloned() {
+            order.extend(
+                self.content(&manifest)?
+                    .manifests
+                    .into_iter()
+                    .filter(|child| !order.contains(child))
+                    .collect::<Vec<_>>(),
+            );
+            at += 1;
+        }
+        for manifest in order.iter().rev() {
+            let content = self.content(manifest)?;
+            for blob in &content.blobs {
+                let content = Blob::new(self.open_blob(blob)?, self.blob_bytes(blob).unwrap_or(0), on_bytes.clone());
+                push_blob(&repository, blob, &content).await.map_err(fault)?;
+            }
+            let reference = match &to.tag {
+                Some(tag) if manifest == root => tag.clone(),
+                _ => manifest.to_string(),
+            };
+            let text = self.document_text(manifest)?;
+            retrying(|| repository.push_manifest(&reference, &content.media_type, &text)).await.map_err(fault)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,247 @@
+//! The local image store's metadata database: a record per image, persisted in one file that other processes may also
+//! write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::error::{Context, Error, Result, on};
+use crate::image::ImageConfig;
+use crate::image::auth::credentials::Credentials;
+use crate::image::digest::Digest;
+use crate::image::name::ImageName;
+
+/// Length of a layer's directory name: short, because all lower directories of an overlay must fit into one page, but
+/// long enough to avoid collisions.
+const LAYER_NAME_LEN: usize = 26;
+
+/// An image in the index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageRecord {
+    /// Digest of its configuration: the image's identity.
+    pub id: Digest,
+    /// Digest of its manifest.
+    pub manifest: Digest,
+    /// Full names (`docker.io/library/nginx:1.27`), sorted.
+    pub names: Vec<String>,
+    /// `docker.io/library/nginx@sha256:...` for every repository that it came from.
+    pub repo_digests: Vec<String>,
+    /// Lowest first.
+    pub layers: Vec<LayerRecord>,
+    /// Total size of all blobs.
+    pub size_bytes: u64,
+    /// As the builder wrote it.
+    pub created: String,
+    /// Execution parameters.
+    pub config: ImageConfig,
+    /// Access rules by the repository (`docker.io/library/nginx`) that it was pulled from. An unlisted repository is
+    /// unrestricted: the image was imported, or pulled by an older version.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pulled: BTreeMap<String, PullAccess>,
+    /// Its architecture, where that is not this machine's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign: Option<String>,
+    /// The digest that each name had at its source: that of the index, for an image of several platforms.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tag_digests: BTreeMap<String, Digest>,
+}
+
+/// The credentials with which an image was pulled from a repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullAccess {
+    /// It was pulled anonymously at least once.
+    pub public: bool,
+    /// Digests of the credentials that the registry accepted.
+    pub credentials: BTreeSet<String>,
+}
+
+impl ImageRecord {
+    /// `repository@digest` for the image under this name, as in a container's `imageID`; the ID if it has no name.
+    pub fn reference_for(&self, name: &ImageName) -> String {
+        let prefix = format!("{}@", name.family());
+        if let Some(digest) = name.digest.as_ref().or(self.tag_digests.get(&name.to_string())) {
+            return format!("{prefix}{digest}");
+        }
+
+        let is_of_tag = |full: &str| self.tag_digests.values().any(|digest| full.ends_with(digest.as_str()));
+        let closest = self.repo_digests.iter().min_by_key(|full| (!full.starts_with(&prefix), !is_of_tag(full)));
+        closest.cloned().unwrap_or_else(|| self.id.to_string())
+    }
+
+    /// Whether these credentials may use the local image under this name without contacting the registry. Images that
+    /// were not pulled (imported or preloaded) are unrestricted, as with Kubernetes' `NeverVerifyPreloadedImages`.
+    pub fn is_accessible_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
+        let family = name.family();
+        match self.families().any(|own| own == family) {
+            true => self.is_open_in(&family, credentials),
+            // It was found by its id.
+            false => self.is_open(credentials),
+        }
+    }
+
+    /// Whether these credentials may use the image through any of its repositories.
+    pub(in crate::image) fn is_open(&self, credentials: &[Credentials]) -> bool {
+        self.pulled.is_empty() || self.families().any(|family| self.is_open_in(family, credentials))
+    }
+
+    fn is_open_in(&self, family: &str, credentials: &[Credentials]) -> bool {
+        self.pulled.get(family).is_none_or(|access| {
+            access.public || credentials.iter().any(|own| access.credentials.contains(&own.digest()))
+        })
+    }
+
+    fn families(&self) -> impl Iterator<Item = &str> {
+        let named = self.repo_digests.iter().filter_map(|digest| Some(digest.split_once('@')?.0));
+        named.chain(self.pulled.keys().map(String::as_str))
+    }
+}
+
+/// A layer's blob digest and uncompressed digest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayerRecord {
+    /// Digest of the tar.
+    pub diff_id: Digest,
+    /// Digest of the blob, perhaps compressed.
+    pub blob: Digest,
+}
+
+impl LayerRecord {
+    /// Its directory below [`crate::image::ImageStore::layers_dir`].
+    pub fn dir_name(&self) -> String {
+        self.diff_id.hex()[..LAYER_NAME_LEN].to_owned()
+    }
+}
+
+/// All images of a store.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Index {
+    pub images: Vec<ImageRecord>,
+}
+
+impl Index {
+    /// Adds an image, or adds names to an existing one. `root` is the manifest or index that the names refer to.
+    pub fn insert(&mut self, record: ImageRecord, root: &Digest, names: &[ImageName]) -> ImageRecord {
+        let images = &mut self.images;
+        let full: BTreeMap<String, Digest> = names
+            .iter()
+            .filter(|name| name.tag.is_some())
+            .map(|name| {
+                (
+                    ImageName { digest: None, ..(*name).clone() }.to_string(),
+                    name.digest.as_ref().unwrap_or(root).clone(),
+                )
+            })
+            .collect();
+        for image in images.iter_mut().filter(|image| image.id != record.id && image.foreign == record.foreign) {
+            // A name points to one image of an architecture: the newest.
+            image.names.retain(|name| !full.contains_key(name));
+        }
+        let index = match images.iter().position(|image| image.id == record.id) {
+            Some(index) => index,
+            None => {
+                images.push(record.clone());
+                images.len() - 1
+            }
+        };
+        let image = &mut images[index];
+        for (family, access) in record.pulled {
+            // An unrestricted repository stays unrestricted.
+            let prefix = format!("{family}@");
+            let had = image.repo_digests.iter().any(|digest| digest.starts_with(&prefix));
+            if !had || image.pulled.contains_key(&family) {
+                let own = image.pulled.entry(family).or_default();
+                own.public |= access.public;
+                own.credentials.extend(access.credentials);
+            }
+        }
+        let mut all: BTreeSet<String> = image.names.iter().cloned().collect();
+        all.extend(full.keys().cloned());
+        image.tag_digests.extend(full);
+        image.names = all.into_iter().collect();
+        let mut digests: BTreeSet<String> = image.repo_digests.iter().cloned().collect();
+        digests.extend(names.iter().map(|name| format!("{}@{}", name.family(), record.manifest)));
+        digests.extend(names.iter().map(|name| format!("{}@{root}", name.family())));
+        digests.extend(
+            names.iter().filter_map(|name| name.digest.as_ref().map(|digest| format!("{}@{digest}", name.family()))),
+        );
+        image.repo_digests = digests.into_iter().collect();
+        image.clone()
+    }
+}
+
+/// Identifies a version of the index file: inode, length and modification time.
+type Stamp = (u64, u64, i64, i64);
+
+/// The index and the state of its file.
+#[derive(Default)]
+pub struct IndexFile {
+    pub index: Index,
+    /// The file that the index was read from or written to.
+    stamp: Option<Stamp>,
+    /// The file has the record of [`GUARD`].
+    pub is_guarded: bool,
+}
+
+/// The architecture of a placeholder record that stops a release of data format 1, which would delete images of format
+/// 2.
+///
+/// That release has no version check, but fails to start if it cannot parse the index. The record is written as an
+/// array of its ten fields, and format 1 accepts only eight. Release 0.1 of format 2 reads it as an unnamed image and
+/// drops it.
+const GUARD: &str = "requires-data-format-2";
+
+fn encode(index: &Index) -> serde_json::Result<Vec<u8>> {
+    let none = Digest::of(b"");
+    let mut images = vec![json!([none, none, [], [], [], 0, "", {}, {}, GUARD])];
+    for image in &index.images {
+        images.push(serde_json::to_value(image)?);
+    }
+    serde_json::to_vec_pretty(&json!({"images": images}))
+}
+
+impl IndexFile {
+    /// Reads the index, if another process has written it since.
+    pub fn refresh(&mut self, dir: &Path) -> Result<()> {
+        let file = dir.join("images.json");
+        let stamp = stamp(&file);
+        if stamp == self.stamp {
+            return Ok(());
+        }
+        self.index = match fs::read(&file) {
+            Ok(text) => serde_json::from_slice(&text)
+                .map_err(|error| Error::Format { what: file.display().to_string(), reason: error.to_string() })?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Index::default(),
+            Err(error) => return Err(error).context(on("read", &file)),
+        };
+        let with_guard = self.index.images.len();
+        self.index.images.retain(|image| image.foreign.as_deref() != Some(GUARD));
+        self.is_guarded = self.index.images.len() < with_guard;
+        self.stamp = stamp;
+        Ok(())
+    }
+
+    /// Atomically replaces the index file.
+    pub fn save(&mut self, dir: &Path) -> Result<()> {
+        let (file, temporary) = (dir.join("images.json"), dir.join("images.json.new"));
+        let text = encode(&self.index).map_err(io::Error::from).context(on("write", &file))?;
+        let write = || {
+            let mut handle = fs::File::create(&temporary)?;
+            handle.write_all(&text)?;
+            handle.sync_all()?;
+            fs::rename(&temporary, &file)
+        };
+        write().context(on("write", &file))?;
+        (self.stamp, self.is_guarded) = (stamp(&file), true);
+        Ok(())
+    }
+}
+
+fn stamp(file: &Path) -> Option<Stamp> {
+    let metadata = fs::metadata(file).ok()?;
+    Some((metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
+}
