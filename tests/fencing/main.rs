@@ -49,7 +49,7 @@ fn no_two_run_at_once() {
 #[test]
 fn planted_bugs_are_found() {
     for bug in BUGS {
-        skiff_api::planted::plant(Some(bug));
+        skiff_types::planted::plant(Some(bug));
         let plans = Plans::compute();
         let finds = |seed: &u64| matches!(World::new(*seed, &plans, false).run(), Err(world::Violation::RunsTwice));
         let seed = (1..=SEEDS_FOR_A_BUG).find(finds).unwrap_or_else(|| panic!("no seed finds {bug}"));

@@ -15,7 +15,7 @@ fn new_csr(name: &str, group: &str) -> anyhow::Result<(String, String)> {
 }
 
 fn object(name: &str, request: &str) -> String {
-    let request = skiff_api::base64::encode(request.as_bytes());
+    let request = skiff_types::base64::encode(request.as_bytes());
     format!(
         "apiVersion: certificates.k8s.io/v1\nkind: CertificateSigningRequest\nmetadata: {{name: {name}}}\nspec:\n  request: {request}\n  \
          signerName: kubernetes.io/kube-apiserver-client\n  expirationSeconds: 86400\n  usages: [client auth]\n"
@@ -30,7 +30,7 @@ pub fn user_certificate(local: &Local) -> anyhow::Result<()> {
     k.run("certificate approve ann")?;
     k.until("get csr ann", |said| said.contains("Approved,Issued"))?;
     let certificate = k.run("get csr ann -o 'jsonpath={.status.certificate}'")?;
-    local.file("ann.crt", skiff_api::base64::decode(&certificate).unwrap_or_default())?;
+    local.file("ann.crt", skiff_types::base64::decode(&certificate).unwrap_or_default())?;
     local.file("ann.key", key)?;
     local.file("ann.yaml", std::fs::read(local.dir.join("kubeconfig"))?)?;
     let as_ann = "--kubeconfig=ann.yaml";

@@ -10,11 +10,11 @@ use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skiff_api::fencing::FAILOVER;
 use skiff_cli::commands::cluster::{LocalCluster, is_ready};
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_local::Direction;
+use skiff_types::fencing::FAILOVER;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -6,11 +6,11 @@ use crate::objects;
 use crate::order::NAMESPACE;
 use crate::rng::Rng;
 use crate::world::{Event, World};
-use skiff_api::fencing::only_node;
-use skiff_api::local_volumes::{CLASS, FINALIZER, LocalVolume, should_reclaim};
 use skiff_api::status::Status;
 use skiff_apiserver::PatchType;
 use skiff_json::{Value, json};
+use skiff_types::fencing::only_node;
+use skiff_types::local_volumes::{CLASS, FINALIZER, LocalVolume, should_reclaim};
 use skiff_view::{Change, Key, Pod, View};
 use std::collections::BTreeSet;
 

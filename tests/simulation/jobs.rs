@@ -116,7 +116,7 @@ pub async fn stopped(world: &mut World, node: usize, key: &Key, uid: &str) {
 }
 
 async fn ended(world: &mut World, node: usize, key: &Key, uid: &str, code: i32) {
-    let now = skiff_api::meta::format_time(world.now());
+    let now = skiff_types::meta::format_time(world.now());
     let how = json!({"terminated": {"exitCode": code, "finishedAt": now, "startedAt": now}});
     let container = json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0, "state": how});
     let conditions = json!([{"type": "Ready", "status": "False", "lastTransitionTime": now}]);

@@ -78,12 +78,12 @@ struct Trial<'a> {
 
 /// Runs one seed with or without a planted bug.
 fn try_seed(seed: u64, trial: Trial<'_>) -> SeedResult {
-    skiff_api::planted::plant(trial.bug);
+    skiff_types::planted::plant(trial.bug);
     let run = std::panic::catch_unwind(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.unwrap_or_else(|e| panic!("a runtime cannot be made: {e}")).block_on(run_seed(seed, trial.plays))
     });
-    skiff_api::planted::plant(None);
+    skiff_types::planted::plant(None);
     run.unwrap_or_else(|panic| {
         let said = panic.downcast_ref::<String>().cloned();
         let said = said.or_else(|| panic.downcast_ref::<&str>().map(|s| s.to_string()));

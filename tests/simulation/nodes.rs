@@ -7,9 +7,9 @@ use crate::members::is_member;
 use crate::rng::Rng;
 use crate::world::{Event, World};
 use crate::{claims, jobs};
-use skiff_api::fencing::{LAPSED_MS, LEASE, LEASE_MS, LEASED, LEASES};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_json::{Value, json};
+use skiff_types::fencing::{LAPSED_MS, LEASE, LEASE_MS, LEASED, LEASES};
 use skiff_view::{Change, Key, Lease, Pod};
 use std::collections::BTreeMap;
 
@@ -104,7 +104,7 @@ impl Nodes {
         }
         Nodes::follow_lease(world, node, key, &pod).await;
         if pod.is_suspected {
-            let conditions = json!([{"type": skiff_api::suspicion::SUSPECTED, "status": "False"}]);
+            let conditions = json!([{"type": skiff_types::suspicion::SUSPECTED, "status": "False"}]);
             Nodes::report_pod_status(world, node, key, uid, json!({"conditions": conditions}), "confirms").await;
         }
         if jobs::is_job_pod(&pod) && pod.is_ready() && !pod.is_finished() {
@@ -124,7 +124,7 @@ impl Nodes {
         world.nodes.addresses += 1;
         let new = format!("10.42.{}.{}", world.nodes.addresses / 250, world.nodes.addresses % 250 + 1);
         let address = pod.ip.as_deref().map_or(new, str::to_owned);
-        let now = skiff_api::meta::format_time(world.now());
+        let now = skiff_types::meta::format_time(world.now());
         let ready = if is_broken { "False" } else { "True" };
         let condition = |name: &str, status: &str| json!({"type": name, "status": status, "lastTransitionTime": now});
         let mut status = json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}],
@@ -203,7 +203,7 @@ impl Nodes {
             ready.filter_map(|(key, pod)| Some((up(pod)?, key.clone(), pod.identity.uid.clone()))).collect();
         let chosen = world.rng.below(ready.len() as u64) as usize;
         let Some((node, key, uid)) = ready.get(chosen).cloned() else { return };
-        let now = skiff_api::meta::format_time(world.now());
+        let now = skiff_types::meta::format_time(world.now());
         let conditions = json!([{"type": "Ready", "status": "False", "lastTransitionTime": now}]);
         match world.rng.chance(500) {
             true => {
@@ -336,7 +336,7 @@ impl Nodes {
     /// A node reports that it is ready.
     pub async fn report(world: &mut World, node: usize) {
         let amounts = json!({"cpu": format!("{CPU_MILLIS}m"), "memory": "1Gi", "pods": PODS_MAX.to_string()});
-        let now = skiff_api::meta::format_time(world.now());
+        let now = skiff_types::meta::format_time(world.now());
         let (client, name) = (Nodes::client(world, node), world.nodes.list[node].name.clone());
         let patch = json!({"status": {"capacity": amounts, "allocatable": amounts,
             "conditions": [{"type": "Ready", "status": "True", "reason": "AgentReady", "lastHeartbeatTime": now, "lastTransitionTime": now}]}});

@@ -112,7 +112,7 @@ pub struct ServerArgs {
     /// Default failover for stateful pods on a lost node: wait for the node, or fence (run under a lease and move);
     /// cluster-wide
     #[arg(long, default_value = "wait", value_name = "wait|fence", help_heading = "Failover")]
-    stateful_failover: skiff_api::fencing::Failover,
+    stateful_failover: skiff_types::fencing::Failover,
     /// Reject all anonymous requests
     #[arg(long, help_heading = "Authentication")]
     no_anonymous: bool,

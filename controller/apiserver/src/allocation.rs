@@ -14,9 +14,10 @@ use crate::storage::read::Consistency;
 use bytes::Bytes;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, meta, strategy};
+use skiff_api::{Kind, strategy};
 use skiff_json::{Value, json};
 use skiff_store::{Compare, KeyValue, Op, Txn};
+use skiff_types::meta;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
@@ -152,7 +153,7 @@ pub async fn claim(
     let after = allocated_keys(new);
     let take = after
         .iter()
-        .filter(|k| !before.contains(k) && !skiff_api::bug!("addresses_not_noted"))
+        .filter(|k| !before.contains(k) && !skiff_types::bug!("addresses_not_noted"))
         .map(|key| {
             let value = match key.strip_prefix(ADDRESSES) {
                 Some(ip) => stored_address(state, ip, new),

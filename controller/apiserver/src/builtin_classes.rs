@@ -4,8 +4,9 @@ use crate::auth::bootstrap;
 use crate::client::{Client, Select};
 use crate::verbs::delete_options::DeleteOptions;
 use skiff_api::status::Status;
-use skiff_api::{ingress, kinds, local_volumes, meta};
+use skiff_api::{ingress, kinds};
 use skiff_json::Value;
+use skiff_types::{local_volumes, meta};
 
 struct Class {
     object: Value,

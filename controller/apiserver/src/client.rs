@@ -21,10 +21,11 @@ use crate::verbs::watch::{WatchEvent, WatchStream};
 use crate::write_loops::{self, Attempt, Target};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use skiff_api::Kind;
 use skiff_api::status::Status;
-use skiff_api::{Kind, meta};
 use skiff_json::{Value, json};
 use skiff_store::{Revision, Term};
+use skiff_types::meta;
 use std::sync::Arc;
 
 /// An API client that acts as one user. Cheap to clone.

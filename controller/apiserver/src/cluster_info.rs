@@ -25,7 +25,7 @@ pub async fn publish(client: &Client) -> Result<(), Status> {
         _ => address,
     };
 
-    let ca = skiff_api::base64::encode(trust.pem().as_bytes());
+    let ca = skiff_types::base64::encode(trust.pem().as_bytes());
     let kubeconfig = format!(
         "apiVersion: v1\nclusters:\n- cluster:\n    certificate-authority-data: {ca}\n    server: https://{address}\n  \
          name: \"\"\nkind: Config\n"

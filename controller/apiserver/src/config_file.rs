@@ -4,10 +4,10 @@
 use crate::decode;
 use anyhow::Context as _;
 use serde::de::DeserializeOwned;
-use skiff_api::meta;
 use skiff_api::validate::FieldError;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::Value;
+use skiff_types::meta;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -37,8 +37,9 @@ use skiff_api::kinds::Registry;
 use skiff_api::size::Size;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, meta, schema, size};
+use skiff_api::{Kind, schema, size};
 use skiff_json::Value;
+use skiff_types::meta;
 
 pub use text::{Document, json, yaml, yaml_problem};
 

@@ -4,10 +4,10 @@
 use crate::call::Call;
 use crate::config::Config;
 use crate::service_cidr::{ServiceCidr, family};
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const SINGLE: &str = "SingleStack";
 const REQUIRE: &str = "RequireDualStack";

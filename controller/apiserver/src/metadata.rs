@@ -5,8 +5,8 @@ use crate::environment::Environment;
 use jiff::Timestamp;
 use skiff_api::Kind;
 use skiff_api::apply;
-use skiff_api::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::HashSet;
 
 /// The characters of generated suffixes. Vowels are left out to avoid forming words.

@@ -4,7 +4,8 @@
 use crate::config::HeartbeatSource;
 use crate::context::Context;
 use crate::storage::encode::Stored;
-use skiff_api::{Kind, meta};
+use skiff_api::Kind;
+use skiff_types::meta;
 use std::time::Duration;
 
 const NAMESPACE: &str = "kube-node-lease";

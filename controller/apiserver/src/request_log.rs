@@ -5,8 +5,8 @@ use crate::auth::user::UserInfo;
 use crate::call::Call;
 use crate::http::request::RequestInfo;
 use futures_util::future::BoxFuture;
-use skiff_api::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 use tracing::field::{Empty, display};
 use tracing::{Instrument as _, Level, Span};
 

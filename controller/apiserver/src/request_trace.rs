@@ -18,8 +18,8 @@ use http::header::{HeaderName, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_types::meta;
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");

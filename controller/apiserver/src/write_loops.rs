@@ -5,8 +5,9 @@
 //! failover, passes at once. Every leader-only [`Client`](crate::Client) goes through this.
 
 use jiff::{SignedDuration, Timestamp};
-use skiff_api::{Kind, meta};
+use skiff_api::Kind;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 

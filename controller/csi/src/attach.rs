@@ -6,11 +6,11 @@
 use crate::job::{Job, Request, Work, Write, add_finalizer, has_finalizer, remove_finalizer};
 use crate::parameters::secret_key;
 use crate::world::{CsiState, Near, Volume};
-use skiff_api::{fencing, meta};
 use skiff_csi::calls::sanitize;
 use skiff_csi::convert::StringMap;
 use skiff_csi::csi::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
 use skiff_json::json;
+use skiff_types::{fencing, meta};
 use skiff_view::claims::{claim_of, is_held};
 use skiff_view::{Document, Identity, Key};
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
             let (name, holder) = (volume.driven.name, *holder.get_or_insert(node));
             // Its detach needs no call to the driver, so it is over in a moment.
             let is_released = !desired.contains_key(holder) && !may_use(world, holder, &volume.driven.unique_name());
-            if is_released && volume.driver() == skiff_api::replicated::DRIVER {
+            if is_released && volume.driver() == skiff_types::replicated::DRIVER {
                 continue;
             }
             jobs.push(if holder == node || volume.driven.is_multi_node() {

@@ -1,11 +1,11 @@
 //! The `Job` type of the CSI controllers: the next driver call or API write for one storage object, unrelated to batch
 //! Jobs.
 
-use skiff_api::quantity::{Format, Quantity};
 use skiff_csi::calls::DriverError;
 use skiff_csi::convert::StringMap;
 use skiff_csi::csi;
 use skiff_json::{Value, json};
+use skiff_types::quantity::{Format, Quantity};
 use skiff_view::{Identity, Key};
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 use crate::attach::volume_name;
 use crate::job::{Job, Work, Write};
 use crate::world::CsiState;
-use skiff_api::meta;
 use skiff_json::json;
+use skiff_types::meta;
 use skiff_view::Resource;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,8 +4,8 @@
 //! Source: Kubernetes CSI developer documentation, "StorageClass Secrets" and "VolumeSnapshotClass Secrets".
 
 use k8s_openapi::api::core::v1::SecretReference;
-use skiff_api::meta::names;
 use skiff_csi::convert::StringMap;
+use skiff_types::meta::names;
 use skiff_view::Key;
 
 const RESERVED: &str = "csi.storage.k8s.io/";

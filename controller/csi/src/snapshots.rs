@@ -7,11 +7,11 @@ use crate::job::{Job, Request, Work, Write, add_finalizer, has_finalizer, remove
 use crate::parameters::{Parameters, secret_annotations, secret_from_annotations};
 use crate::provision::{SNAPSHOTS, is_source};
 use crate::world::{CsiState, Near, Volume};
-use skiff_api::meta;
-use skiff_api::state_annotations::SNAPSHOT_DRIVER;
 use skiff_csi::convert::{StringMap, string_map};
 use skiff_csi::csi::{CreateSnapshotRequest, DeleteSnapshotRequest, Snapshot};
 use skiff_json::{Value, json};
+use skiff_types::meta;
+use skiff_types::state_annotations::SNAPSHOT_DRIVER;
 use skiff_view::{Document, Key};
 
 const SNAPSHOT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";

@@ -3,9 +3,9 @@
 use crate::job::{Work, Write};
 use crate::run::jobs;
 use crate::world::{CsiState, LABEL};
-use skiff_api::fencing::{FENCES, UNREACHABLE};
 use skiff_json::{Value, json};
 use skiff_reconcile::{Liveness, NodeLiveness};
+use skiff_types::fencing::{FENCES, UNREACHABLE};
 use skiff_view::{Key, Resource, View};
 
 const GOING: &str = "2026-01-01T00:00:00Z";

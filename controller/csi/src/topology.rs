@@ -2,10 +2,10 @@
 
 use crate::world::CsiState;
 use k8s_openapi::api::storage::v1::StorageClass;
-use skiff_api::meta;
 use skiff_csi::convert::StringMap;
 use skiff_csi::csi::{Topology, TopologyRequirement};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::collections::BTreeSet;
 
 /// `node` is the selected node of the PVC's first pod. Without one, the preferred order is rotated by `uid` to spread

@@ -5,10 +5,10 @@
 
 use crate::job::{Call, Request};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_api::{meta, replicated};
 use skiff_csi::convert::{CsiVolume, StringMap};
 use skiff_json::Value;
 use skiff_reconcile::Liveness;
+use skiff_types::{meta, replicated};
 use skiff_view::claims::node_terms;
 use skiff_view::{Identity, Key, Resource, View};
 use std::collections::BTreeSet;

@@ -8,8 +8,8 @@ use crate::health::HealthReports;
 use crate::indirect_probes::IndirectProbes;
 use skiff_daemon::metrics::{self, labels};
 
-use skiff_api::bug;
-use skiff_api::fencing::{LAPSED_MS, LEASE_MS};
+use skiff_types::bug;
+use skiff_types::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -1,11 +1,12 @@
 //! Event recording for the control plane.
 
 use skiff_api::correlator::{Correlated, Correlator, EventKey};
-use skiff_api::meta::format_time;
-use skiff_api::{kinds, meta};
+use skiff_api::kinds;
 use skiff_apiserver::{Client, PatchType};
 use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
+use skiff_types::meta;
+use skiff_types::meta::format_time;
 use std::sync::{Mutex, PoisonError};
 use tracing::field::display;
 

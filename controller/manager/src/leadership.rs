@@ -123,7 +123,7 @@ async fn publish_leader_lease(name: String, leading: LeaderContext) -> TaskResul
     let client = leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leading.term);
     let leases = kinds::by_resource("coordination.k8s.io", "v1", "leases").context("Leases are not served")?;
 
-    let now = skiff_api::meta::format_micro_time(leading.api.outside().now());
+    let now = skiff_types::meta::format_micro_time(leading.api.outside().now());
     let spec = json!({"holderIdentity": name, "leaseDurationSeconds": 1, "acquireTime": now, "renewTime": now,
         "leaseTransitions": leading.term});
     let patch = json!({"spec": spec});

@@ -1,8 +1,8 @@
 //! The event for a rejected write that its controller does not report itself.
 
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_reconcile::{Action, EventNote};
+use skiff_types::meta;
 use skiff_view::{Key, Resource, View};
 
 /// An event about the object that was written, or about the owner of one that could not be created.

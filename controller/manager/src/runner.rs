@@ -17,7 +17,7 @@
 use crate::counts::Counts;
 use crate::queue::Queue;
 use jiff::Timestamp;
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::Key;
 use std::collections::{BTreeMap, HashMap};
 

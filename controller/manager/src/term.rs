@@ -2,9 +2,9 @@
 //! fail once the term ends.
 
 use crate::events::Recorder;
-use skiff_api::bug;
 use skiff_apiserver::{ApiServer, Client, UserInfo};
 use skiff_reconcile::{EndpointProgrammed, Liveness, Settings};
+use skiff_types::bug;
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};

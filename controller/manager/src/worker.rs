@@ -6,9 +6,9 @@ use crate::counts::Counts;
 use crate::runner::{Outcome, Runner};
 use crate::term::LeaderContext;
 use jiff::Timestamp;
-use skiff_api::bug;
 use skiff_daemon::supervise;
 use skiff_reconcile::{Action, Context, Controller, Plan};
+use skiff_types::bug;
 use skiff_view::{Changes, Key};
 use tracing::Instrument as _;
 

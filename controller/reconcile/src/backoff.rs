@@ -67,7 +67,7 @@ mod tests {
     fn counts_failures_per_slot() {
         let check = |ended: &[i32], active: &[i32], expect: &[i32]| {
             let pods = |of: &[i32]| -> Vec<_> {
-                let created_at = skiff_api::meta::format_time(now());
+                let created_at = skiff_types::meta::format_time(now());
                 let pod = |before: &i32| {
                     let meta = json!({"creationTimestamp": created_at, "annotations": {FAILURES: before.to_string()}});
                     let world = World::of([object("v1", "Pod", "p", json!({"metadata": meta}))]);
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn backoff_grows_until_a_pod_survives() {
         let check = |age: i64, before: i32, waits: Option<i64>, expect: i32| {
-            let created_at = skiff_api::meta::format_time(now() - SignedDuration::from_secs(age));
+            let created_at = skiff_types::meta::format_time(now() - SignedDuration::from_secs(age));
             let meta = json!({"creationTimestamp": created_at, "annotations": {FAILURES: before.to_string()}});
             let world = World::of([object("v1", "Pod", "p", json!({"metadata": meta, "status": {"phase": "Failed"}}))]);
             let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();

@@ -10,7 +10,7 @@ use crate::pods;
 use crate::{Controller, Reads};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::{Change, Identity, Key, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -69,7 +69,7 @@ fn is_bound(view: &View, volume: &Key) -> bool {
 
 /// Unscheduled pods do not count, because no pod starts with a terminating PVC.
 fn has_pod(view: &View, claim: &Identity) -> bool {
-    let counts = |pod: &Pod| pod.node.is_some() && !skiff_api::bug!("claims_in_use_go");
+    let counts = |pod: &Pod| pod.node.is_some() && !skiff_types::bug!("claims_in_use_go");
     view.pods_with_claim(&claim.key).any(|(_, pod)| counts(pod) && holds(pod, claim))
 }
 

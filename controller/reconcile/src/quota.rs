@@ -10,10 +10,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
 use skiff_api::admission::quota::{self, Usage};
-use skiff_api::fencing::Failover;
 use skiff_api::kinds::Kind;
-use skiff_api::quantity::{Format, Quantity};
 use skiff_json::{Value, json};
+use skiff_types::fencing::Failover;
+use skiff_types::quantity::{Format, Quantity};
 use skiff_view::{Change, Identity, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl Controller for Quota {
 
     /// Skips most changes in a busy namespace: events, and status updates of objects that are only counted.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
-        let forgotten = change.gone && skiff_api::bug!("quota_not_given_back");
+        let forgotten = change.gone && skiff_types::bug!("quota_not_given_back");
         if change.key.namespace.is_empty() || view.resource_quotas.is_empty() || forgotten {
             return Vec::new();
         }
@@ -112,7 +112,7 @@ fn counted(view: &View, identity: &Identity) -> Value {
 
 /// A pod that is stuck terminating, as on a lost node, must not block its replacement.
 fn charged_until(pod: &Pod) -> Option<Timestamp> {
-    Some(skiff_api::meta::seconds_after(pod.deleted?, pod.deletion_grace_seconds?))
+    Some(skiff_types::meta::seconds_after(pod.deleted?, pod.deletion_grace_seconds?))
 }
 
 /// The namespace's usage of the resources that the quota limits. `object` is the quota as JSON.

@@ -6,7 +6,7 @@
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use skiff_api::quantity;
+use skiff_types::quantity;
 use skiff_view::{Container, PodSpec};
 use std::collections::BTreeMap;
 

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
-use skiff_api::taints::tolerates;
 use skiff_types::compose;
+use skiff_types::taints::tolerates;
 use skiff_view::{Key, Pod, PodSpec, View};
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};

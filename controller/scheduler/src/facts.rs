@@ -5,7 +5,7 @@ use crate::class::{PodClass, Strategy};
 use crate::images::Images;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use skiff_api::requirement::Labels;
-use skiff_api::{fencing, suspicion};
+use skiff_types::{fencing, suspicion};
 use skiff_view::{Pod, View};
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@ use crate::class::PodClass;
 use crate::facts::NodeFacts;
 use crate::node::Node;
 use crate::storage::Storage;
-use skiff_api::bug;
 use skiff_api::requirement::NodeTerm;
+use skiff_types::bug;
 use std::fmt;
 
 /// The reason that a pod does not fit a node. `Display` uses kube-scheduler's wording, which users search for.

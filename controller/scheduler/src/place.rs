@@ -175,5 +175,5 @@ fn may_be_helped(state: &State, class: ClassId, since: u64) -> bool {
         return changes.any(|(_, event)| event == Freed);
     }
     let fits = |id| state.nodes.slab.get(id).is_some_and(|node| choice::fits(state, class, node));
-    changes.any(|(id, event)| event == Freed && fits(id)) && !skiff_api::bug!("room_wakes_nobody")
+    changes.any(|(id, event)| event == Freed && fits(id)) && !skiff_types::bug!("room_wakes_nobody")
 }

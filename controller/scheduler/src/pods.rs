@@ -8,7 +8,7 @@ use crate::facts::{NodeFacts, Placement, PodFacts};
 use crate::ids::{ClassId, NodeId, PodId};
 use crate::queue::{Arrival, back_off};
 use crate::{Change, Key, Scheduler, View};
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::claims::claim_of;
 use std::sync::Arc;
 use std::time::Duration;

@@ -217,7 +217,7 @@ impl State {
 
     /// The node that the class is pinned to, because other pods there share one of its open PVCs.
     pub fn pinned_node(&self, class: &Class) -> Option<NodeId> {
-        let open = class.facts.storage.open.iter().filter(|_| !skiff_api::bug!("open_claims_not_shared"));
+        let open = class.facts.storage.open.iter().filter(|_| !skiff_types::bug!("open_claims_not_shared"));
         let mut pending_claims = open.filter_map(|claim| self.pending_claims.get(claim));
         pending_claims.find_map(|pinned_node| pinned_node.keys().min().copied())
     }

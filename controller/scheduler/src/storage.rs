@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, TopologySelectorLabelRequirement, TopologySelectorTerm,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
-use skiff_api::local_volumes::{DRIVER, NO_PROVISIONER};
-use skiff_api::meta::{list_at, str_at};
-use skiff_api::quantity::Quantity;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_types::local_volumes::{DRIVER, NO_PROVISIONER};
+use skiff_types::meta::{list_at, str_at};
+use skiff_types::quantity::Quantity;
 use skiff_view::claims::{is_for_one_pod, node_terms, selected_node, storage};
 use skiff_view::{ClaimState, Document, Key, Pod, View};
 use std::collections::BTreeSet;

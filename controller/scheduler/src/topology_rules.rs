@@ -7,7 +7,7 @@ use crate::links::{HardSpread, Links};
 use crate::node::Node;
 use crate::score::TopologyScore;
 use crate::topology::Topology;
-use skiff_api::bug;
+use skiff_types::bug;
 
 /// The penalty for a node that lacks the label of a `ScheduleAnyway` constraint. It ranks after all nodes that have it.
 const NO_DOMAIN: i64 = 1 << 40;

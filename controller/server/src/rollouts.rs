@@ -10,7 +10,7 @@ mod tests;
 
 use skiff_api::selector::LabelSelector;
 use skiff_api::status::Status;
-use skiff_api::{Kind, kinds, meta};
+use skiff_api::{Kind, kinds};
 use skiff_apiserver::{Client, Select, UserInfo};
 use skiff_daemon::supervise::catch_panic_async;
 use skiff_daemon::tasks::{self, TaskResult};
@@ -18,6 +18,7 @@ use skiff_json::{Value, json};
 use skiff_manager::LeaderContext;
 use skiff_reconcile::EventNote;
 use skiff_reconcile::deploy::{Goal, Monitor, Rollout, cause, reload, revision_resource, rollback};
+use skiff_types::meta;
 use skiff_view::{Key, Resource, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -9,10 +9,10 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
-use skiff_api::fencing::{has_one_writer, only_node, runs_once};
 use skiff_api::object::Key;
-use skiff_api::quantity::Quantity;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_types::fencing::{has_one_writer, only_node, runs_once};
+use skiff_types::quantity::Quantity;
 use skiff_types::replicated;
 pub use skiff_types::volume_moves::is_held;
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,7 +163,7 @@ impl View {
     /// The nodes that hold copies of replicated volumes. Empty unless that storage is enabled.
     pub fn storage_machines(&self) -> BTreeSet<String> {
         let driver = self.csi_drivers.get(&Key::new("", replicated::DRIVER));
-        let listed = driver.and_then(|driver| skiff_api::meta::annotation(&driver.json, replicated::MACHINES));
+        let listed = driver.and_then(|driver| skiff_types::meta::annotation(&driver.json, replicated::MACHINES));
         listed.unwrap_or_default().split_terminator(',').map(String::from).collect()
     }
 
@@ -202,7 +202,7 @@ impl View {
             let is_reserved = spec.claim_ref.as_ref().map(|reference| is_for(reference, key, uid));
             let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
             let is_free = is_reserved.unwrap_or(matches!(phase, "Available" | "Pending"))
-                || skiff_api::bug!("volumes_given_twice");
+                || skiff_types::bug!("volumes_given_twice");
             let (is_reserved, is_there) = (is_reserved == Some(true), volume.metadata.deletion_timestamp.is_none());
             let rank = (!is_reserved, storage(spec.capacity.as_ref()), volume.metadata.name.as_ref());
             (is_free && is_there && satisfies(volume, claim)).then_some((rank, volume))

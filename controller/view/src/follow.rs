@@ -5,8 +5,8 @@ use crate::changes::{Change, Changes};
 use crate::shared::Publisher;
 use crate::view::View;
 use futures_util::{Stream, StreamExt as _};
-use skiff_api::bug;
 use skiff_api::object::{FeedEvent, Key, Resource};
+use skiff_types::bug;
 use std::sync::Arc;
 
 /// Runs the work for one object and returns false if it panicked. Only that object is skipped.

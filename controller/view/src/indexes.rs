@@ -68,7 +68,7 @@ impl Indexes {
                 .map(|all| all.iter().filter_map(|one| Some(by_name(&key.namespace, one.claim.as_ref()?))).collect());
             update(&mut self.pods_by_devices, key, claims);
         }
-        let forgotten = before.is_some() && after.is_some() && skiff_api::bug!("labels_found_as_they_were");
+        let forgotten = before.is_some() && after.is_some() && skiff_types::bug!("labels_found_as_they_were");
         if before.map(|p| &p.labels) != after.map(|p| &p.labels) && !forgotten {
             let labels = [before, after].map(|pod| {
                 let labels = pod.into_iter().flat_map(|p| &*p.labels);

@@ -4,7 +4,7 @@ use crate::owner::Owner;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Deserializer};
-use skiff_api::meta::parse_time;
+use skiff_types::meta::parse_time;
 use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 

@@ -10,11 +10,11 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
-use skiff_api::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
-use skiff_api::quantity::Quantity;
-use skiff_api::suspicion::SUSPECTED;
 use skiff_types::compose;
+use skiff_types::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
+use skiff_types::quantity::Quantity;
 use skiff_types::read::Decode;
+use skiff_types::suspicion::SUSPECTED;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ pub struct Pod {
     pub spare_for: Option<Box<str>>,
 }
 
-/// The state of a pod's fencing lease (`skiff_api::fencing`).
+/// The state of a pod's fencing lease (`skiff_types::fencing`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lease {
     None,

@@ -6,7 +6,7 @@ use crate::row::{Row, RowContext};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use serde::Deserialize;
-use skiff_api::meta::parse_time;
+use skiff_types::meta::parse_time;
 use skiff_types::read::Decode;
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 //! Source: Kubernetes documentation, "Horizontal Pod Autoscaling", "API Object". The annotation names and formats are
 //! part of `autoscaling/v1`.
 
-use crate::meta;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT: &str = "autoscaling.alpha.kubernetes.io/current-metrics";

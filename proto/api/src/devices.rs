@@ -1,11 +1,11 @@
 //! ResourceClaim accessors shared by the scheduler, the claim controller and nodes. Source: Kubernetes API reference,
 //! `resource.k8s.io/v1`.
 
-use crate::meta;
 use crate::requirement::{Labels, NodeTerm};
 use k8s_openapi::api::core::v1::NodeSelector;
 use serde::Deserialize as _;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 pub use crate::cel::DeviceSelectors;
 

@@ -3,12 +3,12 @@
 //!
 //! Source: Kubernetes API reference, "Event" of both groups.
 
-use crate::meta;
 use crate::selector::field_paths;
 use crate::table::cells::{number, since, text};
 use crate::table::{Column, columns_from_specs};
 use jiff::Timestamp;
 use skiff_json::{Map, Value};
+use skiff_types::meta;
 
 /// Field names in `v1` and in `events.k8s.io/v1`. Unlisted fields have the same name in both.
 const NAMES: [(&str, &str); 7] = [

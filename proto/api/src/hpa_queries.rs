@@ -2,10 +2,10 @@
 //! `external.metrics.k8s.io`), and the scale of custom resources.
 
 use crate::object::Resource;
-use crate::quantity::Quantity;
 use imbl::OrdMap;
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_types::quantity::Quantity;
 
 skiff_types::message_error! {
     /// A response of a metrics API that has no usable value.

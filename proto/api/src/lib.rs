@@ -20,8 +20,7 @@
 //! | [`admission`] | limits, quotas, pod security and webhook requests |
 //! | [`webhook`] | webhook addresses |
 //! | [`fairness`] | API Priority and Fairness |
-//! | [`selector`], [`quantity`], [`cron`], [`expand`], [`meta`] | parsers and accessors for values in objects |
-//! | [`read`] | lenient deserialization into typed objects |
+//! | [`selector`], [`cron`] | parsers for values in objects |
 //! | [`manifest`] | YAML and JSON files, with the lines of their fields |
 //! | [`devices`] | ResourceClaim allocations and device selectors |
 //! | [`reads`] | the objects that a pod references |
@@ -67,7 +66,6 @@ pub mod network_policy;
 pub mod object;
 pub mod openapi;
 pub mod patch;
-pub mod planted;
 pub mod reads;
 pub mod requirement;
 pub mod schema;
@@ -83,7 +81,4 @@ pub mod webhook;
 pub mod yaml;
 
 pub use kinds::Kind;
-pub use skiff_types::{
-    base64, expand, fencing, local_volumes, meta, quantity, read, replicated, state_annotations, suspicion, taints,
-};
 pub use status::Status;

@@ -3,8 +3,8 @@
 //!
 //! Source of the fields: Kubernetes documentation, "Using Node Authorization", and the Kubernetes API reference, "Pod".
 
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::BTreeSet;
 
 /// Resource and name.

@@ -2,11 +2,11 @@
 //! NodeMetrics and PodMetrics objects. Clones share unchanged data.
 
 use crate::hpa_queries::{HpaQuery, QueryResponse, QueryResults};
-use crate::meta::{self, format_time};
 use crate::object::Key;
 use imbl::OrdMap;
 use jiff::{SignedDuration, Timestamp};
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, format_time};
 use std::sync::Arc;
 
 /// Older samples are ignored.

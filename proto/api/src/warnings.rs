@@ -6,9 +6,9 @@
 pub mod no_effect;
 mod write;
 
-use crate::meta::{self, names};
-use crate::quantity::Quantity;
 use skiff_json::{Map, Value};
+use skiff_types::meta::{self, names};
+use skiff_types::quantity::Quantity;
 use std::collections::{HashMap, HashSet};
 
 pub use write::{no_effect_warnings, of, of_kind};

@@ -2,8 +2,8 @@
 //!
 //! Source: Kubernetes API reference, `WebhookClientConfig`. Messages match client-go.
 
-use crate::{base64, meta};
 use skiff_json::Value;
+use skiff_types::{base64, meta};
 use std::fmt;
 
 skiff_types::message_error! {

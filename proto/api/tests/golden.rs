@@ -5,9 +5,10 @@
 //! one difference does not hide the next. Exactly the steps in `golden-differing.txt` may differ.
 //! `SKIFF_GOLDEN_ONLY=topic/scenario` selects a subset.
 
-use skiff_api::{Kind, apply, defaults, kinds, meta, patch, strategy, validate};
+use skiff_api::{Kind, apply, defaults, kinds, patch, strategy, validate};
 use skiff_json::{Map, Value, json};
 use skiff_test_support::Comparison;
+use skiff_types::meta;
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;

@@ -7,8 +7,8 @@
 use crate::records::{Record, Records};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use skiff_api::bug;
-use skiff_api::fencing::{LAPSED_MS, LEASE_MS};
+use skiff_types::bug;
+use skiff_types::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 

@@ -41,7 +41,7 @@ impl<T: Default + Serialize + DeserializeOwned> Record<T> {
 
     /// Fails if the record has changed since it was read.
     pub async fn store(&mut self, records: &impl Records) -> Result<()> {
-        let is_written = self.try_store(records).await? || skiff_api::bug!("conflict_ignored");
+        let is_written = self.try_store(records).await? || skiff_types::bug!("conflict_ignored");
         ensure!(is_written, "another node changed {} meanwhile", self.name);
         Ok(())
     }

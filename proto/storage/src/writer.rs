@@ -6,7 +6,7 @@
 use crate::records::{Record, Records};
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
-use skiff_api::bug;
+use skiff_types::bug;
 use std::collections::BTreeSet;
 
 /// A blocklist entry must outlast any pause of the client's machine. Ceph's default is an hour.

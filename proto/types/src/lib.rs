@@ -1,6 +1,7 @@
 //! Value types that every Skiff process shares: object metadata, quantities, CIDRs, durations and decoding.
 //!
-//! Everything here is a pure function. Validation, defaulting and patching are in `skiff_api`.
+//! Everything here is a pure function, except the simulation's switch in `planted`.
+//! Validation, defaulting and patching are in `skiff_api`.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -17,6 +18,7 @@ pub mod keys;
 pub mod local_volumes;
 pub mod meta;
 pub mod node_labels;
+pub mod planted;
 pub mod plural;
 pub mod quantity;
 pub mod read;

@@ -52,7 +52,7 @@ fn a_volume_has_one_writer_and_its_pod_runs_once() {
 #[test]
 fn planted_bugs_are_found() {
     for (bug, scenario, invariant) in BUGS {
-        skiff_api::planted::plant(Some(bug));
+        skiff_types::planted::plant(Some(bug));
         let seed = (1..=SEEDS_FOR_A_BUG).find(|seed| scenario(*seed) == Err(invariant));
         println!("{bug} is found by seed {}", seed.unwrap_or_else(|| panic!("no seed finds {bug}")));
     }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_api::bug;
 use skiff_runtime::{Pod as RuntimePod, boottime_ms};
 use skiff_types::fencing::LEASE;
-use skiff_types::replicated;
+use skiff_types::{bug, replicated};
 use tokio::sync::watch;
 
 use crate::desired::DesiredState;

@@ -7,9 +7,9 @@ use super::traffic::{CLIENTS, between};
 use super::writer::Writer;
 use crate::commands::cluster::{is_ready, items};
 use nix::sys::signal::Signal;
-use skiff_api::fencing::LEASED;
 use skiff_json::{Value, json};
 use skiff_local::Direction;
+use skiff_types::fencing::LEASED;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 

@@ -2,12 +2,12 @@
 
 use crate::commands::cluster::items;
 use anyhow::Context as _;
-use skiff_api::fencing::SPARE_FOR;
-use skiff_api::suspicion::SUSPECTED;
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_scheduler::{Decision, NodeEvaluation, Scheduler};
+use skiff_types::fencing::SPARE_FOR;
 use skiff_types::local_volumes::{DRIVER, hostname_of, location_spec};
+use skiff_types::suspicion::SUSPECTED;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,9 +9,9 @@ use crate::auth::authorize;
 use crate::auth::rbac::{Attributes, Decision};
 use crate::auth::user::MASTERS;
 use jiff::Timestamp;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use x509_parser::prelude::FromDer as _;
 
 const GROUP: &str = "certificates.k8s.io";
@@ -87,7 +87,7 @@ async fn require(admission: &Admission<'_>, object: &Value, verb: &str, signer: 
 
 /// Whether the request names the `system:masters` group.
 fn requests_masters_group(object: &Value) -> bool {
-    let pem = skiff_api::base64::decode(meta::str_at(object, &["spec", "request"])).unwrap_or_default();
+    let pem = skiff_types::base64::decode(meta::str_at(object, &["spec", "request"])).unwrap_or_default();
     let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(&pem) else { return false };
     let Ok((_, request)) = x509_parser::certification_request::X509CertificationRequest::from_der(&pem.contents) else {
         return false;

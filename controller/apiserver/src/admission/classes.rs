@@ -5,10 +5,10 @@ use super::{Admission, Operation};
 use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::meta;
-use skiff_api::quantity::Quantity;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 
 /// All objects of a cluster-scoped kind.
 async fn all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {

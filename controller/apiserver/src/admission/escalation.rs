@@ -5,9 +5,9 @@
 
 use super::{Admission, Operation};
 use crate::auth::rbac::{Attributes, RoleRef, Rule, escalation_message, rules_of, uncovered};
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 

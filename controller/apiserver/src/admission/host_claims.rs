@@ -9,10 +9,10 @@ use crate::context::Context;
 use crate::storage::encode::Stored;
 use crate::storage::{claim_times, keys};
 use skiff_api::ingress::{CLASS, CONTROLLER, DEFAULT};
-use skiff_api::meta::{self, list_at, str_at};
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, listener_claim, wildcards_over};
+use skiff_types::meta::{self, list_at, str_at};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NETWORKING: &str = "networking.k8s.io";

@@ -4,10 +4,10 @@ use super::{Admission, Operation};
 use crate::context::Context;
 use crate::storage::keys;
 use skiff_api::admission::limits;
-use skiff_api::meta;
 use skiff_api::size::{self, Size, TooLarge};
 use skiff_api::status::{Status, aggregate};
 use skiff_json::Value;
+use skiff_types::meta;
 
 async fn ranges(context: &Context, namespace: &str) -> Result<Vec<Value>, Status> {
     let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "limitranges"))).await?;

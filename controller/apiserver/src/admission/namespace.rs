@@ -6,9 +6,9 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";

@@ -7,13 +7,13 @@
 use super::Admission;
 use super::host_claims::is_own_ingress;
 use crate::storage::keys;
-use skiff_api::meta::{self, list_at, str_at};
 use skiff_api::network_policy::NetworkPolicy;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_routing::annotations::Settings;
 use skiff_routing::restrictions::TRAEFIK_MIDDLEWARES;
 use skiff_routing::service_limits;
+use skiff_types::meta::{self, list_at, str_at};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 

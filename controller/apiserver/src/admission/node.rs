@@ -7,10 +7,10 @@ use crate::auth::pod_graph::used_by;
 use crate::auth::user::{NODE_USER_PREFIX, NODES, UserInfo};
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::{Map, Value, json};
 use skiff_types::keys::NODE_KEY_HASH;
+use skiff_types::meta;
 use skiff_types::node_labels::is_restricted;
 use std::collections::BTreeSet;
 
@@ -229,7 +229,7 @@ fn certificate(node: &str, request: &Value) -> Option<String> {
 /// The common name and organizations in a certificate request.
 pub fn subject_of(request: &Value) -> Option<(String, Vec<String>)> {
     use x509_parser::prelude::{FromDer, X509CertificationRequest};
-    let pem = skiff_api::base64::decode(meta::str_at(request, &["spec", "request"]))?;
+    let pem = skiff_types::base64::decode(meta::str_at(request, &["spec", "request"]))?;
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
     let subject = &request.certification_request_info.subject;

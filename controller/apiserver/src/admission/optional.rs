@@ -4,8 +4,8 @@
 use crate::config_file;
 use anyhow::Context as _;
 use serde::Deserialize;
-use skiff_api::meta;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 

@@ -4,9 +4,9 @@ use super::optional::{CONTAINERS, NODE_SELECTOR, adds_image, labels, select_node
 use super::{Admission, Operation};
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// Applies the optional mutations to a write of the pod's main resource.
 pub async fn mutate(admission: &Admission<'_>, pod: &mut Value) -> Result<(), Status> {

@@ -6,9 +6,9 @@ use crate::environment::Environment;
 use crate::metadata::random_suffix;
 use crate::storage::read::Consistency;
 use skiff_api::kinds;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 /// Where a pod's token is mounted.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -5,9 +5,10 @@ use super::Admission;
 use super::pod::MIRROR;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
+use skiff_api::reads;
 use skiff_api::status::Status;
-use skiff_api::{meta, reads};
 use skiff_json::Value;
+use skiff_types::meta;
 
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 

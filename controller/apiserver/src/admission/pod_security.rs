@@ -5,9 +5,9 @@ use super::{Admission, Operation};
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::admission::pod_security::{SecurityPolicy, Violation};
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// Maximum number of pods checked when a namespace's level is raised, as upstream.
 const PODS_MAX: usize = 3000;

@@ -6,9 +6,9 @@ use crate::storage::encode::Stored;
 use crate::storage::keys;
 use crate::verbs::commit::Put;
 use skiff_api::admission::quota;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::borrow::Cow;
 
 /// The object as it is charged. A pending condition from an earlier resize does not apply to this one.
@@ -37,7 +37,7 @@ pub async fn charge(context: &Context, call: &Call, new: &Value, old: Option<&Va
         let Ok(current) = skiff_json::from_slice::<Value>(&kv.value) else { continue };
         let charged = quota::charge(&current, &call.kind, new, old)
             .map_err(|why| Status::forbidden(&call.kind.group, &call.kind.plural, meta::name(new), &why.0))?;
-        if let Some(charged) = charged.filter(|_| !skiff_api::bug!("quota_not_charged")) {
+        if let Some(charged) = charged.filter(|_| !skiff_types::bug!("quota_not_charged")) {
             puts.push(Put {
                 key: String::from_utf8_lossy(&kv.key).into_owned(),
                 expected: kv.mod_revision,

@@ -4,10 +4,10 @@ use super::Admission;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::admission::quota::total_with_overhead;
-use skiff_api::meta;
-use skiff_api::quantity::Quantity;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 
 pub async fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status> {
     let is_resize = admission.call.info.subresource == "resize" && admission.call.kind.is("", "Pod");

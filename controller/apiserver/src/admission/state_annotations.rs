@@ -1,10 +1,10 @@
 //! Admission step that lets only Skiff's controllers change the annotations with their state
-//! ([`skiff_api::state_annotations`]). Another client's change is dropped, because tools send whole objects back.
+//! ([`skiff_types::state_annotations`]). Another client's change is dropped, because tools send whole objects back.
 
 use super::Admission;
 use crate::auth::user::{MASTERS, UserInfo};
-use skiff_api::state_annotations;
 use skiff_json::Value;
+use skiff_types::state_annotations;
 
 /// The users of the rollouts task, and of the autoscaler, volume and snapshot controllers.
 const WRITERS: [&str; 4] = [

@@ -8,9 +8,9 @@ use crate::auth::user::UserInfo;
 use futures_util::future::try_join_all;
 use http::Method;
 use skiff_api::aggregation::ApiService;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// Page size for lists, which could otherwise exceed the response limit.
 const PAGE_SIZE: usize = 500;

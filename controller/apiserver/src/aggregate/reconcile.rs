@@ -10,11 +10,11 @@ use crate::cluster_info;
 use crate::verbs::delete_options::DeleteOptions;
 use skiff_api::aggregation::{self, ApiService};
 use skiff_api::kinds::{self, Kind};
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
 use skiff_identity::Trust;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const TRUST_MAP: &str = "extension-apiserver-authentication";
 

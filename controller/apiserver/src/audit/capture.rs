@@ -3,8 +3,9 @@
 
 use super::policy::Level;
 use crate::decode::yaml;
-use skiff_api::{Kind, defaults, meta};
+use skiff_api::{Kind, defaults};
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 
 #[derive(Debug, Default)]
 pub struct CapturedBody {

@@ -16,9 +16,9 @@ use crate::http::protobuf;
 use crate::http::request::RequestInfo;
 use crate::in_flight;
 use axum::response::Response;
-use skiff_api::meta;
 use skiff_json::RawValue;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 use std::collections::BTreeMap;
 
 /// Subresources that upstream treats as long-running.

@@ -13,9 +13,9 @@ use crate::storage::read::Consistency;
 use base64::Engine;
 use http::HeaderMap;
 use jiff::Timestamp;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::sync::Arc;
 use subtle::ConstantTimeEq as _;
 
@@ -205,7 +205,7 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
     let object = found.decode();
     let data = |name: &str| {
         let encoded = meta::str_at(&object, &["data", name]);
-        let bytes = skiff_api::base64::decode(encoded).unwrap_or_default();
+        let bytes = skiff_types::base64::decode(encoded).unwrap_or_default();
         String::from_utf8(bytes).unwrap_or_default()
     };
     let expired = is_expired(&object, auth.context.now());
@@ -231,7 +231,7 @@ fn is_expired(secret: &Value, now: Timestamp) -> bool {
     let Some(expiration) = meta::at(secret, &["data", "expiration"]).filter(|expiration| !expiration.is_null()) else {
         return false;
     };
-    let bytes = skiff_api::base64::decode(expiration.as_str().unwrap_or("?"));
+    let bytes = skiff_types::base64::decode(expiration.as_str().unwrap_or("?"));
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
     match text.as_deref() {
         Some("") => false,

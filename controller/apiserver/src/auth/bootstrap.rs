@@ -6,9 +6,9 @@
 use super::user::UserInfo;
 use crate::client::Client;
 use skiff_api::kinds;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 
 const DATA: &str = include_str!("../../data/bootstrap-rbac.json");
 const GROUP: &str = "rbac.authorization.k8s.io";

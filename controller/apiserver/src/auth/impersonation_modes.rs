@@ -8,7 +8,7 @@
 
 use super::rbac::Attributes;
 use super::user::{ANONYMOUS, AUTHENTICATED, MASTERS, NODE_USER_PREFIX, NODES, UNAUTHENTICATED, UserInfo};
-use skiff_api::meta::names;
+use skiff_types::meta::names;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
 

@@ -9,9 +9,9 @@ use super::{ingress_secrets, node_volumes};
 use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// The static rule for a node's request.
 #[derive(Debug, PartialEq)]

@@ -5,9 +5,10 @@ use super::pod_graph::PodGraphCache;
 use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
+use skiff_api::reads;
 use skiff_api::status::Status;
-use skiff_api::{meta, reads};
 use skiff_json::Value;
+use skiff_types::meta;
 
 const NODE_SECRET_REFS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 

@@ -7,11 +7,11 @@ use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::peek::peek;
 use crate::storage::watch_cache::{Index, WatchCache};
-use skiff_api::meta;
 use skiff_api::reads;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::HashMap;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";

@@ -11,8 +11,9 @@ use crate::storage::{claim_times, forms};
 use bytes::Bytes;
 use skiff_api::custom::{Conversion, conversion_failed};
 use skiff_api::status::Status;
-use skiff_api::{Kind, meta, size};
+use skiff_api::{Kind, size};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -5,10 +5,10 @@ use crate::storage::errors::store_status;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::storage::selector::SelectorQuery;
-use skiff_api::meta;
 use skiff_api::selector::{FieldSelector, LabelSelector};
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 const SLICES: &str = "endpointslices";
 const SLICES_GROUP: &str = "discovery.k8s.io";

@@ -12,9 +12,10 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use skiff_api::Kind;
 use skiff_api::status::Status;
-use skiff_api::{Kind, meta};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 /// Encodes a successful reply.
 pub fn reply(reply: Reply, output: ResponseFormat, include: &str) -> Result<Response, Status> {

@@ -5,8 +5,9 @@ use crate::reply::List;
 use crate::storage::encode::Stored;
 use jiff::Timestamp;
 use skiff_api::status::Status;
-use skiff_api::{Kind, meta, table};
+use skiff_api::{Kind, table};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 /// Which part of an object a row of a table carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

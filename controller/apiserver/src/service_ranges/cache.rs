@@ -4,10 +4,10 @@ use crate::service_cidr::ServiceCidr;
 use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::BTreeMap;
 
 pub(super) const GROUP: &str = "networking.k8s.io";

@@ -3,8 +3,8 @@
 use super::{READY, is_ready, ranges};
 use crate::service_cidr::ServiceCidr;
 use jiff::Timestamp;
-use skiff_api::meta;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

@@ -4,9 +4,10 @@
 //! annotation that they did not send. The view, backups and older servers read the stored bytes, which have it.
 
 use super::encode::Stored;
-use skiff_api::{Kind, meta};
+use skiff_api::Kind;
 use skiff_json::Value;
 use skiff_routing::ownership::CLAIMED_AT;
+use skiff_types::meta;
 
 /// Whether objects of this kind can claim hostnames.
 pub fn are_kept_for(kind: &Kind) -> bool {

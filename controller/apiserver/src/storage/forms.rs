@@ -3,8 +3,9 @@
 
 use super::claim_times;
 use super::encode::Stored;
-use skiff_api::{Kind, defaults, meta};
+use skiff_api::{Kind, defaults};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 /// The object as the API serves it in the version of `kind`, unchanged if no conversion is needed.
 pub fn as_kind(stored: Stored, kind: &Kind) -> Stored {

@@ -1,7 +1,8 @@
 //! Reads single fields of stored JSON. Only the objects on the way to them are parsed.
 
-use skiff_api::{meta, size};
+use skiff_api::size;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// The stored JSON as it is, or null if it is invalid.
 pub fn peek(json: &[u8]) -> Value {

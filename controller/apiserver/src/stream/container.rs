@@ -4,9 +4,9 @@ use crate::call::Call;
 use crate::node::Target;
 use crate::state::State;
 use crate::storage::read::Consistency;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// The pod of the call and the node that it is on.
 pub async fn scheduled_pod(state: &State, call: &Call) -> Result<(Value, String), Status> {

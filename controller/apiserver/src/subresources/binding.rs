@@ -11,9 +11,9 @@ use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
 use crate::verbs::{create, options};
 use jiff::Timestamp;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const ATTEMPTS_MAX: usize = 8;
 

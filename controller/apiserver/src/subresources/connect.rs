@@ -15,10 +15,10 @@ use axum::body::Body;
 use axum::response::Response;
 use http::request::Parts;
 use jiff::{SignedDuration, Timestamp};
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_json::Value;
+use skiff_types::meta;
 
 pub async fn handle(state: &State, call: &mut Call, parts: &mut Parts) -> Result<Response, Status> {
     match call.info.subresource.as_str() {

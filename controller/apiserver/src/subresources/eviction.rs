@@ -13,11 +13,11 @@ use crate::verbs::delete::{DeleteAdmission, delete_one};
 use crate::verbs::delete_options::DeleteOptions;
 use crate::verbs::options;
 use jiff::Timestamp;
-use skiff_api::meta;
 use skiff_api::selector::LabelSelector;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const ATTEMPTS_MAX: usize = 8;
 
@@ -111,7 +111,7 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
     };
     let ready = |c: &Value| meta::str_at(c, &["type"]) == "Ready" && meta::str_at(c, &["status"]) == "True";
     let is_ready =
-        meta::list_at(pod, &["status", "conditions"]).iter().any(ready) && skiff_api::suspicion::label(pod).is_none();
+        meta::list_at(pod, &["status", "conditions"]).iter().any(ready) && skiff_types::suspicion::label(pod).is_none();
     // An unready pod can be evicted if enough others are healthy, or always, depending on the budget's policy.
     let always = meta::str_at(budget, &["spec", "unhealthyPodEvictionPolicy"]) == "AlwaysAllow";
     if !is_ready && (always || healthy >= desired && desired > 0) {
@@ -126,7 +126,7 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
     }
     let mut granted = budget.clone();
     granted["status"]["disruptionsAllowed"] =
-        json!(number("disruptionsAllowed") - i64::from(!skiff_api::bug!("evictions_are_free")));
+        json!(number("disruptionsAllowed") - i64::from(!skiff_types::bug!("evictions_are_free")));
     granted["status"]["disruptedPods"][meta::name(pod)] = json!(meta::format_time(now));
     Ok(Some(granted))
 }

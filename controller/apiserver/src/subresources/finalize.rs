@@ -9,8 +9,9 @@ use crate::state::State;
 use crate::verbs::options;
 use crate::verbs::update::{Changed, change, check_name, check_preconditions};
 use skiff_api::status::Status;
-use skiff_api::{defaults, meta, validate};
+use skiff_api::{defaults, validate};
 use skiff_json::Value;
+use skiff_types::meta;
 
 pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "UpdateOptions")?;

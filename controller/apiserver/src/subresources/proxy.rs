@@ -16,9 +16,9 @@ use http::header::{HOST, HeaderName, HeaderValue, LOCATION};
 use http::uri::PathAndQuery;
 use http::{Method, Request, StatusCode, Uri};
 use rustls::pki_types::ServerName;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The port at which clients expect a kubelet.

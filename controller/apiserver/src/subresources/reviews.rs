@@ -12,11 +12,11 @@ use crate::reply::Reply;
 use crate::state::State;
 use crate::verbs::{create, options};
 use skiff_api::apply::Operation;
-use skiff_api::meta;
 use skiff_api::selector::FieldSelector;
 use skiff_api::status::Status;
 use skiff_api::{defaults, validate};
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 
 /// Maximum size of a rules review. A truncated one is marked incomplete.
 const RULES_BYTES_MAX: usize = 1 << 20;

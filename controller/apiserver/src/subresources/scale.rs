@@ -14,8 +14,9 @@ use crate::verbs::{create, options, update};
 use jiff::Timestamp;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, apply, meta, validate};
+use skiff_api::{Kind, apply, validate};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let paths = ScalePaths::of(&call.kind);

@@ -1,7 +1,8 @@
 //! Conversion between an object and its Scale.
 
-use skiff_api::{Kind, meta};
+use skiff_api::Kind;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 /// The paths of a kind's Scale fields.
 pub struct ScalePaths {

@@ -4,9 +4,10 @@
 //! appears on the Scale, and ownership that an applier takes through the Scale is removed from other managers of the
 //! object.
 
+use skiff_api::Kind;
 use skiff_api::kinds::split_api_version;
-use skiff_api::{Kind, meta};
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 
 const SCALE: &str = "autoscaling/v1";
 

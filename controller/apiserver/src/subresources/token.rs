@@ -12,11 +12,11 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::verbs::options;
 use jiff::SignedDuration;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_api::{apply, defaults};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;

@@ -9,10 +9,10 @@ use crate::auth::user::UserInfo;
 use crate::call::Call;
 use crate::state::State;
 use skiff_api::devices::users;
-use skiff_api::meta::{list_at, str_at};
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_json::{Value, json};
+use skiff_types::meta::{list_at, str_at};
 use std::collections::BTreeSet;
 
 /// Returns an error for each changed part that the requester may not write.

@@ -90,7 +90,7 @@ async fn is_deletion(state: &State, key: &str, value: Option<&Bytes>) -> Result<
     let Some(value) = value else { return Ok(true) };
     let is_needed =
         NEEDED_TO_DELETE_PODS.iter().any(|(group, plural)| key.starts_with(&keys::prefix_of(group, plural)));
-    if !is_needed && !skiff_api::meta::is_being_deleted(&Stored { bytes: value.clone(), revision: 0 }.decode()) {
+    if !is_needed && !skiff_types::meta::is_being_deleted(&Stored { bytes: value.clone(), revision: 0 }.decode()) {
         return Ok(false);
     }
     let stored = state.read_key(key, Consistency::Linearizable).await?;

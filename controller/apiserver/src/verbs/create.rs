@@ -15,11 +15,11 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
 use crate::verbs::options;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::{apply, defaults, strategy, validate};
 use skiff_json::Value;
 use skiff_store::Compare;
+use skiff_types::meta;
 
 /// Maximum attempts when a generated name or IP collides.
 const ATTEMPTS_MAX: usize = 8;

@@ -16,8 +16,9 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use skiff_api::kinds::Deletion;
 use skiff_api::status::Status;
-use skiff_api::{Kind, meta, strategy};
+use skiff_api::{Kind, strategy};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const ATTEMPTS_MAX: usize = 16;
 
@@ -64,7 +65,7 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
         Some((at, old)) => meta::seconds_after(meta::seconds_after(at, old.saturating_neg()), grace),
         None => meta::seconds_after(now, grace),
     };
-    let free = finalizers.is_empty() || skiff_api::bug!("finalizers_ignored");
+    let free = finalizers.is_empty() || skiff_types::bug!("finalizers_ignored");
     if grace == 0 && free && (marked || kind.rules.deletion() != Deletion::Graceful) {
         let mut last = object.clone();
         if old_grace.is_some_and(|old| old > 0) {

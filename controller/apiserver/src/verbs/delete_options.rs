@@ -3,11 +3,11 @@
 use crate::call::{Body, Call};
 use crate::decode;
 use crate::verbs::options::{dry_run_errors, fail_on_errors};
-use skiff_api::meta;
 use skiff_api::schema::Schema;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 const OPTIONS_TYPE: &str = "meta.v1.DeleteOptions";
 

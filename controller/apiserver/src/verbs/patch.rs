@@ -11,8 +11,9 @@ use bytes::Bytes;
 use skiff_api::schema::TypeDef;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, apply, defaults, meta, patch, size};
+use skiff_api::{Kind, apply, defaults, patch, size};
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// Media types of patches.
 pub const JSON: &str = "application/json-patch+json";

@@ -17,12 +17,12 @@ use crate::storage::keys;
 use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
 use crate::verbs::{create, delete, options};
-use skiff_api::bug;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, apply, defaults, meta, strategy, validate};
+use skiff_api::{Kind, apply, defaults, strategy, validate};
 use skiff_json::Value;
 use skiff_store::Revision;
+use skiff_types::{bug, meta};
 
 /// Maximum attempts under concurrent writes.
 const ATTEMPTS_MAX: usize = 16;

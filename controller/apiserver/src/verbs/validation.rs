@@ -6,10 +6,10 @@ use crate::ip_families;
 use crate::state::State;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_api::validate::{self, FieldError};
 use skiff_json::Value;
+use skiff_types::meta;
 use x509_parser::prelude::{FromDer as _, X509CertificationRequest, X509Error};
 use x509_parser::public_key::PublicKey;
 
@@ -87,7 +87,7 @@ fn new_admin_access(new: &Value, old: Option<&Value>) -> Option<String> {
 /// Upstream accepts keys that ring cannot verify, such as P-521 and RSA-1024. Those pass, and the signer decides.
 fn signing_request(object: &Value) -> Result<(), &'static str> {
     const MALFORMED: &str = "must be a PKCS #10 certificate request in PEM format";
-    let pem = skiff_api::base64::decode(meta::str_at(object, &["spec", "request"])).ok_or(MALFORMED)?;
+    let pem = skiff_types::base64::decode(meta::str_at(object, &["spec", "request"])).ok_or(MALFORMED)?;
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).map_err(|_| MALFORMED)?;
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| MALFORMED)?;
     let key = request.certification_request_info.subject_pki.parsed();

@@ -3,8 +3,8 @@
 //! Defaults may be added. Nothing may be lost except empty values, server-managed fields, and values stored in another
 //! form, such as canonical quantities and a Secret's `stringData`.
 
-use skiff_api::quantity::Quantity;
 use skiff_json::Value;
+use skiff_types::quantity::Quantity;
 
 /// Metadata fields that the server sets.
 const SERVER_MANAGED: [&str; 6] =

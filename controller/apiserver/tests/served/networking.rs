@@ -4,10 +4,10 @@
 use crate::support::Cluster;
 use crate::support::nodes::ScriptedNodes;
 use crate::support::request::{TestRequest, TestResponse};
-use skiff_api::meta;
 use skiff_json::{Value, json};
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes};
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
+use skiff_types::meta;
 use std::sync::Arc;
 
 /// `at` is `NAMESPACE/PLURAL`, with `/NAME` for a merge patch.

@@ -24,7 +24,7 @@ async fn two_nodes() -> anyhow::Result<Cluster> {
 async fn uid(cluster: &Cluster, resource: &str, namespace: &str, name: &str) -> anyhow::Result<String> {
     let kind = kinds::by_resource("", "v1", resource).ok_or_else(|| anyhow::anyhow!("no {resource}"))?;
     let found = cluster.admin().get(&kind, namespace, name).await.map_err(|s| anyhow::anyhow!(s.message))?;
-    Ok(skiff_api::meta::uid(&found).to_string())
+    Ok(skiff_types::meta::uid(&found).to_string())
 }
 
 #[tokio::test]

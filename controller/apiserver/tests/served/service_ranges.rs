@@ -2,10 +2,11 @@
 
 use crate::support::Cluster;
 use crate::support::nodes::ScriptedNodes;
-use skiff_api::{Kind, kinds, meta};
+use skiff_api::{Kind, kinds};
 use skiff_apiserver::{Client, DeleteOptions};
 use skiff_json::{Value, json};
 use skiff_store::{Op, Txn};
+use skiff_types::meta;
 use std::sync::Arc;
 
 fn kind(group: &str, resource: &str) -> Arc<Kind> {

@@ -3,8 +3,9 @@
 use crate::support::Cluster;
 use crate::support::request::TestRequest;
 use anyhow::Context as _;
-use skiff_api::{kinds, meta, patch};
+use skiff_api::{kinds, patch};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::collections::{BTreeSet, HashMap};
 
 const JSON: &str = "application/json";
@@ -214,7 +215,7 @@ async fn admin_access_to_devices_needs_the_namespace_label() -> anyhow::Result<(
 
 #[tokio::test]
 async fn a_signing_request_must_parse_and_be_signed_by_its_key() -> anyhow::Result<()> {
-    use skiff_api::base64::encode;
+    use skiff_types::base64::encode;
     let cluster = start().await?;
     let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests?dryRun=All";
     let valid = rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?.der().to_vec();

@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 use skiff_api::kinds::{Generation, Kind, Rules};
-use skiff_api::meta;
 use skiff_api::schema::NotStructural;
 use skiff_api::table::{self, AGE, Column, cells};
 use skiff_api::validate::FieldError;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 
 pub fn kind() -> Result<Kind, NotStructural> {
     let schema: Value = skiff_json::from_str(include_str!("boat.json")).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! An HPA's `behavior` settings and their defaults.
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
-use skiff_api::quantity::Quantity;
+use skiff_types::quantity::Quantity;
 
 /// The default policy period, in seconds.
 const PERIOD: i32 = 15;

@@ -8,7 +8,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
 use skiff_api::hpa_queries::{HpaQuery, MetricValue, QueryResponse};
-use skiff_api::quantity::Quantity;
+use skiff_types::quantity::Quantity;
 
 /// The quantity in milli-units, at least 1.
 fn milli(wanted: &Typed) -> f64 {

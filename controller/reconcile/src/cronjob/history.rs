@@ -6,7 +6,7 @@ use crate::parent::Parent;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJobSpec, CronJobStatus, JobStatus};
 use k8s_openapi::api::core::v1::ObjectReference;
-use skiff_api::meta::parse_time;
+use skiff_types::meta::parse_time;
 use skiff_view::{Identity, Resource, View};
 use std::sync::Arc;
 

@@ -16,10 +16,10 @@ use history::{SCHEDULED, jobs};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus};
-use skiff_api::bug;
 use skiff_api::cron::Schedule;
-use skiff_api::meta::format_time;
 use skiff_json::{Value, json};
+use skiff_types::bug;
+use skiff_types::meta::format_time;
 use skiff_view::{Change, Key, View};
 
 pub(crate) struct CronJobs;

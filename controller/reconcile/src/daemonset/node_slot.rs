@@ -5,7 +5,7 @@ use super::eligibility::Eligibility;
 use crate::action::{Context, Plan};
 use crate::parent::delete;
 use crate::{backoff, pods};
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::Pod;
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use super::node_slot::NodeSlot;
 use crate::action::{Context, Plan};
 use crate::amount::resolve;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_api::bug;
+use skiff_types::bug;
 
 impl DaemonState<'_> {
     /// `maxSurge` and `maxUnavailable`, as node counts.

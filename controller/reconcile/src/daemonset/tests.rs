@@ -97,7 +97,7 @@ fn creates_a_pod_on_each_eligible_node() {
 fn recreates_failed_pod_with_backoff() {
     let failed = |made_seconds_ago: i64, failures: i32| {
         let made = crate::testing::now() - jiff::SignedDuration::from_secs(made_seconds_ago);
-        let noted = json!({"creationTimestamp": skiff_api::meta::format_time(made),
+        let noted = json!({"creationTimestamp": skiff_types::meta::format_time(made),
             "annotations": {"skiff.dev/failures": failures.to_string()}});
         let rest = json!({"metadata": noted, "status": {"phase": "Failed"}});
         vec![set(json!({})), node("a", json!({})), pod("p", "a", true, rest)]

@@ -125,7 +125,7 @@ fn recreate(c: &Context<'_>, state: &mut DeploymentState<'_>, plan: &mut Plan) {
     }
     let old_pods = state.old.iter().filter_map(|s| s.metadata.uid.as_deref()).flat_map(|uid| c.view.dependents(uid));
     let running = old_pods.filter_map(|i| c.view.pods.get(&i.key)).any(|p| !p.is_finished());
-    if scaled || running && !skiff_api::bug!("recreate_does_not_wait") {
+    if scaled || running && !skiff_types::bug!("recreate_does_not_wait") {
         return;
     }
     replica_sets::sync_revision(state, true, plan);

@@ -104,7 +104,7 @@ pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &m
         let before = annotations.clone();
         annotations.extend(copied(&state.deployment.metadata));
         let old_revision = revision(&set.metadata);
-        if old_revision < next && !skiff_api::bug!("revision_not_raised") {
+        if old_revision < next && !skiff_types::bug!("revision_not_raised") {
             if old_revision > 0 {
                 // After a rollback, its earlier revisions are recorded for `rollout history`.
                 let history = annotations.entry("deployment.kubernetes.io/revision-history".into()).or_default();
@@ -185,7 +185,7 @@ pub fn clean_up(state: &DeploymentState<'_>, plan: &mut Plan) {
         let status = new.status.clone().unwrap_or_default();
         status.available_replicas.unwrap_or(0) >= state.desired_replicas() && replicas(new) == state.desired_replicas()
     });
-    if !complete || skiff_api::bug!("history_kept_for_ever") {
+    if !complete || skiff_types::bug!("history_kept_for_ever") {
         return;
     }
     let is_empty = |s: &&Arc<ReplicaSet>| {

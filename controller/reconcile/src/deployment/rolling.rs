@@ -5,7 +5,7 @@ use crate::action::Plan;
 use crate::amount::resolve;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_api::bug;
+use skiff_types::bug;
 use std::sync::Arc;
 
 /// `maxSurge` and `maxUnavailable` as counts. If both are zero, one pod may be unavailable so that the rollout can

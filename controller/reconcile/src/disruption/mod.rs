@@ -57,7 +57,7 @@ impl Controller for Disruption {
         let granted = still_granted(c, &old, &pods, &mut plan);
         let pods = pods::one_per_replica(pods);
         let is_healthy = |p: &Pod| {
-            !p.is_deleting() && !p.is_suspected && (p.is_ready() || skiff_api::bug!("unready_pods_are_healthy"))
+            !p.is_deleting() && !p.is_suspected && (p.is_ready() || skiff_types::bug!("unready_pods_are_healthy"))
         };
         let healthy = pods.iter().filter(|p| is_healthy(p) && !granted.contains_key(&p.identity.key.name));
         let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);

@@ -9,7 +9,7 @@ use crate::{nodes, pods};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::{Key, Lease, Pod};
 use std::sync::Arc;
 

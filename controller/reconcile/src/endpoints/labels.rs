@@ -41,7 +41,7 @@ pub(super) fn delete(resource: Resource, meta: &ObjectMeta) -> Action {
 pub(super) fn set_trigger(meta: &mut ObjectMeta, at: Option<Timestamp>) {
     let mut annotations = meta.annotations.take().unwrap_or_default();
     match at {
-        Some(at) => annotations.insert(TRIGGER.into(), skiff_api::meta::format_time(at)),
+        Some(at) => annotations.insert(TRIGGER.into(), skiff_types::meta::format_time(at)),
         None => annotations.remove(TRIGGER),
     };
     meta.annotations = Some(annotations).filter(|a| !a.is_empty());

@@ -44,7 +44,7 @@ impl Controller for ServiceEndpoints {
             "services" => vec![change.key.clone()],
             "pods" => {
                 let now = view.pods.get(&change.key).map(|pod| &*pod.labels);
-                let before = change.labels_before.as_deref().filter(|_| !skiff_api::bug!("old_labels_forgotten"));
+                let before = change.labels_before.as_deref().filter(|_| !skiff_types::bug!("old_labels_forgotten"));
                 let fits = |s: &Service| selects(s, now) || selects(s, before);
                 view.services.namespace(namespace).filter(|(_, s)| fits(s)).map(|(k, _)| k.clone()).collect()
             }

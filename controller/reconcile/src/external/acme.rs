@@ -4,9 +4,9 @@
 use super::gateway::{self, Gateway};
 use super::{claims, ingresses};
 use crate::action::EventNote;
-use skiff_api::meta::{self, list_at, str_at};
 use skiff_routing::Protocol;
 use skiff_routing::ownership::Owners;
+use skiff_types::meta::{self, list_at, str_at};
 use skiff_view::{Identity, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 

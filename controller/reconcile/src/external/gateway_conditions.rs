@@ -2,8 +2,8 @@
 
 use super::gateway::Verdict;
 use crate::action::{Action, Context};
-use skiff_api::meta::{self, list_at};
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, list_at};
 use skiff_view::{Document, Resource};
 
 pub fn status_update(object: &Document, status: Value) -> Option<Action> {

@@ -8,9 +8,9 @@ use super::gateway_programmed;
 use crate::action::{Action, Context, EventNote, Plan};
 use crate::{Controller, Reads};
 use skiff_api::ingress;
-use skiff_api::meta::list_at;
 use skiff_json::{Value, json};
 use skiff_routing::ownership::wildcards_over;
+use skiff_types::meta::list_at;
 use skiff_view::{Change, Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,9 +5,9 @@ use super::tests::{node, own_ingress, service};
 use super::{Gateways, LoadBalancers, acme};
 use crate::Action;
 use crate::testing::{World, merge, object};
-use skiff_api::meta::{list_at, name, namespace, str_at};
 use skiff_json::{Value, json};
 use skiff_routing::Part;
+use skiff_types::meta::{list_at, name, namespace, str_at};
 use skiff_view::{Key, Resource};
 
 fn store(world: &mut World, plural: &str, object: &Value) {
@@ -40,7 +40,7 @@ pub fn world() -> World {
     let message = "Gateways are served on 80, 80/UDP, 443; no usable certificate is in d/unfit";
     let conditions =
         json!([{"type": "Ready", "status": "True"}, {"type": "IngressReady", "status": "True", "message": message}]);
-    let pem = skiff_api::base64::encode(b"CERTIFICATE----- KEY-----");
+    let pem = skiff_types::base64::encode(b"CERTIFICATE----- KEY-----");
     let secret = |name| object("v1", "Secret", name, json!({"data": {"tls.crt": pem, "tls.key": pem}}));
     let web = |name| object("v1", "Service", name, json!({"spec": {"ports": [{"port": 80}]}}));
     let mut world = World::of([

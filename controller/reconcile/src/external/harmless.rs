@@ -4,10 +4,10 @@
 //! Traefik's file provider are never visible, so a reference without an object is evaluated by its name.
 
 use k8s_openapi::api::networking::v1::Ingress;
-use skiff_api::meta::{list_at, map_at, str_at};
 use skiff_json::Value;
 use skiff_routing::annotations::Settings;
 use skiff_routing::restrictions::{TRAEFIK_MIDDLEWARES, is_harmless_request_header, is_harmless_snippet};
+use skiff_types::meta::{list_at, map_at, str_at};
 use skiff_view::View;
 
 /// The most middlewares that are evaluated for one Ingress. It ends cycles of chains.

@@ -53,7 +53,7 @@ fn serving_nodes<'c>(c: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
     let open = c.view.nodes.iter().filter(|(key, node)| {
         node.metadata.deletion_timestamp.is_none()
             && is_live(&key.name)
-            && !skiff_api::suspicion::is_suspected(node)
+            && !skiff_types::suspicion::is_suspected(node)
             && is_true(node, "Ready")
             && ingress::is_open(node)
     });

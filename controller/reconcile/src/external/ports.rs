@@ -6,8 +6,8 @@
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
 use skiff_api::ingress;
-use skiff_api::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_routing::Socket;
+use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_view::{AddressManager, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

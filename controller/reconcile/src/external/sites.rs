@@ -7,9 +7,9 @@ use super::{addresses, claims, condition, gateway, harmless, ingresses, is_local
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use skiff_api::ingress::{READY, is_pooled, ports};
-use skiff_api::meta::{list_at, str_at};
 use skiff_json::Value;
 use skiff_routing::{Port, Target, covers};
+use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -98,7 +98,7 @@ fn url(is_secure: bool, host: &str, port: Option<u16>) -> String {
 }
 
 fn any_node_address(view: &View) -> String {
-    let present = view.nodes.values().filter(|node| !skiff_api::suspicion::is_silent(node));
+    let present = view.nodes.values().filter(|node| !skiff_types::suspicion::is_silent(node));
     present.chain(view.nodes.values()).flat_map(|node| addresses(node)).next().unwrap_or_default()
 }
 

@@ -117,7 +117,7 @@ fn the_class_decides_who_writes_the_address_of_an_ingress() {
     ] {
         let [mut class, mut site] =
             own_ingress(json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.77"}]}}}));
-        skiff_api::meta::set_annotation(&mut class, ingress::DEFAULT, "true");
+        skiff_types::meta::set_annotation(&mut class, ingress::DEFAULT, "true");
         site["spec"]["ingressClassName"] = json!(class_name);
 
         let plan = planned(vec![node(1, json!({})), class, addresses_by(manager, site)], &Ingresses, "d/i");

@@ -23,8 +23,8 @@ use crate::{Controller, Reads};
 use jiff::SignedDuration;
 use owners::{FOREGROUND, waits_for_dependents};
 use owners::{OwnerState, owner_state};
-use skiff_api::bug;
 use skiff_json::{Value, json};
+use skiff_types::bug;
 use skiff_view::{Change, Identity, Key, Owner, Resource, View};
 use std::collections::BTreeSet;
 

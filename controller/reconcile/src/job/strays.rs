@@ -4,7 +4,7 @@ use super::count::release;
 use super::{JOBS, TRACKING};
 use crate::action::{Context, Plan};
 use crate::{Controller, Reads};
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::{Change, Identity, Key, View};
 
 pub(crate) struct Strays;

@@ -42,7 +42,7 @@ fn nth(index: i32, phase: &str, rest: Value) -> Value {
 
 /// A status whose container exited with this code, this many seconds ago.
 fn ended(seconds_ago: i64, code: i32) -> Value {
-    let at = skiff_api::meta::format_time(crate::testing::now() - SignedDuration::from_secs(seconds_ago));
+    let at = skiff_types::meta::format_time(crate::testing::now() - SignedDuration::from_secs(seconds_ago));
     json!({"status": {"containerStatuses": [{"name": "c", "state": {"terminated": {"exitCode": code, "finishedAt": at}}}]}})
 }
 

@@ -15,7 +15,7 @@ use crate::action::{Action, Context, Plan, time, value};
 use crate::{Controller, Reads};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
-use skiff_api::fencing::UNREACHABLE;
+use skiff_types::fencing::UNREACHABLE;
 use skiff_view::{Change, Key, View};
 use std::sync::Arc;
 

@@ -41,7 +41,7 @@ impl Controller for Subnets {
         let in_turn = |ranges: Vec<PodRange>| ranges.into_iter().flat_map(|range| free(range, c.view)).peekable();
         let mut free: Vec<_> = families(c).map(in_turn).collect();
         for node in unassigned {
-            let is_stuck = skiff_api::bug!("subnets_taken_at_once");
+            let is_stuck = skiff_types::bug!("subnets_taken_at_once");
             let next: Option<Vec<_>> =
                 free.iter_mut().map(|free| if is_stuck { free.peek().cloned() } else { free.next() }).collect();
             plan.push(match next {

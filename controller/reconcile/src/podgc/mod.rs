@@ -14,7 +14,7 @@ use crate::nodes::is_ready;
 use crate::{Controller, Reads, pods};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use skiff_api::fencing::LAPSED_MS;
+use skiff_types::fencing::LAPSED_MS;
 use skiff_view::{Change, Key, Lease, Pod, View};
 
 pub(crate) use finished::FinishedPods;
@@ -57,7 +57,7 @@ impl Controller for OrphanedPods {
         match change.resource.plural.as_str() {
             "pods" if !change.gone => vec![change.key.clone()],
             "nodes" if view.nodes.get(&change.key).is_none_or(|node| is_out_of_service(node)) => {
-                let forgotten = change.gone && skiff_api::bug!("pods_outlive_their_node");
+                let forgotten = change.gone && skiff_types::bug!("pods_outlive_their_node");
                 let there = view.pods_on(&change.key.name).map(|(k, _)| k.clone());
                 there.filter(|_| !forgotten).collect()
             }
@@ -94,7 +94,7 @@ impl Controller for OrphanedPods {
 /// Whether the node has the out-of-service taint and is not Ready, or is suspected.
 fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
-    let is_down = !is_ready(node) || skiff_api::suspicion::is_suspected(node);
+    let is_down = !is_ready(node) || skiff_types::suspicion::is_suspected(node);
     is_down && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 

@@ -15,7 +15,7 @@ use crate::parent::{BURST, Parent, Workload, create_burst};
 use crate::{Controller, Reads, backoff, pods, replica_failure};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use rank::related_per_node;
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use spares::Replica;
 use status::status;

@@ -38,7 +38,7 @@ pub fn rank(pod: &Pod, per_node: &BTreeMap<String, usize>) -> Rank {
             "Unknown" => 1,
             _ => 2,
         },
-        is_ready: (pod.is_ready() && !pod.is_suspected) ^ skiff_api::bug!("ready_pods_go_first"),
+        is_ready: (pod.is_ready() && !pod.is_suspected) ^ skiff_types::bug!("ready_pods_go_first"),
         cost: pod.deletion_cost,
         colocated: Reverse(pod.node.as_deref().and_then(|n| per_node.get(n)).copied().unwrap_or(0)),
         ready_since: Reverse(pods::ready_since(pod).unwrap_or(Timestamp::MAX)),

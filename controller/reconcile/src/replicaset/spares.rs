@@ -11,8 +11,8 @@ use crate::failover::{Policy, policy};
 use crate::{nodes, parent, pods};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use skiff_api::fencing::{SPARE_FOR, is_unreachable};
-use skiff_api::{bug, suspicion};
+use skiff_types::fencing::{SPARE_FOR, is_unreachable};
+use skiff_types::{bug, suspicion};
 use skiff_view::{Key, Pod};
 use std::sync::Arc;
 
@@ -116,8 +116,8 @@ mod tests {
     use super::super::ReplicaSets;
     use super::*;
     use crate::testing::{World, object, owned_by};
-    use skiff_api::fencing::UNREACHABLE;
     use skiff_json::json;
+    use skiff_types::fencing::UNREACHABLE;
 
     /// A pod's name, node (empty if unschedulable) and readiness. `spare1` and `spare2` are spares for `first`.
     type Row = (&'static str, &'static str, bool);

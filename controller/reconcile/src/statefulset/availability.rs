@@ -11,7 +11,7 @@ use crate::amount::resolve;
 use crate::clock::after;
 use crate::pods;
 use jiff::SignedDuration;
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::Pod;
 
 /// If no member is available for this long, the set is considered deadlocked.

@@ -5,7 +5,7 @@ use super::{REVISION, StatefulSetState, availability, claims};
 use crate::action::{Context, Plan};
 use crate::parent::{BURST, create_burst, delete};
 use crate::{backoff, pods};
-use skiff_api::bug;
+use skiff_types::bug;
 use skiff_view::Pod;
 
 impl StatefulSetState<'_> {

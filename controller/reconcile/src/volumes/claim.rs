@@ -4,8 +4,8 @@ use super::{PROVISIONED_BY, claims, note, volumes};
 use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use skiff_api::local_volumes::{self, DRIVER, LocalVolume, NO_PROVISIONER};
 use skiff_json::{Value, json};
+use skiff_types::local_volumes::{self, DRIVER, LocalVolume, NO_PROVISIONER};
 use skiff_types::state_annotations::FORMER_CLAIM_CLASS;
 use skiff_types::volume_classes::{CHANGING, FORMER_CLASS};
 use skiff_view::claims::{

@@ -2,9 +2,9 @@
 //! all its slices exist.
 
 use skiff_api::devices::{DeviceId, matches_node};
-use skiff_api::meta::{i64_at, list_at, str_at};
 use skiff_api::requirement::Labels;
 use skiff_json::Value;
+use skiff_types::meta::{i64_at, list_at, str_at};
 use skiff_view::Document;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! A ResourceClaim's device requests, and the allocation result for its status.
 
 use super::offers::Offer;
-use skiff_api::meta::{list_at, str_at};
 use skiff_json::{Value, json};
+use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, Key, Table};
 
 /// Maximum length of the lists that each search step iterates.

@@ -8,8 +8,8 @@ use super::offers::Offer;
 use super::result::{Alternative, allocation};
 use crate::node::Node;
 use skiff_api::devices::{DeviceSelectors, matches_node};
-use skiff_api::meta::{list_at, str_at};
 use skiff_json::Value;
+use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, Key};
 use std::collections::BTreeSet;
 

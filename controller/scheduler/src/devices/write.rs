@@ -2,8 +2,8 @@
 //! share a claim are bound concurrently.
 
 use skiff_api::devices::{PROTECTION, is_reserved, user, users};
-use skiff_api::meta;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use skiff_view::Identity;
 use std::sync::Arc;
 

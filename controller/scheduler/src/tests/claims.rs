@@ -2,7 +2,7 @@
 //! Volumes", "Storage Classes" (`volumeBindingMode`).
 
 use super::*;
-use skiff_api::local_volumes;
+use skiff_types::local_volumes;
 
 fn with_claim(name: &str, claim: &str) -> Value {
     pod(name, "1", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}))
@@ -202,7 +202,7 @@ fn pod_needs_csi_driver_with_capacity() {
 /// Otherwise a rolling update would wait forever for the volume that its old pod has.
 #[test]
 fn pods_sharing_a_replicated_volume_stay_together() {
-    let driver = skiff_api::replicated::DRIVER;
+    let driver = skiff_types::replicated::DRIVER;
     let mut replicated = volume("n1", "c");
     replicated["spec"]["csi"]["driver"] = driver.into();
     replicated["spec"]["nodeAffinity"] = Value::Null;

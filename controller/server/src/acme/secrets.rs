@@ -2,10 +2,11 @@
 //! an Ingress cannot destroy it.
 
 use anyhow::{Context as _, ensure};
-use skiff_api::{Kind, base64, kinds, meta};
+use skiff_api::{Kind, kinds};
 use skiff_apiserver::{Client, DeleteOptions};
 use skiff_json::{Value, json};
 use skiff_reconcile::acme::ANNOTATION;
+use skiff_types::{base64, meta};
 use skiff_view::Key;
 use std::sync::Arc;
 

@@ -3,7 +3,8 @@
 use crate::{ServerState, acme};
 use anyhow::Context as _;
 use jiff::Timestamp;
-use skiff_api::{base64, kinds};
+use skiff_api::kinds;
+use skiff_types::base64;
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

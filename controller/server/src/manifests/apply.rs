@@ -1,9 +1,11 @@
 //! Applies one document of a manifest, and words its errors without the content of Secrets.
 
+use skiff_api::Kind;
 use skiff_api::manifest::{Document, field_errors};
-use skiff_api::{Kind, meta, status::Status};
+use skiff_api::status::Status;
 use skiff_apiserver::{ApiServer, Client, PatchType, UserInfo};
 use skiff_reconcile::deploy::edits;
+use skiff_types::meta;
 
 /// All servers share the field manager, so that a field removed from a file is removed whichever server applies it.
 const FIELD_MANAGER: &str = "skiff-manifests";

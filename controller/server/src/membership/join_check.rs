@@ -11,11 +11,12 @@ use crate::settings::local::LocalCopy;
 use crate::settings::sync;
 use crate::settings::table::{CLUSTER_CIDR, SERVICE_CIDR, Values};
 use anyhow::Context as _;
-use skiff_api::{kinds, meta};
+use skiff_api::kinds;
 use skiff_identity::{Role, Token};
 use skiff_proto::fleet as pb;
 use skiff_store::{KeyRange, RangeRequest};
 use skiff_types::keys::NODE_KEY_HASH;
+use skiff_types::meta;
 
 /// The reasons why a server may not join, each with its fix.
 #[derive(Debug)]

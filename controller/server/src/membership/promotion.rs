@@ -6,10 +6,11 @@
 use crate::ServerState;
 use crate::nodes::embedded_agent;
 use anyhow::{Context as _, ensure};
-use skiff_api::{kinds, meta};
+use skiff_api::kinds;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_proto::fleet as pb;
 use skiff_store::MemberChange;
+use skiff_types::meta;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

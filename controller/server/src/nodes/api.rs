@@ -15,7 +15,6 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::kinds::{self, Kind};
-use skiff_api::local_volumes::{FINALIZER, LocalVolume, should_reclaim};
 use skiff_api::status::Status;
 use skiff_apiserver::{ApiServer, Client, DeleteOptions, PatchType, UserInfo};
 use skiff_fleet::{NodeApi, NodeApiError};
@@ -24,6 +23,7 @@ use skiff_json::{Map, Value, json};
 use skiff_manager::write_event;
 use skiff_proto::fleet as pb;
 use skiff_types::keys::{JOIN_TAINTS, NODE_KEY_HASH};
+use skiff_types::local_volumes::{FINALIZER, LocalVolume, should_reclaim};
 use skiff_types::read::Decode as _;
 use skiff_view::Key;
 use std::future::Future;
@@ -189,7 +189,7 @@ impl NodeClients {
         let found = self.registrar().find(&*kind("secrets")?, "kube-system", &name).await.map_err(failed)?;
         let decode = |secret: &Value, field: &str| {
             let text = secret["data"][field].as_str().unwrap_or_default();
-            let bytes = skiff_api::base64::decode(text).unwrap_or_default();
+            let bytes = skiff_types::base64::decode(text).unwrap_or_default();
             String::from_utf8_lossy(&bytes).into_owned()
         };
         let wrong = || NodeApiError::Rejected("the token is not known here; `skiff token create` creates one".into());
@@ -236,7 +236,7 @@ impl NodeClients {
             Some(_) => Ok(()),
             None => {
                 // An administrator created this Node, and its taints take precedence.
-                let mut all = skiff_api::meta::list_at(&existing, &["spec", "taints"]).to_vec();
+                let mut all = skiff_types::meta::list_at(&existing, &["spec", "taints"]).to_vec();
                 for taint in taints {
                     if !all.iter().any(|other| other["key"] == taint.key && other["effect"] == taint.effect) {
                         all.push(json!(taint));

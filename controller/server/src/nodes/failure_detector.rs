@@ -3,10 +3,10 @@
 //! All timeouts count only the time during which this server was listening, on the monotonic clock.
 
 use jiff::Timestamp;
-use skiff_api::bug;
-use skiff_api::suspicion::TIMEOUT_MIN;
 use skiff_fleet::{HeartbeatStatus, Heartbeats};
 use skiff_reconcile::{Liveness, NodeLiveness, Stage};
+use skiff_types::bug;
+use skiff_types::suspicion::TIMEOUT_MIN;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 

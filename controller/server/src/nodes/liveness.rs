@@ -3,10 +3,10 @@
 use super::failure_detector::{DETECT_INTERVAL, MonitoredNode, NodeMonitor, NodeTimeouts};
 use crate::state::Leader;
 use jiff::Timestamp;
-use skiff_api::suspicion;
 use skiff_daemon::tasks::TaskResult;
 use skiff_fleet::Heartbeats;
 use skiff_reconcile::{Liveness, Stage};
+use skiff_types::suspicion;
 use skiff_view::{Change, Changes, Key, Resource, View};
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,9 +1,9 @@
 //! Merges agent reports into node status, pod status and Event objects, preserving fields that other writers own.
 
 use jiff::Timestamp;
-use skiff_api::suspicion::SUSPECTED;
 use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
+use skiff_types::suspicion::SUSPECTED;
 
 /// Pod conditions that only the node reports, and only while they are true.
 const NODE_OWNED_CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
@@ -64,7 +64,7 @@ pub fn pod_status(reported: &Value, before: &Value) -> Value {
 pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
     let time = |ms: i64| {
         let reported_at = Timestamp::from_millisecond(ms).ok().filter(|_| ms > 0);
-        skiff_api::meta::format_time(reported_at.unwrap_or(now))
+        skiff_types::meta::format_time(reported_at.unwrap_or(now))
     };
     let about_node = event.pod.is_empty();
     let (about, namespace) =

@@ -1,8 +1,8 @@
 //! The scheduling loop as a synchronous state machine (`Placer`): it applies cluster changes, picks nodes for pods and
 //! processes binding results. The [task](crate::scheduling) or a simulation drives it.
 
+use skiff_api::kinds;
 use skiff_api::status::Status;
-use skiff_api::{bug, kinds};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_daemon::recorded::Durations;
 use skiff_daemon::supervise;
@@ -10,6 +10,7 @@ use skiff_json::json;
 use skiff_manager::LeaderContext;
 use skiff_reconcile::EventNote;
 use skiff_scheduler::{ClaimWrite, Decision, Scheduler};
+use skiff_types::bug;
 use skiff_view::{Change, Changes, Key, Resource};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -217,7 +218,7 @@ async fn mark_unschedulable(
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
     let generation = leading.view.read().pods.get(pod).and_then(|p| p.generation);
     let condition = json!({"type": "PodScheduled", "observedGeneration": generation, "status": "False", "reason": "Unschedulable", "message": message,
-        "lastProbeTime": null, "lastTransitionTime": skiff_api::meta::format_time(leading.api.outside().now())});
+        "lastProbeTime": null, "lastTransitionTime": skiff_types::meta::format_time(leading.api.outside().now())});
     // Null clears an earlier nomination.
     let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition], "nominatedNodeName": node}});
     client.patch(&pods, &pod.namespace, &pod.name, "status", PatchType::Strategic, &patch).await.map(drop)
@@ -234,7 +235,7 @@ async fn preempt(
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
     let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
         "message": "default-scheduler: preempting to accommodate a higher priority pod",
-        "lastTransitionTime": skiff_api::meta::format_time(leading.api.outside().now())});
+        "lastTransitionTime": skiff_types::meta::format_time(leading.api.outside().now())});
     let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
     let patched = client.patch(&pods, &pod.namespace, &pod.name, "status", PatchType::Strategic, &patch).await;
     let options = DeleteOptions { uid: Some(uid.to_owned()), ..DeleteOptions::default() };
@@ -259,7 +260,8 @@ async fn write_claims(client: &Client, (pod, uid): (&Key, &str), claims: &[Claim
     let kind = kinds::by_resource("resource.k8s.io", "v1", "resourceclaims")
         .ok_or_else(|| Status::internal_error("no claims"))?;
     // A binding whose response was lost may still have been written.
-    if !skiff_api::meta::str_at(&client.get(&pods, &pod.namespace, &pod.name).await?, &["spec", "nodeName"]).is_empty()
+    if !skiff_types::meta::str_at(&client.get(&pods, &pod.namespace, &pod.name).await?, &["spec", "nodeName"])
+        .is_empty()
     {
         return Ok(());
     }

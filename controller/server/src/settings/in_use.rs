@@ -2,10 +2,11 @@
 
 use super::table::{CLUSTER_CIDR, SERVICE_CIDR};
 use anyhow::Context as _;
-use skiff_api::{kinds, meta};
+use skiff_api::kinds;
 use skiff_apiserver::{Client, Select};
 use skiff_json::Value;
 use skiff_types::cidr::Cidr;
+use skiff_types::meta;
 
 /// Returns why `flag` cannot become `new`. `old` is `None` if the cluster's value is not known.
 pub async fn objection(client: &Client, flag: &str, old: Option<&str>, new: &str) -> anyhow::Result<Option<String>> {

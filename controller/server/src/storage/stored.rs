@@ -1,11 +1,12 @@
 //! The API objects of replicated storage: the Secret with its spec and keys, and the CSIDriver.
 
 use anyhow::{Context as _, Result};
-use skiff_api::{Kind, base64, meta};
+use skiff_api::Kind;
 use skiff_apiserver::{Client, DeleteOptions, PatchType};
 use skiff_json::json;
 use skiff_storage::spec::{Phase, Spec};
 use skiff_types::replicated::{DRIVER, MACHINES};
+use skiff_types::{base64, meta};
 use skiff_view::{Key, Resource, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;

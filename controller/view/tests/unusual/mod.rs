@@ -1,10 +1,10 @@
 //! Test generator of API objects with unusual but schema-valid values, which the API server accepts and every component
 //! must handle.
 
-use skiff_api::meta::parse_time;
 use skiff_api::schema::{Schema, Shape, TypeDef};
 use skiff_json::{Map, Value, json};
 use skiff_test_support::Random;
+use skiff_types::meta::parse_time;
 
 /// A seeded pseudo-random generator.
 pub struct Odd(Random);

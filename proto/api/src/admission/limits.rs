@@ -2,9 +2,9 @@
 //!
 //! Source: Kubernetes documentation, "Limit Ranges".
 
-use crate::meta;
-use crate::quantity::Quantity;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 use std::collections::BTreeMap;
 
 /// Records on a pod which values a LimitRange set.

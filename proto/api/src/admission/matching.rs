@@ -4,9 +4,9 @@
 //! "Dynamic Admission Control".
 
 use crate::kinds::{Kind, Registry};
-use crate::meta;
 use crate::selector::LabelSelector;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::sync::Arc;
 
 /// The request attributes that rules match on.

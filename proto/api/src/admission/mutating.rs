@@ -6,8 +6,9 @@ use super::conditions::{AdmissionScope, failed};
 use super::policies::PolicyCommon;
 use crate::cel::{Program, Untyped, from_json, to_json};
 use crate::kinds::Kind;
-use crate::{apply, meta, patch};
+use crate::{apply, patch};
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// A compiled mutating policy.
 #[derive(Debug)]

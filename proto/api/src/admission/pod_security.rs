@@ -3,8 +3,8 @@
 //! Source: Kubernetes documentation, "Pod Security Standards". Checks run in reporting order: the `baseline` checks by
 //! name, then those that `restricted` adds or tightens.
 
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {

@@ -5,10 +5,10 @@
 use super::limits::pod_total;
 use crate::kinds::Kind;
 pub use crate::kinds::Usage;
-use crate::meta;
-use crate::quantity::{Format, Quantity};
 use crate::strategy::qos_class;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
+use skiff_types::quantity::{Format, Quantity};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,8 @@
 use crate::kinds::{Kind, api_version};
 use crate::status::Status;
 use crate::webhook::check_review;
-use crate::{base64, meta};
 use skiff_json::{Map, Value, json};
+use skiff_types::{base64, meta};
 
 skiff_types::message_error! {
     /// A webhook's response that is not a valid AdmissionReview.

@@ -7,8 +7,8 @@
 
 use crate::cel::{Declarations, Schema, Type, add_variable, compile_typed, policy_declarations};
 use crate::kinds::{Kind, Registry, split_api_version};
-use crate::meta;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::sync::Arc;
 
 /// Maximum kinds checked, as upstream.

@@ -5,8 +5,8 @@
 use super::conditions::{AdmissionScope, evaluated};
 use super::policies::PolicyCommon;
 use crate::cel::{EvalResult, Program};
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// Maximum length in bytes of a `messageExpression` result, as upstream.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;

@@ -6,9 +6,9 @@
 use super::conditions::Conditions;
 use super::matching::{self, AdmissionAttributes};
 use crate::kinds::{Kind, Registry};
-use crate::meta;
 use crate::webhook::WebhookEndpoint;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::HashSet;
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! The `Available` condition of an APIService, and the checks that need no network call.
 
 use super::service::ServiceBackend;
-use crate::meta;
 use jiff::Timestamp;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 /// The availability of an APIService.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! A parsed APIService: the backend Service and TLS settings of an aggregated API.
 
-use crate::{base64, meta};
 use skiff_json::Value;
+use skiff_types::{base64, meta};
 
 /// The Service port of an aggregated API server.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! `metadata.managedFields` entries: manager, operation, time and fields.
 
 use super::set::FieldSet;
-use crate::meta;
 use jiff::Timestamp;
 use skiff_json::{Map, Value};
+use skiff_types::meta;
 use std::collections::BTreeMap;
 
 /// The `operation` of a managed fields entry.

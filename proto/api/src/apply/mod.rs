@@ -13,7 +13,6 @@ mod typed;
 mod unowned;
 
 use crate::kinds::Kind;
-use crate::meta;
 use crate::schema::TypeDef;
 use crate::status::{Details, Status};
 use compare::{Comparison, compare};
@@ -22,6 +21,7 @@ use managers::{Manager, Managers};
 use path::SchemaRef;
 use set::FieldSet;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 use std::borrow::Cow;
 use std::sync::LazyLock;
 

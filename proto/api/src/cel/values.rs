@@ -73,7 +73,7 @@ fn from_string(text: &str, format: &str) -> Box<dyn Val> {
         "date-time" => time(text).map(|at| Box::new(CelTimestamp::from(at)) as _),
         "date" => time(&format!("{text}T00:00:00Z")).map(|at| Box::new(CelTimestamp::from(at)) as _),
         "duration" => duration(text).map(|duration| Box::new(CelDuration::from(duration)) as _),
-        "byte" => crate::base64::decode(text).map(|bytes| Box::new(CelBytes::from(bytes)) as _),
+        "byte" => skiff_types::base64::decode(text).map(|bytes| Box::new(CelBytes::from(bytes)) as _),
         _ => None,
     };
     read.unwrap_or_else(|| Box::new(CelString::from(text.to_string())))
@@ -107,7 +107,7 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
         return inner.option().map_or(Ok(Value::Null), to_json);
     }
     if let Some(bytes) = value.downcast_ref::<CelBytes<'_>>() {
-        return Ok(crate::base64::encode(bytes.inner()).into());
+        return Ok(skiff_types::base64::encode(bytes.inner()).into());
     }
     let scalar = value.downcast_ref::<CelBool>().map(|flag| Value::from(*flag.inner()));
     scalar

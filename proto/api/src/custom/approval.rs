@@ -3,8 +3,8 @@
 //! Source: Kubernetes API reference, `CustomResourceDefinition`, condition `KubernetesAPIApprovalPolicyConformant`.
 //! Messages match upstream.
 
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 pub const ANNOTATION: &str = "api-approved.kubernetes.io";
 const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";

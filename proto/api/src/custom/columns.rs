@@ -2,10 +2,10 @@
 
 use super::JsonPath;
 use super::definition::PrinterColumn;
-use crate::meta;
 use crate::table::{Column, human_duration};
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// A column definition and the JSONPath of its value.
 pub(super) struct CustomColumn {

@@ -5,11 +5,11 @@
 
 use super::definition::Definition;
 use crate::kinds::api_version;
-use crate::meta;
 use crate::validate::check::{Errors, Path};
 use crate::validate::{FieldError, metadata};
 use crate::webhook::{WebhookEndpoint, check_review};
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
 
 skiff_types::message_error! {
     /// A conversion webhook's response that failed or is not valid.

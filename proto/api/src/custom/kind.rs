@@ -7,11 +7,12 @@ use super::versions::Versions;
 use crate::kinds::{Generation, Kind, Rules, Scale, Schema, Subresource, api_version, storage_version_hash, stored};
 use crate::schema::Document;
 use crate::selector::field_paths;
+use crate::strategy;
 use crate::table::Column;
 use crate::validate::FieldError;
-use crate::{meta, strategy};
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::cmp::Reverse;
 use std::sync::Arc;
 

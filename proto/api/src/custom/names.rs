@@ -7,9 +7,10 @@
 
 use super::approval::Approval;
 use super::definition::{CONDITION_ESTABLISHED, CONDITION_NAMES_ACCEPTED, CONDITION_TERMINATING, Definition, Names};
-use crate::{kinds, meta, webhook};
+use crate::{kinds, webhook};
 use jiff::Timestamp;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::collections::HashSet;
 
 const CONDITION_CONFORMANT: &str = "KubernetesAPIApprovalPolicyConformant";

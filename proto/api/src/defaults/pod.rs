@@ -1,9 +1,9 @@
 //! Defaults for pods and pod templates.
 
 use super::{each, empty, or, storage, text, with};
-use crate::meta;
-use crate::quantity::Quantity;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 use std::collections::BTreeMap;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];

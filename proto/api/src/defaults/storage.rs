@@ -50,8 +50,8 @@ pub(crate) fn pair_data_sources(claim: &mut Value) {
 /// `dataSourceRef` is set.
 pub(crate) fn drop_unknown_data_source(claim: &mut Value) {
     let Some(spec) = claim.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    let source =
-        ["apiGroup", "kind"].map(|key| spec.get("dataSource").map_or("", |source| crate::meta::str_at(source, &[key])));
+    let source = ["apiGroup", "kind"]
+        .map(|key| spec.get("dataSource").map_or("", |source| skiff_types::meta::str_at(source, &[key])));
     let is_known = matches!(source, ["", "PersistentVolumeClaim"] | ["snapshot.storage.k8s.io", "VolumeSnapshot"]);
     if !is_known && !spec.contains_key("dataSourceRef") {
         spec.shift_remove("dataSource");

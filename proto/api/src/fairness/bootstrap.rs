@@ -144,7 +144,8 @@ pub fn schemas() -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{defaults, kinds, meta, strategy, validate};
+    use crate::{defaults, kinds, strategy, validate};
+    use skiff_types::meta;
 
     /// Defaulting must not change the bootstrap objects, and they must pass validation.
     #[test]

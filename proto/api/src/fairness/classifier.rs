@@ -3,9 +3,9 @@
 use super::bootstrap;
 use super::flow_schema::{FlowRequest, FlowSchema};
 use super::level::{Limits, PriorityLevel};
-use crate::meta;
 use jiff::Timestamp;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::collections::BTreeMap;
 
 /// The classification of a request.

@@ -1,7 +1,7 @@
 //! FlowSchema parsing and request matching.
 
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// The request attributes that FlowSchemas match on. Fields that do not apply are empty.
 #[derive(Clone, Copy, Debug, Default)]

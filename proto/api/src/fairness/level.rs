@@ -1,7 +1,7 @@
 //! PriorityLevelConfiguration parsing and concurrency limits.
 
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// A priority level's seats (concurrent requests) and queuing settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

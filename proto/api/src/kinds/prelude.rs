@@ -4,7 +4,6 @@ pub(super) use super::Kind;
 pub(super) use super::builder::{PROXY, RW};
 pub(super) use super::rules::{Deletion, Generation, KindFacts, NameRule, NoRules, Rules};
 pub(super) use crate::admission::quota::{self, Usage};
-pub(super) use crate::meta;
 pub(super) use crate::selector::field_paths;
 pub(super) use crate::table::cells::{
     NONE, UNSET, age, containers, entries, first_three, human_duration, int_or_string, joined, labels, number,
@@ -15,3 +14,4 @@ pub(super) use crate::validate::FieldError;
 pub(super) use crate::{defaults, strategy, validate, warnings};
 pub(super) use jiff::Timestamp;
 pub(super) use skiff_json::{Map, Value, json};
+pub(super) use skiff_types::meta;

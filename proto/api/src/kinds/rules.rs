@@ -6,8 +6,6 @@
 //! values for a later rule to reject.
 
 use crate::custom::Conversion;
-use crate::meta;
-use crate::quantity::Quantity;
 use crate::schema::Document;
 use crate::selector::field_paths;
 use crate::table::{Column, cells, columns_from_specs};
@@ -16,6 +14,8 @@ use crate::validate::{FieldError, metadata};
 use crate::warnings::{no_effect, template};
 use jiff::Timestamp;
 use skiff_json::{Map, Value};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 

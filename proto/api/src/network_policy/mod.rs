@@ -12,12 +12,12 @@ pub mod trace;
 
 pub use size::Size;
 
-use crate::meta;
 use crate::selector::LabelSelector;
 use rule::selector;
 pub use rule::{Labels, Namespaces, Number, Peer, Port, Rule, Selection, matches};
 use serde::Deserialize;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// A parsed policy. It deserializes from the API object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -116,7 +116,7 @@ fn read_port(port: &Value) -> Option<Port> {
     Some(Port { protocol, number })
 }
 
-impl crate::read::Decode for NetworkPolicy {}
+impl skiff_types::read::Decode for NetworkPolicy {}
 
 #[cfg(test)]
 mod tests {

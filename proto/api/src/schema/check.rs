@@ -1,9 +1,9 @@
 //! Strict decoding checks: unknown fields and values of the wrong type.
 
 use super::{Shape, TypeDef};
-use crate::meta;
-use crate::quantity::Quantity;
 use skiff_json::{Map, Value};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 use std::fmt;
 
 /// A field that is not in the schema.
@@ -275,7 +275,7 @@ fn type_text(shape: &Shape, object: Option<&TypeDef>) -> String {
 
 fn base64_error(text: &str) -> Option<String> {
     let clean: String = text.chars().filter(|c| *c != '\n' && *c != '\r').collect();
-    if crate::base64::decode(text).is_some() {
+    if skiff_types::base64::decode(text).is_some() {
         return None;
     }
     let ok = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=');

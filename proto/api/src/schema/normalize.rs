@@ -5,9 +5,9 @@
 //! must reproduce them.
 
 use super::{Absent, Field, Shape, TypeDef};
-use crate::quantity::Quantity;
-use crate::{base64, meta};
 use skiff_json::{Map, Value};
+use skiff_types::quantity::Quantity;
+use skiff_types::{base64, meta};
 
 impl TypeDef {
     /// Normalizes `obj`. Idempotent. Values of the wrong type are left for [`TypeDef::type_error`] to report.

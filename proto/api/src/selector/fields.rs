@@ -4,9 +4,9 @@
 //! extra selectable fields report an unsupported label, and the rest list the two fields that all kinds support.
 
 use crate::kinds::Kind;
-use crate::meta;
 use crate::status::Status;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// All terms must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

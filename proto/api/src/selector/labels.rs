@@ -2,9 +2,9 @@
 //!
 //! Both parse to the same list of requirements. Source: the Kubernetes documentation on labels and selectors.
 
-use crate::meta::names;
 use crate::validate::error::go_quote;
 use skiff_json::{Map, Value};
+use skiff_types::meta::names;
 
 /// All requirements must match. An empty selector matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,8 +4,8 @@
 //!
 //! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests".
 
-use crate::meta;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 
 /// Conditions that only `approval` writes.
 pub const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];

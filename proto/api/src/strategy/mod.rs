@@ -10,8 +10,8 @@ pub(crate) mod pod;
 pub(crate) mod service;
 
 use crate::kinds::{Generation, Kind};
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 pub(crate) use fields::{set_member, set_or_remove};
 pub use pod::qos_class;

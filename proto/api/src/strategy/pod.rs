@@ -2,9 +2,9 @@
 //! period.
 
 use super::set_or_remove;
-use crate::meta;
-use crate::quantity::Quantity;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 
 pub(crate) fn create(obj: &mut Value) {
     let mut status = Map::new();

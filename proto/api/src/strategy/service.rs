@@ -5,8 +5,8 @@
 //! afterwards.
 
 use super::{set_member, set_or_remove};
-use crate::meta;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::collections::{HashMap, HashSet};
 
 pub(crate) fn create(obj: &mut Value) {

@@ -1,9 +1,9 @@
 //! Formatting of `kubectl get` table cells: ages, lists and template containers.
 
-use crate::meta;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// Placeholder for an empty list.
 pub const NONE: &str = "<none>";

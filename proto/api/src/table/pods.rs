@@ -2,9 +2,9 @@
 
 use super::cells::{NONE, age, human_duration, number, text_or};
 use super::{AGE, Spec};
-use crate::meta;
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_types::meta;
 
 pub(crate) const COLUMNS: [Spec; 8] = [
     ("Ready", "string", 0, "Ready containers out of all containers"),
@@ -105,7 +105,8 @@ impl State {
             state.restarts = of_sidecars;
             state.run(pod);
         }
-        if let Some(suspicion) = crate::suspicion::label(pod).filter(|_| !matches!(phase, "Succeeded" | "Failed")) {
+        if let Some(suspicion) = skiff_types::suspicion::label(pod).filter(|_| !matches!(phase, "Succeeded" | "Failed"))
+        {
             state.summary = suspicion.into();
         }
         if meta::is_being_deleted(pod) {

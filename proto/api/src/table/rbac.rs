@@ -2,9 +2,9 @@
 
 use super::cells::age;
 use super::{AGE, Spec};
-use crate::meta;
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_types::meta;
 
 pub(crate) const BINDING: &[Spec] = &[
     ("Role", "string", 0, "Role that is granted"),

@@ -1,9 +1,9 @@
 //! `kubectl get` table cells for PVs and PVCs.
 
 use super::cells::text;
-use crate::meta;
-use crate::quantity::Quantity;
 use skiff_json::Value;
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 
 pub(crate) fn access_modes(obj: &Value, path: &[&str]) -> Value {
     let modes = meta::list_at(obj, path).iter().filter_map(Value::as_str);

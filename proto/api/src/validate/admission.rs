@@ -10,8 +10,8 @@ use super::check::{
 use super::error::FieldError;
 use super::selectors::label_selector;
 use crate::cel::{Declarations, ExpectedType, Type, add_variable, compile_error, policy_declarations};
-use crate::meta::names;
 use skiff_json::Value;
+use skiff_types::meta::names;
 use std::collections::HashSet;
 
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
@@ -62,7 +62,7 @@ pub(crate) fn validating(errs: &mut Errors, object: &Value) {
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
         errs.push(FieldError::invalid(at.child("auditAnnotations"), annotations.to_vec(), detail));
     }
-    let (name, mut keys) = (crate::meta::name(object), HashSet::new());
+    let (name, mut keys) = (skiff_types::meta::name(object), HashSet::new());
     for (i, one) in annotations.iter().enumerate() {
         let (at, key) = (at.child("auditAnnotations").index(i), text(one, "key"));
         invalid_all(errs, &at.child("key"), format!("{name}/{key}"), names::qualified_name(&format!("{name}/{key}")));

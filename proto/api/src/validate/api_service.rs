@@ -4,8 +4,8 @@
 
 use super::check::{Errors, Path, field, flag, indexed, int, invalid_all, one_of, shown, some, text};
 use super::error::FieldError;
-use crate::meta::{self, names};
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
 
 const GROUP_PRIORITY_MAX: i64 = 20_000;
 const VERSION_PRIORITY_MAX: i64 = 1000;
@@ -40,7 +40,7 @@ pub(crate) fn all(errs: &mut Errors, object: &Value) {
 
 /// The decoded size of `caBundle`.
 fn ca_bytes(spec: &Value) -> usize {
-    crate::base64::decode(text(spec, "caBundle")).map_or(0, |bytes| bytes.len())
+    skiff_types::base64::decode(text(spec, "caBundle")).map_or(0, |bytes| bytes.len())
 }
 
 fn local(errs: &mut Errors, spec: &Value, path: &Path) {

@@ -7,9 +7,9 @@ use super::check::{
     quantity, required, some, text,
 };
 use super::error::FieldError;
-use crate::meta::names;
-use crate::quantity::Quantity;
 use skiff_json::Value;
+use skiff_types::meta::names;
+use skiff_types::quantity::Quantity;
 
 const WINDOW_MAX_S: i64 = 3600;
 const PERIOD_MAX_S: i64 = 1800;

@@ -7,10 +7,10 @@ use super::error::FieldError;
 use super::pod;
 use super::selectors::parsed_selector;
 use crate::cron::Schedule;
-use crate::meta::{self, names};
 use crate::selector::LabelSelector;
 use jiff::tz::TimeZone;
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, names};
 use std::collections::HashSet;
 
 const RULES_MAX: usize = 20;

@@ -74,7 +74,7 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: b
 
 /// The value must contain one or more PEM certificates and no other blocks.
 fn certificates(errs: &mut Errors, encoded: &str, at: &Path) {
-    let bytes = crate::base64::decode(encoded).unwrap_or_default();
+    let bytes = skiff_types::base64::decode(encoded).unwrap_or_default();
     let pem = String::from_utf8_lossy(&bytes);
     let mut labels = pem.split("-----BEGIN ").skip(1).map(|block| block.split("-----").next().unwrap_or_default());
     let found: Vec<&str> = labels.by_ref().collect();
@@ -96,7 +96,7 @@ mod tests {
     fn status_certificate_must_contain_only_certificates() {
         let check = |pem: &str, expect: &[&str]| {
             let mut errs = Errors::new();
-            let new = json!({"status": {"certificate": crate::base64::encode(pem.as_bytes())}});
+            let new = json!({"status": {"certificate": skiff_types::base64::encode(pem.as_bytes())}});
             change(&mut errs, &new, &json!({}), false);
             let found: Vec<_> = errs.iter().map(|error| error.detail.as_str()).collect();
             assert_eq!(found, expect, "{pem}");

@@ -1,9 +1,9 @@
 //! Validation building blocks: field paths, the error list and shared checks.
 
 use super::error::FieldError;
-use crate::meta;
-use crate::quantity::Quantity;
 use skiff_json::Value;
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
@@ -151,7 +151,7 @@ pub(crate) fn immutable(errs: &mut Errors, new: &Value, old: &Value, key: &str, 
 
 /// A port's number or name.
 pub(crate) fn port_number_or_name(errs: &mut Errors, value: Option<&Value>, path: &Path) {
-    use crate::meta::names;
+    use skiff_types::meta::names;
     match value {
         Some(Value::String(name)) => invalid_all(errs, path, name.clone(), names::port_name(name)),
         other => {
@@ -216,7 +216,7 @@ pub(crate) fn not_more_than_100_percent(errs: &mut Errors, value: &Value, path: 
     }
 }
 
-/// A string validator that returns error messages, such as those in [`crate::meta::names`].
+/// A string validator that returns error messages, such as those in [`skiff_types::meta::names`].
 pub(crate) type Format = fn(&str) -> Vec<String>;
 
 /// The string at `key` has the format; an absent one counts as empty.

@@ -4,8 +4,8 @@ use super::check::{
     Errors, Path, entries, field, flag, immutable, indexed, invalid_all, list, one_of, shown, some, strings, text,
 };
 use super::error::FieldError;
-use crate::meta::{self, names};
 use skiff_json::{Map, Value, json};
+use skiff_types::meta::{self, names};
 use std::collections::HashSet;
 
 /// Maximum data size of a ConfigMap or Secret, in bytes.
@@ -110,7 +110,7 @@ fn data_keys(errs: &mut Errors, obj: &Value, field: &str) -> usize {
 }
 
 fn decoded_len(text: &str) -> usize {
-    crate::base64::decode(text).map_or(text.len(), |bytes| bytes.len())
+    skiff_types::base64::decode(text).map_or(text.len(), |bytes| bytes.len())
 }
 
 pub(crate) fn config_map(errs: &mut Errors, obj: &Value) {
@@ -160,7 +160,7 @@ pub(crate) fn secret(errs: &mut Errors, obj: &Value) {
     }
     let at = |key: &str| Path::new("data").key(key);
     let held = |key: &str| meta::at(obj, &["data", key]).and_then(Value::as_str);
-    let decoded = |key: &str| held(key).and_then(crate::base64::decode);
+    let decoded = |key: &str| held(key).and_then(skiff_types::base64::decode);
     match text(obj, "type") {
         "kubernetes.io/service-account-token"
             if meta::annotation(obj, "kubernetes.io/service-account.name").unwrap_or("").is_empty() =>

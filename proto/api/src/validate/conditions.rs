@@ -2,8 +2,8 @@
 
 use super::check::{Errors, Path, formatted, indexed, max_bytes, non_negative, one_of, required_formatted, some, text};
 use super::error::FieldError;
-use crate::meta::names;
 use skiff_json::Value;
+use skiff_types::meta::names;
 use std::collections::HashSet;
 
 const REASON_BYTES_MAX: usize = 1024;

@@ -7,8 +7,8 @@ use super::check::{
 use super::devices::{ITEMS_MAX, TAINT_EFFECTS, attribute_name, bounded, driver, named, pool_name};
 use super::error::FieldError;
 use super::selectors::node_selector;
-use crate::meta::names;
 use skiff_json::Value;
+use skiff_types::meta::names;
 use std::collections::HashSet;
 
 const DEVICES_MAX: usize = 128;

@@ -11,8 +11,8 @@ use super::error::FieldError;
 use super::selectors::node_selector;
 use crate::cel::{ExpectedType, Type, compile_error};
 use crate::devices::USERS_MAX;
-use crate::meta::{self, names};
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
 use std::collections::{HashMap, HashSet};
 
 /// Maximum length of most lists.

@@ -10,9 +10,9 @@ use super::check::{
 use super::error::FieldError;
 use super::selectors::label_selector;
 use super::sources::driver_name;
-use crate::meta::{self, names};
-use crate::quantity::Quantity;
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
+use skiff_types::quantity::Quantity;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 

@@ -4,8 +4,8 @@
 
 use super::check::{Errors, IMMUTABLE, Path, int, invalid_all, required, shown, some, text};
 use super::error::FieldError;
-use crate::meta::{self, names};
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
 
 /// Rules common to both APIs. `controller` is the API's field name for the reporting controller.
 pub(crate) fn common(errs: &mut Errors, event: &Value, controller: &str) {

@@ -5,8 +5,8 @@
 use super::check::{Errors, Path, flag, int, invalid_all, list, shown, some, text};
 use super::error::FieldError;
 use crate::fairness;
-use crate::meta::{self, names};
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, names};
 use std::collections::HashSet;
 
 const PRECEDENCE_MAX: i64 = 10_000;

@@ -5,8 +5,8 @@
 use super::batch::index_ranges;
 use super::check::{Errors, IMMUTABLE, Path, field, flag, indexed, int, list, non_negative, shown, some, text};
 use super::error::FieldError;
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::HashSet;
 
 const COMPLETE: &str = "Complete";

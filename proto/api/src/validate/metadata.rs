@@ -2,8 +2,8 @@
 
 use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, entries, flag, invalid_all, invalid_among, text};
 use super::error::FieldError;
-use crate::meta::{self, names};
 use skiff_json::{Map, Value};
+use skiff_types::meta::{self, names};
 
 /// Validates an object name and returns error messages. The flag is set for a `generateName` prefix.
 pub type NameRule = fn(&str, bool) -> Vec<String>;

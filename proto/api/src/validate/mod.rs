@@ -129,7 +129,7 @@ pub fn finalize(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 /// Validates the metadata of a Scale.
 pub fn scale_metadata(scale: &Value) -> Vec<FieldError> {
     let mut errs = Errors::new();
-    metadata::create(&mut errs, !crate::meta::namespace(scale).is_empty(), scale, metadata::subdomain);
+    metadata::create(&mut errs, !skiff_types::meta::namespace(scale).is_empty(), scale, metadata::subdomain);
     errs
 }
 

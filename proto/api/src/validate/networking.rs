@@ -6,8 +6,8 @@ use super::check::{
 };
 use super::error::FieldError;
 use super::selectors::label_selector;
-use crate::meta::{self, names};
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, names};
 use std::net::IpAddr;
 
 const CONTROLLER_LEN_MAX: usize = 250;

@@ -7,9 +7,9 @@ use super::check::{
 use super::error::FieldError;
 use super::pod::resources;
 use super::selectors::label_selector;
-use crate::meta::{self, names};
-use crate::quantity::Quantity;
 use skiff_json::{Map, Value};
+use skiff_types::meta::{self, names};
+use skiff_types::quantity::Quantity;
 use std::collections::BTreeSet;
 use std::collections::HashSet;
 

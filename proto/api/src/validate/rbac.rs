@@ -2,8 +2,8 @@
 
 use super::check::{Errors, Path, list, required, some, text};
 use super::error::FieldError;
-use crate::meta::{self, names};
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, names};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 

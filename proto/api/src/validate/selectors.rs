@@ -2,9 +2,9 @@
 
 use super::check::{Errors, Path, indexed, invalid_all, list, strings, text};
 use super::error::FieldError;
-use crate::meta::{self, names};
 use crate::selector::LabelSelector;
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
 
 /// A `LabelSelector` object.
 pub(crate) fn label_selector(errs: &mut Errors, selector: &Value, path: &Path) {

@@ -6,8 +6,8 @@ use super::check::{
 };
 use super::error::FieldError;
 use super::metadata;
-use crate::meta::{self, names};
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, names};
 use std::collections::HashSet;
 use std::net::IpAddr;
 

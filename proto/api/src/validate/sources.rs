@@ -5,9 +5,9 @@ use super::check::{
     local_descending_path, no_backsteps, one_of_if_set, required, some, text,
 };
 use super::error::FieldError;
-use crate::meta::names;
 use regex::Regex;
 use skiff_json::Value;
+use skiff_types::meta::names;
 use std::sync::LazyLock;
 
 const HOST_PATH_TYPES: [&str; 8] =

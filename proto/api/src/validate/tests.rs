@@ -1,8 +1,9 @@
 //! Validation tests. Expected errors are listed in order as `field: message`.
 
 use super::*;
-use crate::{defaults, kinds, meta, strategy};
+use crate::{defaults, kinds, strategy};
 use skiff_json::json;
+use skiff_types::meta;
 
 fn prepared(group: &str, plural: &str, mut obj: Value) -> (std::sync::Arc<Kind>, Value) {
     let kind = kinds::by_resource(group, "v1", plural).expect(plural);

@@ -8,8 +8,8 @@ use super::check::{Errors, Path, int, invalid_all, list, one_of_if_set, required
 use super::error::FieldError;
 use super::selectors::label_selector;
 use crate::cel::webhook_declarations;
-use crate::meta::names;
 use skiff_json::Value;
+use skiff_types::meta::names;
 use std::collections::HashSet;
 
 /// Supported review versions.

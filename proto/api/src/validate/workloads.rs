@@ -7,9 +7,9 @@ use super::check::{
 use super::error::FieldError;
 use super::selectors::parsed_selector;
 use super::{pod, storage};
-use crate::meta::{self, names};
 use crate::selector::LabelSelector;
 use skiff_json::{Map, Value, json};
+use skiff_types::meta::{self, names};
 use std::collections::BTreeSet;
 
 const MISMATCH: &str = "`selector` does not match template `labels`";

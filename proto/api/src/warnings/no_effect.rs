@@ -3,8 +3,8 @@
 //! Each kind reports its own ([`crate::kinds::Rules::no_effect_warnings`]), and a warning is removed when its feature
 //! is implemented. Every warning starts with [`PREFIX`], so that tools can distinguish it from upstream's.
 
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// The prefix of these warnings.
 pub const PREFIX: &str = "skiff: ";

@@ -92,7 +92,7 @@ impl FakeNodeIdentity {
     }
 
     fn status(&self) -> Value {
-        let now = skiff_api::meta::format_time(Timestamp::now());
+        let now = skiff_types::meta::format_time(Timestamp::now());
         let condition = |kind: &str, status: &str, reason: &str| {
             json!({"type": kind, "status": status, "reason": reason, "message": "a fake node",
                 "lastHeartbeatTime": now, "lastTransitionTime": now})

@@ -121,7 +121,7 @@ impl FakePods {
 
     /// Builds the status of a running, ready pod.
     fn running(spec: &Spec, address: Option<String>, now: Timestamp) -> skiff_json::Value {
-        let now = skiff_api::meta::format_time(now);
+        let now = skiff_types::meta::format_time(now);
         let conditions: Vec<_> = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"]
             .map(|kind| json!({"type": kind, "status": "True", "lastProbeTime": null, "lastTransitionTime": now}))
             .into();

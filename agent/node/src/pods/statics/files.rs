@@ -5,9 +5,10 @@
 use crate::pods::mirror::static_uid;
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Pod;
-use skiff_api::{defaults, kinds, meta, reads, validate};
+use skiff_api::{defaults, kinds, reads, validate};
 use skiff_json::{Value, json};
 use skiff_pods::{Key, ObjectMap};
+use skiff_types::meta;
 use skiff_types::read::Decode as _;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};

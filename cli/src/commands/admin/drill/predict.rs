@@ -3,13 +3,13 @@
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::Context as _;
 use skiff_api::admission::quota;
-use skiff_api::fencing::{Failover, LAPSED_MS, is_unreachable};
-use skiff_api::quantity::Quantity;
-use skiff_api::suspicion;
 use skiff_client::Api;
 use skiff_json::Value;
 use skiff_reconcile::failover::{Policy, Wait, policy};
 use skiff_scheduler::Decision;
+use skiff_types::fencing::{Failover, LAPSED_MS, is_unreachable};
+use skiff_types::quantity::Quantity;
+use skiff_types::suspicion;
 use skiff_view::{Key, Lease, Pod, View};
 use std::time::Duration;
 

@@ -4,10 +4,10 @@ mod definitions;
 
 use crate::commands::shared::{ClusterArgs, is_missing, print_text};
 use anyhow::Context as _;
-use skiff_api::meta;
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_reconcile::gateway::{CONTROLLER, GROUP};
+use skiff_types::meta;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 

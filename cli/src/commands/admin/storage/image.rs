@@ -2,9 +2,9 @@
 
 use super::wait::WaitArgs;
 use anyhow::{Context as _, ensure};
-use skiff_api::meta;
 use skiff_client::Api;
 use skiff_runtime::image::ImageName;
+use skiff_types::meta;
 use std::process::Stdio;
 use tokio::io::AsyncWriteExt as _;
 

@@ -3,11 +3,11 @@
 use crate::commands::shared::{KubeconfigArgs, encode, storage};
 use crate::progress::ProgressArgs;
 use anyhow::ensure;
-use skiff_api::meta;
 use skiff_client::Api;
 use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_storage::status::{Health, Status};
+use skiff_types::meta;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

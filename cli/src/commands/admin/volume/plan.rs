@@ -194,7 +194,7 @@ impl Planner<'_> {
 
     /// A `nodeName` in the template bypasses the scheduler, so the pod's replacement would not follow its volume.
     pub async fn check_unpinned(&self, pod: &Key) -> anyhow::Result<()> {
-        let Some(owner) = skiff_api::meta::controller_of(self.cluster.object(pod)?) else { return Ok(()) };
+        let Some(owner) = skiff_types::meta::controller_of(self.cluster.object(pod)?) else { return Ok(()) };
         let [version, kind, name] =
             ["apiVersion", "kind", "name"].map(|field| owner[field].as_str().unwrap_or_default());
         let base = match version {

@@ -26,8 +26,9 @@ use skiff_api::admission::conditions::AdmissionScope;
 use skiff_api::admission::mutating::MutatingPolicy;
 use skiff_api::admission::validating::ValidatingPolicy;
 use skiff_api::status::Status;
-use skiff_api::{Kind, defaults, meta};
+use skiff_api::{Kind, defaults};
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::sync::Arc;
 use versioned::VersionedObject;
 

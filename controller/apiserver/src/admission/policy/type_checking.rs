@@ -8,10 +8,10 @@ use crate::background::report_round;
 use crate::client::{Client, Select};
 use skiff_api::admission::typing;
 use skiff_api::kinds::{self, Kind};
-use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,8 +6,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
-use skiff_api::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 
 /// A parsed but unverified token.
 #[derive(Debug)]

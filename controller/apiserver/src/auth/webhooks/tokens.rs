@@ -6,9 +6,9 @@ use super::cache::TtlCache;
 use crate::auth::oidc::AuthenticationOptions;
 use crate::auth::user::{AUTHENTICATED, UserInfo};
 use crate::dialer::{Dialer, ReloadingEndpoint, WebhookRequest};
-use skiff_api::meta;
 use skiff_api::webhook;
 use skiff_json::{Value, json};
+use skiff_types::meta;
 use std::time::Duration;
 
 const VERSION: &str = "authentication.k8s.io/v1";

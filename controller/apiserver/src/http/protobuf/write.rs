@@ -142,7 +142,7 @@ impl Writer {
     fn text(&mut self, number: u64, of: Type, text: &str) -> Option<()> {
         match of {
             Type::String => self.bytes(number, text.as_bytes()),
-            Type::Bytes => self.bytes(number, &skiff_api::base64::decode(text)?),
+            Type::Bytes => self.bytes(number, &skiff_types::base64::decode(text)?),
             Type::Time { .. } if text.is_empty() => self.bytes(number, &[]),
             Type::Time { micro } => {
                 let at: Timestamp = text.parse().ok()?;

@@ -2,8 +2,8 @@
 
 use crate::storage::peek::peek;
 use skiff_api::Kind;
-use skiff_api::meta;
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
+use skiff_types::meta;
 
 /// Pairs sorted by name. Empty fields are omitted, and a missing field reads as the empty string.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,9 +4,9 @@
 use super::backends::Backends;
 use super::verdict::{Verdict, fault, has_only, is_path, read, unsupported};
 use serde::Deserialize;
-use skiff_api::meta::str_at;
 use skiff_json::Value;
 use skiff_routing::{Cors, Filters, HeaderEdits, Mirror, NewPath};
+use skiff_types::meta::str_at;
 
 /// Tenants must not control message framing, because connections are shared with other tenants' requests.
 const FRAMING: [&str; 5] = ["connection", "content-length", "te", "transfer-encoding", "upgrade"];

@@ -8,7 +8,7 @@ use super::listeners::{self, Gateway};
 use super::references::{Referrer, parent};
 use super::settings::{GatewaySettings, without_parameters};
 use super::verdict::{CONTROLLER, Verdict, fault, since};
-use skiff_api::meta::{list_at, str_at};
+use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, Key, View};
 use std::collections::BTreeMap;
 

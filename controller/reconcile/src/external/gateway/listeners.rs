@@ -10,10 +10,10 @@ use super::references::Referrer;
 use super::settings::{ClientValidation, GatewaySettings};
 use super::verdict::{Fault, GROUP, Verdict, claim_times, fault, read, since, unsupported};
 use serde::Deserialize;
-use skiff_api::meta::{list_at, str_at};
 use skiff_json::{Map, Value};
 use skiff_routing::ownership::{listener_claim, wildcards_over};
 use skiff_routing::{self as routing, Protocol, Socket, Transport};
+use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, View};
 use std::collections::BTreeMap;
 

@@ -2,9 +2,9 @@
 
 use super::verdict::{Verdict, is_path, unsupported};
 use serde::Deserialize;
-use skiff_api::meta::str_at;
 use skiff_json::Value;
 use skiff_routing::{Match, Pair, Pattern, Subject};
+use skiff_types::meta::str_at;
 use std::collections::BTreeSet;
 
 const PATTERN: &str = "RegularExpression";

@@ -6,9 +6,9 @@
 use super::references::Referrer;
 use super::verdict::{Verdict, fault, read, since};
 use serde::Deserialize;
-use skiff_api::meta::{list_at, str_at};
 use skiff_json::{Map, Value};
 use skiff_routing::{AltName, Authorities, BackendTls};
+use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Document, Key, View};
 
 #[derive(Deserialize)]

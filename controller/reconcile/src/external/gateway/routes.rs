@@ -6,9 +6,9 @@ use super::listeners::Gateway;
 use super::references::{self, Referrer};
 use super::rules;
 use super::verdict::{Verdict, claim_times, fault, since, unsupported};
-use skiff_api::meta::list_at;
 use skiff_json::Value;
 use skiff_routing::{self as routing, Attachment, Protocol, covers};
+use skiff_types::meta::list_at;
 use skiff_view::{Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,9 +8,9 @@ use super::references::Referrer;
 use super::verdict::{Verdict, fault, read, unsupported};
 use jiff::SignedDuration;
 use serde::Deserialize;
-use skiff_api::meta::list_at;
 use skiff_json::{Value, json};
 use skiff_routing::{Action, Match, NewPath, ProxyOptions, Rule, Subject, WeightedBackend};
+use skiff_types::meta::list_at;
 use std::time::Duration;
 
 /// Limit per route, because a request may be tested against all of them.

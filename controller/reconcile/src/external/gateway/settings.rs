@@ -4,8 +4,8 @@
 use super::references::Referrer;
 use super::verdict::{Fault, Verdict, fault, read};
 use serde::Deserialize;
-use skiff_api::meta::{list_at, str_at};
 use skiff_json::Value;
+use skiff_types::meta::{list_at, str_at};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

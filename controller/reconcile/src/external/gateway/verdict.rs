@@ -47,9 +47,9 @@ pub fn is_path(path: &str) -> Verdict {
 }
 
 pub fn since(object: &Document) -> i64 {
-    skiff_api::meta::creation_timestamp(&object.json).map_or(0, |at| at.as_second())
+    skiff_types::meta::creation_timestamp(&object.json).map_or(0, |at| at.as_second())
 }
 
 pub fn claim_times(object: &Document) -> ClaimTimes<'_> {
-    ClaimTimes::new(since(object), skiff_api::meta::annotation(&object.json, CLAIMED_AT))
+    ClaimTimes::new(since(object), skiff_types::meta::annotation(&object.json, CLAIMED_AT))
 }

@@ -17,10 +17,11 @@ use http::Request;
 use jiff::Timestamp;
 use plan::KeyPlan;
 use serde::{Deserialize, Serialize};
-use skiff_api::{meta, status::Status};
+use skiff_api::status::Status;
 use skiff_apiserver::TokenSigner;
 use skiff_daemon::tasks::TaskResult;
 use skiff_store::{Compare, KeyRange, Op, RangeRequest, Revision, Txn};
+use skiff_types::meta;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,9 +6,9 @@
 
 use super::{function_error, text, thing};
 use crate::cel::BoxedVal;
-use crate::meta::names;
 use cel::common::types::{CelBool, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload};
+use skiff_types::meta::names;
 use std::fmt::Debug;
 use std::sync::Arc;
 

@@ -3,10 +3,10 @@
 use super::urls::split_url;
 use super::{texts, thing};
 use crate::cel::budget::take;
-use crate::meta::names;
 use cel::common::types::{CelOptional, CelString, STRING_TYPE};
 use cel::common::value::{CowVal, Val};
 use cel::{DeclarationError, Env, ExecutionError};
+use skiff_types::meta::names;
 
 thing!(
     /// The name of a format.
@@ -27,7 +27,7 @@ const FORMATS: [(&str, Validator); 13] = [
     ("labelValue", names::label_value),
     ("uri", |text| unless(split_url(text).is_some(), "invalid URI for request")),
     ("uuid", |text| unless(is_uuid(text), "does not match the UUID format")),
-    ("byte", |text| unless(crate::base64::decode(text).is_some(), "invalid base64")),
+    ("byte", |text| unless(skiff_types::base64::decode(text).is_some(), "invalid base64")),
     ("date", |text| unless(chrono::NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok(), "invalid date")),
     ("datetime", |text| unless(chrono::DateTime::parse_from_rfc3339(text).is_ok(), "invalid datetime")),
 ];

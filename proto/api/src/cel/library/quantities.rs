@@ -1,9 +1,9 @@
 //! CEL quantity library: comparison and arithmetic on values such as `quantity('1.5Gi')`.
 
 use super::{function_error, thing};
-use crate::quantity::{Format, Quantity};
 use cel::common::types::{CelBool, CelDouble, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
+use skiff_types::quantity::{Format, Quantity};
 
 thing!(Amount(Quantity) = "kubernetes.Quantity");
 

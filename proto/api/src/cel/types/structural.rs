@@ -7,8 +7,8 @@
 
 use super::{Fields, Schema, Type};
 use crate::cel::escape::escaped;
-use crate::meta;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::BTreeMap;
 
 /// Maximum request size in bytes.

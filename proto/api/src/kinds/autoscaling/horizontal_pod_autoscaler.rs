@@ -4,7 +4,7 @@
 
 use crate::defaults::{empty, or, with};
 use crate::kinds::prelude::*;
-use crate::quantity::Quantity;
+use skiff_types::quantity::Quantity;
 
 pub(super) fn v2() -> Kind {
     named(Kind::builtin("autoscaling", "v2", "HorizontalPodAutoscaler", V2))

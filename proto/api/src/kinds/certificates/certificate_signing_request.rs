@@ -3,8 +3,8 @@
 //! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests".
 
 use crate::kinds::prelude::*;
-use crate::meta::names;
 use crate::validate::check::{Path, int, list, required_formatted, shown};
+use skiff_types::meta::names;
 use std::collections::HashSet;
 
 pub(super) fn kind() -> Kind {
@@ -109,7 +109,7 @@ fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
     let spec = obj.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     let request = validate::check::text(spec, "request");
-    let pem = crate::base64::decode(request).unwrap_or_default();
+    let pem = skiff_types::base64::decode(request).unwrap_or_default();
     if !String::from_utf8_lossy(&pem).trim_start().starts_with("-----BEGIN CERTIFICATE REQUEST-----") {
         let detail = "PEM block type must be CERTIFICATE REQUEST";
         errs.push(FieldError::invalid(path.child("request"), shown(spec, "request"), detail));

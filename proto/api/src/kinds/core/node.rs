@@ -81,7 +81,7 @@ impl Rules for Node {
             Some(_) => "NotReady".to_string(),
             None => "Unknown".to_string(),
         };
-        if let Some(suspicion) = crate::suspicion::label(obj).filter(|_| status == "Ready") {
+        if let Some(suspicion) = skiff_types::suspicion::label(obj).filter(|_| status == "Ready") {
             status = format!("{status},{suspicion}");
         }
         if meta::bool_at(obj, &["spec", "unschedulable"]) {

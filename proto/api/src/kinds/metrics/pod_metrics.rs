@@ -1,7 +1,7 @@
 //! The PodMetrics API kind: the resource usage of a pod's containers.
 
 use crate::kinds::prelude::*;
-use crate::quantity::Quantity;
+use skiff_types::quantity::Quantity;
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("metrics.k8s.io", "v1beta1", "PodMetrics", PodMetrics).plural("pods").unstored("get,list")

@@ -3,7 +3,7 @@
 //! Source: Kubernetes documentation, "Service ClusterIP allocation".
 
 use crate::kinds::prelude::*;
-use crate::meta::names;
+use skiff_types::meta::names;
 use std::net::IpAddr;
 
 pub(super) fn kind() -> Kind {

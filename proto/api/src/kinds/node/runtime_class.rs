@@ -2,8 +2,8 @@
 
 use crate::handlers::HANDLERS;
 use crate::kinds::prelude::*;
-use crate::meta::names;
 use crate::validate::check::{Path, field, indexed, invalid_all, list, some};
+use skiff_types::meta::names;
 use std::collections::HashSet;
 
 pub(super) fn kind() -> Kind {

@@ -1,7 +1,7 @@
 //! Validators for the OpenAPI string formats of CRD schemas (`format` on `type: string`).
 
-use crate::meta;
 use regex::Regex;
+use skiff_types::meta;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
 
@@ -94,7 +94,7 @@ impl Format {
 
     pub fn is_valid(self, text: &str) -> bool {
         match self {
-            Format::Byte => crate::base64::decode(text).is_some(),
+            Format::Byte => skiff_types::base64::decode(text).is_some(),
             Format::Cidr => is_cidr(text),
             Format::CreditCard => digits(text).is_some_and(|digits| (12..=19).contains(&digits.len()) && luhn(&digits)),
             Format::Date => text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),

@@ -13,8 +13,8 @@ use super::check::{
 use super::error::FieldError;
 use crate::custom::approval::{self, Approval};
 use crate::custom::{CONDITION_ESTABLISHED, JsonPath};
-use crate::meta::{self, names};
 use skiff_json::{Value, json};
+use skiff_types::meta::{self, names};
 use std::collections::HashSet;
 
 const SELECTABLE_MAX: usize = 8;

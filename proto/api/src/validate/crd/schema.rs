@@ -127,8 +127,9 @@ fn compositions<'a>(schema: &'a Value, path: &'a Path) -> impl Iterator<Item = (
 /// The compositions of a schema. With `allows_types`, an `anyOf` may spell out "integer or string", there or in the
 /// first `allOf`.
 fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
-    let is_type =
-        |one: &Value, kind: &str| crate::meta::equal_except(one, &json!({"type": kind}), &["example", "externalDocs"]);
+    let is_type = |one: &Value, kind: &str| {
+        skiff_types::meta::equal_except(one, &json!({"type": kind}), &["example", "externalDocs"])
+    };
     let are_types =
         |all: &[Value]| matches!(all, [first, second] if is_type(first, "integer") && is_type(second, "string"));
     let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]

@@ -2,11 +2,11 @@
 //! profiles.
 
 use super::{all_containers, scheduling};
-use crate::meta;
 use crate::strategy::pod::{APP_ARMOR_PREFIX, profile_of_annotation};
 use crate::validate::check::{Errors, Path, entries, field, local_descending_path, some, text};
 use crate::validate::error::FieldError;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::HashSet;
 
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";

@@ -1,13 +1,13 @@
 //! Validation of regular, init and ephemeral containers.
 
 use super::{Context, env, probes, resources, restart, security};
-use crate::meta::names;
 use crate::validate::check::{
     Errors, Path, flag, int, invalid_all, list, local_descending_path, one_of_if_set, required, required_one_of, some,
     text, texts,
 };
 use crate::validate::error::FieldError;
 use skiff_json::Value;
+use skiff_types::meta::names;
 use std::collections::HashSet;
 
 pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {

@@ -1,10 +1,10 @@
 //! Validation of environment variables and their sources.
 
-use crate::meta::names;
-use crate::quantity::Quantity;
 use crate::validate::check::{Errors, Path, field, invalid_all, list, required, required_formatted, some, text};
 use crate::validate::error::FieldError;
 use skiff_json::Value;
+use skiff_types::meta::names;
+use skiff_types::quantity::Quantity;
 use std::collections::HashMap;
 
 /// Pod fields allowed in an environment variable.

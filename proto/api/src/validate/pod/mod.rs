@@ -18,8 +18,8 @@ mod windows;
 use super::check::{Errors, Path, flag, formatted, indexed, int, invalid_all, list, max_bytes, some, text, texts};
 use super::error::FieldError;
 use super::metadata;
-use crate::meta::{self, names};
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
 use std::collections::HashMap;
 
 pub(crate) use context::Context;

@@ -1,12 +1,12 @@
 //! Validation of probes and lifecycle hooks.
 
 use super::Context;
-use crate::meta::names;
 use crate::validate::check::{
     Errors, Path, int, invalid_all, list, non_negative, one_of, port_number_or_name, required, some, text,
 };
 use crate::validate::error::FieldError;
 use skiff_json::Value;
+use skiff_types::meta::names;
 
 const MORE_THAN_ONE: &str = "may not specify more than 1 handler type";
 

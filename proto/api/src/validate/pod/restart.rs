@@ -2,10 +2,10 @@
 //!
 //! Source: Kubernetes API reference, "Pod".
 
-use crate::meta;
 use crate::validate::check::{Errors, Path, list, one_of, one_of_if_set, some, text};
 use crate::validate::error::FieldError;
 use skiff_json::Value;
+use skiff_types::meta;
 
 const RULES_MAX: usize = 20;
 const CODES_MAX: usize = 255;

@@ -1,10 +1,10 @@
 //! Validation of pod affinity, tolerations, topology spread, scheduling gates and DNS settings.
 
-use crate::meta::names;
 use crate::validate::check::{Errors, Path, entries, int, invalid_all, list, one_of_if_set, some, strings, text};
 use crate::validate::error::FieldError;
 use crate::validate::selectors::{label_selector, node_selector, node_selector_term};
 use skiff_json::Value;
+use skiff_types::meta::names;
 use std::collections::{HashMap, HashSet};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";

@@ -1,7 +1,6 @@
 //! Validation of a Pod's status subresource.
 
 use super::annotations;
-use crate::meta::{self, names};
 use crate::validate::check::{
     Errors, Path, entries, field, formatted, formatted_or_empty, immutable, in_range, indexed, int, invalid_all, list,
     non_negative, one_of, required_formatted, some, text, texts,
@@ -9,6 +8,7 @@ use crate::validate::check::{
 use crate::validate::error::FieldError;
 use crate::validate::metadata;
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
 use std::collections::{HashMap, HashSet};
 
 pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {

@@ -1,11 +1,11 @@
 //! Validation of updates through the pod `resize` and `ephemeralcontainers` subresources.
 
 use super::annotations::MIRROR;
-use crate::meta;
 use crate::strategy::qos_class;
 use crate::validate::check::{Errors, Path, entries, field, indexed, list, some, text};
 use crate::validate::error::FieldError;
 use skiff_json::Value;
+use skiff_types::meta;
 use std::collections::{BTreeMap, HashMap};
 
 /// The path of an error that concerns no field.

@@ -2,11 +2,11 @@
 //! pod is gated.
 
 use super::{annotations, common_rules};
-use crate::meta;
 use crate::validate::check::{Errors, Path, int, list, required, some, text, texts};
 use crate::validate::error::FieldError;
 use crate::validate::metadata;
 use skiff_json::{Map, Value};
+use skiff_types::meta;
 use std::collections::HashSet;
 
 const ONLY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";

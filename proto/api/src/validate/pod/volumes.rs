@@ -1,8 +1,6 @@
 //! Validation of pod volumes, each of which must have exactly one source.
 
 use super::{Context, env};
-use crate::meta::{self, names};
-use crate::quantity::Quantity;
 use crate::validate::check::{
     Errors, Path, field, formatted_or_empty, int, invalid_all, list, local_non_reserved_path, one_of_if_set, required,
     some, text,
@@ -10,6 +8,8 @@ use crate::validate::check::{
 use crate::validate::error::FieldError;
 use crate::validate::{sources, storage};
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
+use skiff_types::quantity::Quantity;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 

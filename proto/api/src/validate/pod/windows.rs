@@ -1,10 +1,10 @@
 //! Validation of Windows pod options. Skiff has no Windows nodes, but manifests for mixed clusters contain them.
 
 use super::all_containers;
-use crate::meta::{self, names};
 use crate::validate::check::{Errors, Path, flag, formatted_if_set, max_bytes, required, some};
 use crate::validate::error::FieldError;
 use skiff_json::Value;
+use skiff_types::meta::{self, names};
 
 const CREDENTIAL_SPEC_BYTES_MAX: usize = 64 * 1024;
 const DOMAIN_BYTES_MAX: usize = 255;

@@ -6,10 +6,10 @@ use super::scrub::Scrubber;
 use crate::commands::shared::debug::{self, within};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use skiff_api::meta::list_at;
 use skiff_client::Api;
 use skiff_daemon::debug::{DebugRequest, MachineReport};
 use skiff_json::{Value, json};
+use skiff_types::meta::list_at;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

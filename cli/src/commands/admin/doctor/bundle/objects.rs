@@ -1,7 +1,7 @@
 //! The fields of API objects that enter a bundle. These are allowlists, so a field that is added later stays out.
 
-use skiff_api::meta::list_at;
 use skiff_json::Value;
+use skiff_types::meta::list_at;
 
 /// A path, and the members to keep below it. A path passes through lists, and a step may have alternatives.
 type Fields = &'static [(&'static str, &'static str)];

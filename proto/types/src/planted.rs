@@ -1,7 +1,7 @@
 //! Bug injection for the control plane, used to verify that the deterministic simulation detects known bugs
 //! (`docs/internals/simulation.md`).
 //!
-//! `skiff_api::bug!("name")` is true while this thread's simulation has enabled that bug. In a release build it
+//! `skiff_types::bug!("name")` is true while this thread's simulation has enabled that bug. In a release build it
 //! is the constant `false`, so the code is compiled out.
 
 #[cfg(not(simulation))]
