@@ -3,7 +3,7 @@
 //! An attachment is recorded before its client starts and until that has exited, so a new agent can take it over.
 
 use crate::images::Image;
-use crate::node::{NodeStorage, lock};
+use crate::node::NodeStorage;
 use crate::paths::{self, PLUGIN};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
@@ -271,7 +271,7 @@ impl NodeStorage {
         ensure!(is_directory_name(image), "{image:?} is not a valid volumeHandle");
 
         let turn = {
-            let mut locks = lock(&self.volume_locks);
+            let mut locks = self.volume_locks.lock();
             locks.retain(|_, turn| std::sync::Arc::strong_count(turn) > 1);
             locks.entry(image.into()).or_default().clone()
         };

@@ -4,7 +4,7 @@
 //! that the spec does not mention keeps running.
 
 use crate::manifests::{self, CHECKED, Manifest};
-use crate::node::{NodeStorage, lock};
+use crate::node::NodeStorage;
 use crate::{config, paths, prepare};
 use anyhow::{Result, ensure};
 use skiff_daemon::tasks::{self, TaskResult};
@@ -30,7 +30,7 @@ pub async fn run(storage: Arc<NodeStorage>) -> TaskResult {
         let outcome = if is_disabling { storage.remove_everything() } else { storage.reconcile(&spec).await };
         let outcome = outcome.map_err(|error| format!("{error:#}"));
         storage.manifests_changed.notify_one();
-        *lock(&storage.outcome) = Some((spec, outcome.clone()));
+        *storage.outcome.lock() = Some((spec, outcome.clone()));
 
         let pause = match tasks::report(outcome) {
             Some(true) if is_disabling => Duration::MAX,

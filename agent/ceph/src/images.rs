@@ -1,7 +1,7 @@
 //! Creates, grows, snapshots and deletes volumes. The pool is never overcommitted: each volume and each snapshot
 //! reserves its full size.
 
-use crate::node::{NodeStorage, lock};
+use crate::node::NodeStorage;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 use skiff_json::json;
@@ -139,12 +139,12 @@ impl NodeStorage {
     /// A name for an image or a snapshot that is garbage once it is released, or the agent exits.
     pub(crate) fn temporary_name(&self) -> String {
         let name = temporary_prefix(&self.node) + &new_id();
-        lock(&self.temporary).insert(name.clone());
+        self.temporary.lock().insert(name.clone());
         name
     }
 
     pub(crate) fn release_temporary(&self, name: &str) {
-        lock(&self.temporary).remove(name);
+        self.temporary.lock().remove(name);
         self.has_garbage.notify_one();
     }
 

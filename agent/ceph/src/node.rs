@@ -4,6 +4,7 @@ use crate::bridge::Bridge;
 use crate::host;
 use crate::paths::{self, Paths};
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 use skiff_json::{Value, json};
 use skiff_runtime::{boottime_ms, durable};
 use skiff_storage::lease::Observer;
@@ -15,7 +16,7 @@ use skiff_volumes::KubeletDir;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -47,10 +48,6 @@ pub struct NodeStorage {
 }
 
 pub(crate) type Outcome = Result<bool, String>;
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl NodeStorage {
     pub fn open(agent_dir: &Path, node: &str, address: IpAddr, kubelet: KubeletDir) -> Result<Arc<NodeStorage>> {
@@ -113,7 +110,7 @@ impl NodeStorage {
             self.paths.data.display()
         );
 
-        *lock(&self.observed_nodes) = nodes;
+        *self.observed_nodes.lock() = nodes;
         self.spec.send_if_modified(|own| {
             let is_newer = own.as_ref().is_none_or(|own| is_foreign || own.generation < spec.generation);
             if is_newer {
@@ -126,7 +123,7 @@ impl NodeStorage {
 
     fn report(&self) -> Result<NodeReport> {
         let spec = self.spec.borrow().clone().context("the node has no spec")?;
-        let (applied, outcome) = lock(&self.outcome).clone().unwrap_or((spec.clone(), Ok(false)));
+        let (applied, outcome) = self.outcome.lock().clone().unwrap_or((spec.clone(), Ok(false)));
 
         let mut started = BTreeMap::new();
         for daemon in spec.daemons().filter(|daemon| daemon.node == self.node) {

@@ -1,7 +1,7 @@
 //! The background tasks of replicated storage on a node. Each sleeps until storage is enabled.
 
 use crate::images::temporary_prefix;
-use crate::node::{NodeStorage, lock};
+use crate::node::NodeStorage;
 use crate::paths::{self, PLUGIN};
 use crate::{csi, daemons};
 use anyhow::Result;
@@ -47,7 +47,7 @@ async fn observe_leases(storage: Arc<NodeStorage>) -> TaskResult {
     loop {
         storage.wait_until_enabled().await?;
 
-        let nodes = lock(&storage.observed_nodes).clone();
+        let nodes = storage.observed_nodes.lock().clone();
         let reads =
             join_all(nodes.iter().map(|node| storage.observer.observe(&storage.bridge, node, boottime_ms))).await;
         tasks::report(reads.into_iter().collect::<Result<()>>());
@@ -125,10 +125,10 @@ async fn remove_incomplete(storage: &NodeStorage) -> Result<()> {
 /// Whether a temporary image or snapshot is this node's and no longer in use, or of a node that has left the cluster.
 fn is_abandoned(storage: &NodeStorage, name: &str) -> bool {
     if name.starts_with(&temporary_prefix(&storage.node)) {
-        return !lock(&storage.temporary).contains(name);
+        return !storage.temporary.lock().contains(name);
     }
 
-    let nodes = lock(&storage.observed_nodes);
+    let nodes = storage.observed_nodes.lock();
     name.starts_with(TEMPORARY)
         && !nodes.is_empty()
         && !nodes.iter().any(|node| name.starts_with(&temporary_prefix(node)))

@@ -1,9 +1,10 @@
 //! Forwarding resolver for external names: selects upstreams by domain, prefers healthy ones and detects forwarding
 //! loops.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
@@ -110,8 +111,7 @@ impl Resolver {
             tracing::error!("skipping resolver {address}: {reason}; specify another with --dns-upstream");
             return Some(Message::query());
         }
-        let (answer, expires_soon) =
-            self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(question, Instant::now())?;
+        let (answer, expires_soon) = self.cache.lock().get(question, Instant::now())?;
         if expires_soon && let Ok(turn) = self.prefetches.clone().try_acquire_owned() {
             let (resolver, question) = (self.clone(), question.clone());
             tokio::spawn(async move { drop((resolver.fetch(question).await, turn)) });
@@ -130,7 +130,7 @@ impl Resolver {
                 }
                 Ok(answer) => {
                     self.failures().retain(|of, failure| *of != at || failure.is_loop);
-                    self.cache.lock().unwrap_or_else(PoisonError::into_inner).put(question, &answer, Instant::now());
+                    self.cache.lock().put(question, &answer, Instant::now());
                     return Some(answer);
                 }
                 Err(error) => self.failed(at, Some(error.to_string())),
@@ -175,7 +175,7 @@ impl Resolver {
     }
 
     fn failures(&self) -> MutexGuard<'_, HashMap<usize, UpstreamFailure>> {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         failures.retain(|_, failure| failure.since.elapsed() < FAILURE_PENALTY);
         failures
     }

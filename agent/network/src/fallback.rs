@@ -5,9 +5,10 @@
 //! whose direct route fails therefore first tunnels only the address of the peer's VXLAN device, which responds once
 //! the peer has done the same. Pod traffic moves only after that. The same probes detect a tunnel that stops working.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;

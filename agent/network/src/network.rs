@@ -1,12 +1,13 @@
 //! The node's network manager (`Network`): attaches pods, routes to other nodes and programs Service rules. State and
 //! netlink sockets share one lock, and each change runs in a blocking task.
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -104,14 +105,14 @@ impl Network {
 
     /// The pods that are attached, by uid.
     pub fn pods(&self) -> Vec<AttachedPod> {
-        let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.lock();
         let real = inner.desired.pods.iter().filter(|(uid, _)| !uid.starts_with(pods::PROBE_UID));
         real.map(|(uid, pod)| AttachedPod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
     }
 
     /// A warning about the features that are unavailable without nftables, and the fix.
     pub fn degraded_warning(&self) -> Option<&'static str> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).stacks[0].uses_relay().then_some(relay::WARNING)
+        self.inner.lock().stacks[0].uses_relay().then_some(relay::WARNING)
     }
 
     /// Sets the full list of peers. Only changed routes are updated.
@@ -232,7 +233,7 @@ impl Network {
         let one = move |mut trial: probe::PathProbe| {
             if let Some(mtu) = probe::path_mtu(&trial) {
                 trial.mtu = mtu;
-                let Inner { routing, rt, config, .. } = &mut *inner.lock().unwrap_or_else(PoisonError::into_inner);
+                let Inner { routing, rt, config, .. } = &mut *inner.lock();
                 routing.set_mtu(rt, config, &trial)?;
             }
             anyhow::Ok(probe::one(&trial))
@@ -254,7 +255,7 @@ impl Network {
         name: &str,
         work: impl FnOnce(Weak<Mutex<Inner>>, &Rounds) -> Result<()> + Send + 'static,
     ) -> Result<Worker> {
-        let namespace = self.inner.lock().unwrap_or_else(PoisonError::into_inner).namespace.try_clone()?;
+        let namespace = self.inner.lock().namespace.try_clone()?;
         let thread = std::thread::Builder::new().name(name.into());
         let inner = Arc::downgrade(&self.inner);
         let (publisher, rounds) = tokio::sync::watch::channel(Ok(()));
@@ -270,7 +271,7 @@ impl Network {
         work: impl FnOnce(&mut Inner) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let inner = self.inner.clone();
-        let task = tokio::task::spawn_blocking(move || work(&mut inner.lock().unwrap_or_else(PoisonError::into_inner)));
+        let task = tokio::task::spawn_blocking(move || work(&mut inner.lock()));
         task.await.context("the network task exited unexpectedly")?
     }
 }
@@ -522,7 +523,7 @@ pub(crate) fn uplink_device(uplinks: &[Uplink], stack: &FamilyStack) -> u32 {
 /// Runs `work` if the network still exists. For background threads, which hold only a weak reference.
 pub(crate) fn if_alive<T>(inner: &Weak<Mutex<Inner>>, work: impl FnOnce(&mut Inner) -> T) -> Option<T> {
     let inner = inner.upgrade()?;
-    let mut inner = inner.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut inner = inner.lock();
     (!inner.is_torn_down).then(|| work(&mut inner))
 }
 

@@ -7,9 +7,10 @@
 //! one transaction. Skiff's own changes cause no notification here, and a pass that finds no difference writes nothing,
 //! so the loop cannot trigger itself.
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -42,7 +43,7 @@ impl Network {
     /// Starts the repair loop, which runs until the network is dropped or torn down. Each repair is logged once and
     /// passed to `on_repair`.
     pub fn start_repairs(&self, on_repair: impl Fn(String) + Send + 'static) -> Result<Worker> {
-        let monitor = self.inner.lock().unwrap_or_else(PoisonError::into_inner).monitor.take();
+        let monitor = self.inner.lock().monitor.take();
         let monitor = monitor.context("the repair loop is already running")?;
         self.spawn("net-repair", move |inner, rounds| run(&inner, monitor, rounds, &on_repair))
     }

@@ -4,7 +4,7 @@
 //! manager, the volume manager, replicated storage and the data plane process list their own.
 
 use crate::context::{Agent, open_runtime};
-use crate::flags::check;
+use crate::flags;
 use crate::flags::options::Options;
 use crate::kubelet::{self, Kubelet};
 use crate::link::Link;
@@ -36,7 +36,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
     let dir = options.data_dir.join("agent");
     skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
-    let _only_one = machine::lock(&dir)?;
+    let _only_one = dir.lock()?;
     identity::check_unique(&options.data_dir)?;
 
     let tasks = Tasks::new(());
@@ -57,10 +57,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     agent.link.enable_probes(agent.ports());
     spawn_node_tasks(&tasks);
 
-    let config = pod_manager::config(agent, machine.allocatable());
+    let config = manager::config(agent, machine.allocatable());
     let settings = kubelet::settings(&config);
     let (reporter, reports) = mpsc::channel(REPORTS_MAX);
-    let pods = PodManager::start(config, pod_manager::dependencies(agent)?, agent.statics.level(), reporter).await?;
+    let pods = PodManager::start(config, manager::dependencies(agent)?, agent.statics.level(), reporter).await?;
     let pods = Arc::new(pods);
     agent.dataplane.started().await;
     spawn_pod_tasks(&tasks, &pods, reports, settings)?;
@@ -90,7 +90,7 @@ fn spawn_node_tasks(tasks: &AgentTasks) {
     let agent = *tasks.context();
 
     tasks.spawn("dataplane", |agent| agent.dataplane.supervise());
-    tasks.spawn("flags-check", flags_check::run);
+    tasks.spawn("flags-check", flags::check::run);
     tasks.spawn("layer-server", peers::serve);
     tasks.spawn("image-report", images::report);
     tasks.spawn("static-pods", |agent| agent.statics.watch_manifests());

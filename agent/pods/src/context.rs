@@ -1,7 +1,8 @@
 //! Configuration, dependencies and state shared by all pods of a node.
 
+use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_runtime::Runtime;
@@ -183,7 +184,7 @@ impl Context {
         let subject = format!("{}/{}/{reason}", identity(pod).uid, container.unwrap_or_default());
         let now = std::time::Instant::now();
 
-        let is_new = self.failures.lock().unwrap_or_else(PoisonError::into_inner).admit(subject, &message, now);
+        let is_new = self.failures.lock().admit(subject, &message, now);
         if is_new {
             tracing::info!(container, reason, "{message}");
         } else {
@@ -228,7 +229,7 @@ impl Context {
     }
 
     fn correlate(&self, occurrence: Occurrence) -> Option<PodEvent> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).record(occurrence, now_ms())
+        self.events.lock().record(occurrence, now_ms())
     }
 }
 

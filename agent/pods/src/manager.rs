@@ -3,8 +3,9 @@
 //! At startup it adopts pods that have a record and a live sandbox, and removes sandboxes without a record. No pod is
 //! stopped for being absent until the desired state is synced.
 
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret};

@@ -7,7 +7,7 @@
 use crate::cluster::{Cluster, STORAGE, report_round};
 use crate::paths::{KubeletDir, create_dir, is_mounted, run_blocking};
 use crate::publish::{self, PublishPlan, RESERVED};
-use crate::records::{MountRecord, MountRecords, lock};
+use crate::records::{MountRecord, MountRecords};
 use crate::registry::{Driver, DriverKind, DriverRegistry};
 use crate::slow::log_if_slow;
 use crate::spec::{MountSpec, Ownership, Source};
@@ -50,7 +50,7 @@ pub struct VolumeManager {
     registry: Arc<DriverRegistry>,
     records: MountRecords,
     /// One lock per driver and volume handle.
-    volume_locks: std::sync::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    volume_locks: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
     /// Held while `volumesInUse` is updated.
     report_lock: Mutex<()>,
     freed: Notify,
@@ -210,7 +210,7 @@ impl VolumeManager {
 
     async fn lock_volume(&self, record: &MountRecord) -> OwnedMutexGuard<()> {
         let lock_volume = {
-            let mut volume_locks = lock(&self.volume_locks);
+            let mut volume_locks = self.volume_locks.lock();
             volume_locks.retain(|_, lock_volume| Arc::strong_count(lock_volume) > 1);
             volume_locks.entry(format!("{}^{}", record.driver, record.handle)).or_default().clone()
         };

@@ -2,11 +2,11 @@
 //! stores it elsewhere (several nodes on one machine), pods and drivers still use the standard path.
 
 use nix::mount::{MsFlags, mount};
+use parking_lot::Mutex;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 /// The path as pods and drivers see it.
 pub const KUBELET_DIR: &str = "/var/lib/kubelet";
@@ -25,7 +25,7 @@ impl KubeletDir {
     /// all pod helpers.
     pub fn share(&self) -> Result<(), String> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = ONE_AT_A_TIME.lock();
         ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| create_dir(&self.0.join(name)))?;
         let share = || -> io::Result<()> {
             let (dir, none) = (self.0.canonicalize()?, None::<&str>);

@@ -2,13 +2,13 @@
 //! unmounted, so an agent killed at any point can clean up.
 
 use crate::paths::{create_dir, run_blocking};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skiff_csi::convert::hash;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// One volume of one pod. It contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,10 +38,6 @@ pub struct MountRecords {
     all: Mutex<BTreeMap<String, MountRecord>>,
 }
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl MountRecords {
     pub fn open(dir: PathBuf) -> Result<MountRecords, String> {
         create_dir(&dir)?;
@@ -64,7 +60,7 @@ impl MountRecords {
     }
 
     pub fn find(&self, is_wanted: impl Fn(&MountRecord) -> bool) -> Vec<MountRecord> {
-        lock(&self.all).values().filter(|record| is_wanted(record)).cloned().collect()
+        self.all.lock().values().filter(|record| is_wanted(record)).cloned().collect()
     }
 
     /// All stored records for the same volume.
@@ -73,7 +69,7 @@ impl MountRecords {
     }
 
     pub async fn save(&self, record: &MountRecord) -> Result<(), String> {
-        if lock(&self.all).get(&record.target) == Some(record) {
+        if self.all.lock().get(&record.target) == Some(record) {
             return Ok(());
         }
         let (dir, copy) = (self.dir.clone(), record.clone());
@@ -86,13 +82,13 @@ impl MountRecords {
             File::open(&dir)?.sync_all()
         };
         run_blocking(move || write().map_err(|error| format!("writing the volume's record: {error}"))).await?;
-        lock(&self.all).insert(record.target.clone(), record.clone());
+        self.all.lock().insert(record.target.clone(), record.clone());
         Ok(())
     }
 
     /// Not synced: a record that reappears after a power failure is cleaned up again.
     pub fn remove(&self, record: &MountRecord) {
         let _ = fs::remove_file(self.dir.join(hash(&[&record.target])));
-        lock(&self.all).remove(&record.target);
+        self.all.lock().remove(&record.target);
     }
 }

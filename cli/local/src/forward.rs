@@ -1,9 +1,10 @@
 //! TCP proxy from 127.0.0.1:PORT on the host to any live API server of a local cluster.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use skiff_netlink::netns;
@@ -58,7 +59,7 @@ async fn proxy_connection(
 ) {
     let mut candidates: Vec<_> = live.borrow_and_update().clone().into_iter().collect();
     {
-        let last = last_server.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = last_server.lock();
         candidates.sort_by_key(|(name, _)| *name != *last);
     }
     let _ = client.set_nodelay(true);
@@ -85,7 +86,7 @@ async fn proxy_connection(
             FirstExchange::ClientLeft => return,
             FirstExchange::Responded => {}
         }
-        last_server.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&name);
+        last_server.lock().clone_from(&name);
         tokio::select! {
             _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
             () = left => {}

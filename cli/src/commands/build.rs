@@ -10,6 +10,7 @@ use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use docker_flags::{DockerFlags, FlagTable, Handling};
 use output::Output;
+use parking_lot::Mutex;
 use skiff_build::{BuildEvent, BuildOptions, Builder, ImageSource, sanitize};
 use skiff_client::registries::RegistryArgs;
 use skiff_client::{Api, ConfigSource};
@@ -21,7 +22,6 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Maximum size of a build secret.
@@ -153,7 +153,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         let pull = Mutex::new(None);
         let tell = |event: BuildEvent<'_>| {
             if !quiet {
-                show(event, &mut pull.lock().unwrap_or_else(PoisonError::into_inner));
+                show(event, &mut pull.lock());
             }
         };
         skiff_build::build(&own, &options, &ClusterImageSource(ProgressArgs { quiet }, source), &tell).await

@@ -5,9 +5,10 @@
 //! of earlier ones, so a stalled server cannot hide behind a stalled client.
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use skiff_json::json;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -68,11 +69,11 @@ struct Stage(Mutex<&'static str>);
 
 impl Stage {
     fn set(&self, name: &'static str) {
-        *self.0.lock().unwrap_or_else(|e| e.into_inner()) = name;
+        *self.0.lock() = name;
     }
 
     fn get(&self) -> &'static str {
-        *self.0.lock().unwrap_or_else(|e| e.into_inner())
+        *self.0.lock()
     }
 }
 
@@ -95,7 +96,7 @@ async fn request(target: &str, stage: &Stage) -> anyhow::Result<String> {
 }
 
 fn note(interval: &Mutex<Interval>, result: Result<String, String>, begun_ms: u64, took: Duration) {
-    let mut interval = interval.lock().unwrap_or_else(|e| e.into_inner());
+    let mut interval = interval.lock();
     interval.slowest_ms = interval.slowest_ms.max(took.as_millis() as u64);
     match result {
         Ok(by) => {
@@ -114,7 +115,7 @@ fn now_ms() -> u64 {
 }
 
 fn print_interval(interval: &Mutex<Interval>) {
-    let now = std::mem::take(&mut *interval.lock().unwrap_or_else(|e| e.into_inner()));
+    let now = std::mem::take(&mut *interval.lock());
     if now.ok == 0 && now.failed.is_empty() {
         return;
     }

@@ -7,9 +7,10 @@ use crate::limits::ApiLimits;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::stream;
+use parking_lot::Mutex;
 use skiff_api::status::Status;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -119,7 +120,7 @@ impl MemoryBudget {
     }
 
     fn share(&self, user: &str) -> Arc<Semaphore> {
-        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shares = self.shares.lock();
         if let Some(share) = shares.get(user).and_then(Weak::upgrade) {
             return share;
         }
@@ -221,7 +222,7 @@ mod tests {
         assert!(budget.take_for_body("other", 64 << 20).await.is_ok());
         drop(slow);
         assert!(budget.take_for_body("slow", 64 << 20).await.is_ok());
-        assert!(budget.shares.lock().unwrap().len() <= 2, "idle clients are removed");
+        assert!(budget.shares.lock().len() <= 2, "idle clients are removed");
     }
 
     #[tokio::test]

@@ -58,8 +58,8 @@ use skiff_api::status::Status;
 use skiff_daemon::tasks::TaskResult;
 use skiff_store::Store;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -181,7 +181,7 @@ impl ApiServer {
 
     /// Clears the cached HPA metrics, so that a new leader fetches them again.
     pub fn clear_custom_metrics(&self) {
-        self.state.aggregator.answers.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.state.aggregator.answers.write().clear();
     }
 
     /// The server's clock and random number source, which controllers share.

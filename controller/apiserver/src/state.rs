@@ -18,8 +18,9 @@ use crate::metrics::Metrics;
 use crate::service_ranges::ServiceRanges;
 use crate::storage::selector::SelectorCache;
 use crate::write_loops::WriteLoops;
+use parking_lot::{Mutex, MutexGuard};
 use skiff_api::usage::ClusterUsage;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 pub struct State {
     pub context: Arc<Context>,
@@ -60,12 +61,12 @@ impl std::ops::Deref for State {
 
 impl State {
     pub fn write_loops(&self) -> MutexGuard<'_, WriteLoops> {
-        self.write_loops.lock().unwrap_or_else(PoisonError::into_inner)
+        self.write_loops.lock()
     }
 
     /// The latest resource usage of nodes and pods, with the custom and external metrics for HPAs.
     pub fn usage(&self) -> ClusterUsage {
         let usage = self.config.usage.as_ref().map(|source| source.0()).unwrap_or_default();
-        usage.with_query_results(self.aggregator.answers.read().unwrap_or_else(PoisonError::into_inner).clone())
+        usage.with_query_results(self.aggregator.answers.read().clone())
     }
 }

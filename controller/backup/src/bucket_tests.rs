@@ -9,8 +9,9 @@ use base64::Engine as _;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
 use skiff_restic::{Storage as _, WHOLE_FILE};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::runtime::Runtime;
 
 struct Mock {
@@ -32,7 +33,7 @@ impl Mock {
         let respond = Arc::new(respond);
         let handler = move |request: Parts, body: Bytes| {
             let response = respond(&request, body);
-            log.lock().unwrap().push(request);
+            log.lock().push(request);
             std::future::ready(response)
         };
         let router = axum::Router::new().fallback(handler).layer(DefaultBodyLimit::disable());
@@ -57,7 +58,7 @@ impl Mock {
     }
 
     fn request_count(&self) -> usize {
-        self.requests.lock().unwrap().len()
+        self.requests.lock().len()
     }
 }
 
@@ -102,7 +103,7 @@ fn every_upload_has_a_signed_checksum() {
     for backup in list_folder(dir.path()).unwrap() {
         mock.runtime.block_on(mock.bucket().upload(&backup)).unwrap();
     }
-    assert_eq!(mock.requests.lock().unwrap().iter().filter(|request| request.method == Method::PUT).count(), 4);
+    assert_eq!(mock.requests.lock().iter().filter(|request| request.method == Method::PUT).count(), 4);
 }
 
 #[test]
@@ -137,7 +138,7 @@ fn only_an_error_that_can_pass_is_retried() {
         "content".into_response(),
         "<html>a login page".into_response(),
     ]);
-    let mock = Mock::new(move |_, _| responses.lock().unwrap().remove(0));
+    let mock = Mock::new(move |_, _| responses.lock().remove(0));
     let storage = mock.storage();
     let read = || storage.read("config", WHOLE_FILE);
 

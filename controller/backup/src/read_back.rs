@@ -5,12 +5,13 @@
 //! theirs.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use skiff_restic::{CONFIG, INDEX, KEYS, PACKS, Password, Repository, SNAPSHOTS, Storage, WHOLE_FILE};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The backups of this period together read every pack of a repository.
@@ -91,7 +92,7 @@ impl CheckedStorage {
             stored.extend(self.storage.list(dir)?.into_iter().filter_map(|(id, bytes)| Some((path(dir, &id)?, bytes))));
         }
 
-        let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
+        let written = std::mem::take(&mut *self.written.lock());
         let is_due = |(path, bytes): &(&String, &u64)| !path.starts_with(PACKS) || stored.get(*path) != Some(*bytes);
         let new = written.iter().filter(|(path, _)| path.contains('/')).filter(is_due).map(|(path, _)| path);
         let share = share(&stored, cursor, interval);
@@ -182,12 +183,12 @@ impl Storage for CheckedStorage {
     fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()> {
         let bytes = parts.iter().map(|part| part.len() as u64).sum();
         self.storage.write(path, parts)?;
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).insert(path.into(), bytes);
+        self.written.lock().insert(path.into(), bytes);
         Ok(())
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).remove(path);
+        self.written.lock().remove(path);
         self.storage.remove(path)
     }
 }

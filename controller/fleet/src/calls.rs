@@ -1,10 +1,10 @@
 //! Reverse streams to a node for logs, exec, attach and port-forward. The server sends a call and the agent opens a
 //! stream with its ID, so nodes behind NAT work.
 
+use parking_lot::Mutex;
 use skiff_proto::fleet as pb;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -62,25 +62,21 @@ impl Default for Calls {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
-}
-
 impl Calls {
     /// Registers an agent's call stream, replacing any earlier one of its node.
     pub fn listen(&self, node: &str) -> mpsc::Receiver<Result<pb::Call, tonic::Status>> {
         let (send, receive) = mpsc::channel(64);
-        lock(&self.agents).insert(node.to_owned(), send);
+        self.agents.lock().insert(node.to_owned(), send);
         receive
     }
 
     /// Requests a stream from a node.
     pub async fn open(&self, node: &str, kind: pb::call::Kind) -> Result<CallStream, CallError> {
-        let agent = lock(&self.agents).get(node).cloned().ok_or_else(|| CallError::NotConnected(node.into()))?;
+        let agent = self.agents.lock().get(node).cloned().ok_or_else(|| CallError::NotConnected(node.into()))?;
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let id = format!("{node}/{:x}/{number}", self.incarnation);
         let (caller, opened) = oneshot::channel();
-        lock(&self.waiting).insert(id.clone(), (node.to_owned(), caller));
+        self.waiting.lock().insert(id.clone(), (node.to_owned(), caller));
         let call = pb::Call { id: id.clone(), kind: Some(kind), over: false };
         let result = match agent.send(Ok(call)).await {
             Err(_) => Err(CallError::NotConnected(node.into())),
@@ -91,13 +87,13 @@ impl Calls {
                 _ => Err(CallError::Timeout(node.into())),
             },
         };
-        lock(&self.waiting).remove(&id);
+        self.waiting.lock().remove(&id);
         result
     }
 
     /// Connects an agent's stream to its call. Returns `None` unless that call is waiting for this node.
     pub fn opened(&self, node: &str, id: &str) -> Option<(mpsc::Receiver<pb::Frame>, mpsc::Sender<pb::Frame>)> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.get(id).is_none_or(|(expected, _)| expected != node) {
             return None;
         }

@@ -2,10 +2,10 @@
 //! them, also without a quorum.
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use skiff_health::observed::NodeHealth;
 use skiff_health::received::Received;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 /// A node's lists are bounded, so a larger report is not from a sound agent.
@@ -16,7 +16,7 @@ pub struct HealthReports(Mutex<BTreeMap<String, Received<NodeHealth>>>);
 
 impl HealthReports {
     fn reports(&self) -> MutexGuard<'_, BTreeMap<String, Received<NodeHealth>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// A report that cannot be read is dropped, so the node's health becomes unknown.

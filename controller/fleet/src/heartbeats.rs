@@ -8,10 +8,10 @@ use crate::health::HealthReports;
 use crate::indirect_probes::IndirectProbes;
 use skiff_daemon::metrics::{self, labels};
 
+use parking_lot::Mutex;
 use skiff_types::bug;
 use skiff_types::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -119,8 +119,8 @@ impl Heartbeats {
         }
     }
 
-    fn nodes(&self) -> std::sync::MutexGuard<'_, HashMap<String, Node>> {
-        self.nodes.lock().unwrap_or_else(|e| e.into_inner())
+    fn nodes(&self) -> parking_lot::MutexGuard<'_, HashMap<String, Node>> {
+        self.nodes.lock()
     }
 
     /// Records a heartbeat. Returns true if the node was not known before.
@@ -195,7 +195,7 @@ impl Heartbeats {
 
     /// Measures gaps from `now` on.
     pub fn reset_baseline(&self, now: Instant) {
-        *self.listening_since.lock().unwrap_or_else(|e| e.into_inner()) = now;
+        *self.listening_since.lock() = now;
     }
 
     /// Whether a silence exceeds the node's timeout, which is only computed if it could.
@@ -207,14 +207,14 @@ impl Heartbeats {
 
     /// A node's status. For one without any heartbeat, the gap starts when this server began to listen.
     pub fn evaluate(&self, name: &str, now: Instant) -> HeartbeatStatus {
-        let since = *self.listening_since.lock().unwrap_or_else(|e| e.into_inner());
+        let since = *self.listening_since.lock();
         let nodes = self.nodes();
         let node = nodes.get(name);
 
         let is_restarting = match node {
             Some(node) => node.stopping && now.duration_since(node.last) < RESTART_GRACE,
             None => {
-                let mut awaited = self.awaited.lock().unwrap_or_else(|e| e.into_inner());
+                let mut awaited = self.awaited.lock();
                 now.duration_since(*awaited.entry(name.to_owned()).or_insert(now)) < FIRST_BEAT_GRACE
             }
         };
@@ -278,7 +278,7 @@ impl Heartbeats {
     /// Forgets a node that left the cluster.
     pub fn forget(&self, name: &str) {
         self.nodes().remove(name);
-        self.awaited.lock().unwrap_or_else(|e| e.into_inner()).remove(name);
+        self.awaited.lock().remove(name);
     }
 }
 

@@ -1,9 +1,9 @@
 //! Indirect probes: before the leader suspects a silent node, other nodes check whether its agent responds, as in the
 //! SWIM membership protocol. Requests and results travel on the probers' heartbeat streams.
 
+use parking_lot::{Mutex, MutexGuard};
 use skiff_proto::fleet as pb;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::mpsc;
 
@@ -29,7 +29,7 @@ struct State {
 
 impl IndirectProbes {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Registers the heartbeat stream of a node that can probe.

@@ -3,11 +3,12 @@
 
 use crate::heartbeats::Heartbeats;
 use crate::interest::{Interest, Mark, NoUpdate, ObjectLoader, Update, UpdateContext, WakeSet};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use skiff_view::{Change, Changes, SharedView, View};
 use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{broadcast, watch};
@@ -141,12 +142,12 @@ impl Publisher {
     }
 
     fn nodes(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<Mark>>> {
-        self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.nodes.lock()
     }
 
     /// The update for a node since a mark.
     pub fn since(&self, node: &str, mark: Option<Mark>) -> Result<Update, NoUpdate> {
-        self.inner.interest.read().unwrap_or_else(PoisonError::into_inner).since(node, mark, &*self.inner.load_object)
+        self.inner.interest.read().since(node, mark, &*self.inner.load_object)
     }
 
     /// Subscribes to a node's changes.
@@ -170,9 +171,9 @@ impl Publisher {
     ) -> impl Fn(&str) -> bool + Send + Sync + use<> {
         let (inner, counted) = (self.inner.clone(), Mutex::new((0, Instant::now())));
         move |uid| {
-            let offered_at = inner.interest.read().unwrap_or_else(PoisonError::into_inner).offered_at(uid);
+            let offered_at = inner.interest.read().offered_at(uid);
             let Some(offered_at) = offered_at else { return false };
-            let (acknowledged, at) = &mut *counted.lock().unwrap_or_else(PoisonError::into_inner);
+            let (acknowledged, at) = &mut *counted.lock();
             if *acknowledged < offered_at && at.elapsed() >= ACK_SCAN_INTERVAL {
                 *at = Instant::now();
                 let view = view.read();
@@ -216,7 +217,7 @@ impl Publisher {
         let acknowledged = |revision| *least.get_or_init(|| heartbeats.least_applied(known(), now)) >= revision;
         let reached = view.revision;
         let moment = UpdateContext { view, full: &*self.inner.load_object, now, acknowledged: &acknowledged };
-        let mut interest = self.inner.interest.write().unwrap_or_else(PoisonError::into_inner);
+        let mut interest = self.inner.interest.write();
         let mut woken = Vec::new();
         if pending.everything {
             woken.push(interest.reset(&moment, reached));

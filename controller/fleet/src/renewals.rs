@@ -4,9 +4,9 @@
 //! A lost node's pods are only moved while its Node is marked unreachable, and the mark is only removed afterwards. A
 //! returning node therefore gets a lease once the mark is gone, and uses it once it has applied all changes up to then.
 
+use parking_lot::{Mutex, MutexGuard};
 use skiff_types::bug;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Lease renewal state for the current term. Nothing is renewed before this server is the leader.
 #[derive(Default)]
@@ -32,7 +32,7 @@ enum Returning {
 
 impl Renewals {
     fn term(&self) -> MutexGuard<'_, Option<Term>> {
-        self.term.lock().unwrap_or_else(PoisonError::into_inner)
+        self.term.lock()
     }
 
     /// Starts a term, with the store at `from_revision`.

@@ -1,9 +1,9 @@
 //! The cluster's Ingress and Gateway responses of the last minutes. The counts arrive with heartbeats, so every server
 //! has them, in memory only.
 
+use parking_lot::{Mutex, MutexGuard};
 use skiff_proto::fleet as pb;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The width of a bucket.
 pub const BUCKET_MS: i64 = 250;
@@ -36,7 +36,7 @@ impl Traffic {
     }
 
     fn buckets(&self) -> MutexGuard<'_, BTreeMap<i64, [f64; 2]>> {
-        self.buckets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buckets.lock()
     }
 
     /// Spreads the responses since the stream's previous sample evenly over the interval between the two.

@@ -1,10 +1,10 @@
 //! Resource usage of nodes and pods. It arrives with heartbeats, so every server has it.
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_proto::fleet as pb;
 use skiff_view::Key;
-use std::sync::{Mutex, PoisonError};
 
 /// The latest usage reports of all nodes.
 #[derive(Default)]
@@ -26,10 +26,10 @@ impl UsageReports {
         let window = SignedDuration::from_millis(i64::try_from(report.window_ms).unwrap_or(i64::MAX));
         let pods = report.pods.into_iter().map(pod).collect();
         let report = NodeReport { at: now, window, used: used(report.node), pods };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).record(node, report);
+        self.0.lock().record(node, report);
     }
 
     pub fn now(&self) -> ClusterUsage {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }

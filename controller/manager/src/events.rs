@@ -1,5 +1,6 @@
 //! Event recording for the control plane.
 
+use parking_lot::Mutex;
 use skiff_api::correlator::{Correlated, Correlator, EventKey};
 use skiff_api::kinds;
 use skiff_apiserver::{Client, PatchType};
@@ -7,7 +8,6 @@ use skiff_json::{Value, json};
 use skiff_reconcile::EventNote;
 use skiff_types::meta;
 use skiff_types::meta::format_time;
-use std::sync::{Mutex, PoisonError};
 use tracing::field::display;
 
 /// Reasons of the events of a failover or an eviction. They are logged too, because events expire.
@@ -31,7 +31,7 @@ impl Recorder {
         };
         let now_ms = u64::try_from(client.outside().now().as_millisecond()).unwrap_or(0);
         let correlated = {
-            let mut events = self.correlated.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut events = self.correlated.lock();
             events.take(about, note.message.clone(), now_ms)
         };
 

@@ -2,9 +2,9 @@
 //! dashboards work. Skiff's own start with `skiff_controller_`.
 
 use crate::counts::{BOUNDS, Counts, Histogram};
+use parking_lot::Mutex;
 use skiff_daemon::metrics::{self, labels};
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 /// The last reported state of one controller.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,20 +23,20 @@ pub struct Reporter(&'static str);
 impl Reporter {
     /// Also returns the previous counts, so counters continue across runs in this process.
     pub fn begin(name: &'static str) -> (Reporter, Counts) {
-        let mut all = CONTROLLERS.lock().unwrap_or_else(|e| e.into_inner());
+        let mut all = CONTROLLERS.lock();
         (Reporter(name), all.entry(name).or_default().counts)
     }
 
     /// `ready` keys are queued, and `acting` keys have writes in flight.
     pub fn report(&self, counts: &Counts, (ready, acting): (usize, usize)) {
         let state = State { counts: *counts, ready, acting };
-        CONTROLLERS.lock().unwrap_or_else(|e| e.into_inner()).insert(self.0, state);
+        CONTROLLERS.lock().insert(self.0, state);
     }
 }
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        if let Some(state) = CONTROLLERS.lock().unwrap_or_else(|e| e.into_inner()).get_mut(self.0) {
+        if let Some(state) = CONTROLLERS.lock().get_mut(self.0) {
             (state.ready, state.acting) = (0, 0);
         }
     }
@@ -44,7 +44,7 @@ impl Drop for Reporter {
 
 /// Renders the metrics of every controller that has run in this process.
 pub fn metrics() -> String {
-    text(&CONTROLLERS.lock().unwrap_or_else(|e| e.into_inner()))
+    text(&CONTROLLERS.lock())
 }
 
 fn text(all: &BTreeMap<&'static str, State>) -> String {

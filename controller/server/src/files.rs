@@ -1,13 +1,14 @@
 //! A server's data directory: the CA, the token signing key, encryption keys and the store.
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use skiff_identity::encryption::EncryptionKeys;
 use skiff_identity::{Ca, CertPair};
 use skiff_runtime::data_format;
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The peer addresses that a server received when it joined.
 const PEERS: &str = "peers.json";
@@ -104,7 +105,7 @@ impl ServerFiles {
     /// Atomically and durably writes a file that only root can read.
     pub fn write_secret(&self, name: &str, content: &str) -> anyhow::Result<()> {
         let (path, unfinished) = (self.dir.join(name), self.dir.join(format!(".{name}.tmp")));
-        let _turn = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.writing.lock();
         let write = || -> std::io::Result<()> {
             let mut file =
                 std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;

@@ -34,7 +34,6 @@ mod error;
 mod group;
 mod injected;
 mod kv;
-mod lock;
 mod machine;
 mod offline;
 mod peers;

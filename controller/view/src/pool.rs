@@ -1,10 +1,11 @@
 //! An interning pool that deduplicates equal values in the cluster cache. Pods of one template share their specs,
 //! labels and owners.
 
+use parking_lot::Mutex;
 use std::borrow::Borrow;
 use std::collections::HashSet;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The minimum pool size at which unused values are swept.
 const SWEEP_MIN: usize = 64;
@@ -28,7 +29,7 @@ impl<T: ?Sized + Eq + Hash> Default for Pool<T> {
 impl<T: ?Sized + Eq + Hash> Pool<T> {
     /// Returns the shared copy of a value.
     pub fn intern(&self, part: impl Borrow<T> + Into<Arc<T>>) -> Arc<T> {
-        let mut parts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parts = self.0.lock();
         if let Some(known) = parts.all.get(part.borrow()) {
             return known.clone();
         }
@@ -56,7 +57,7 @@ mod tests {
         for n in 0..10 * SWEEP_MIN {
             pool.intern(n.to_string());
         }
-        assert!(pool.0.lock().unwrap().all.len() <= 2 * SWEEP_MIN);
+        assert!(pool.0.lock().all.len() <= 2 * SWEEP_MIN);
         assert!(Arc::ptr_eq(&one, &pool.intern("a")));
     }
 }

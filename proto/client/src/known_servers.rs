@@ -5,14 +5,15 @@
 use crate::addresses::ClusterAddresses;
 use crate::dial;
 use crate::kubeconfig::server::Server;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -44,7 +45,7 @@ impl KnownServers {
     }
 
     fn hosts(&self) -> MutexGuard<'_, Vec<String>> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hosts.lock()
     }
 
     fn add(&self, lines: &str) {

@@ -8,13 +8,14 @@
 
 use crate::Error;
 use jiff::Timestamp;
+use parking_lot::RwLock;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The prefix of an encrypted value.
 const MARK: &[u8] = b"\0skiff-sealed";
@@ -223,12 +224,12 @@ impl Keyring {
     /// Fails if a key is invalid, in which case the old keys remain.
     pub fn replace(&self, keys: EncryptionKeys) -> Result<(), Error> {
         let ciphers = keys.keys.iter().map(|key| Ok((key.id, key.cipher()?))).collect::<Result<_, Error>>()?;
-        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Ciphers { keys, ciphers });
+        *self.ready.write() = Arc::new(Ciphers { keys, ciphers });
         Ok(())
     }
 
     fn ready(&self) -> Arc<Ciphers> {
-        self.ready.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.ready.read().clone()
     }
 
     pub fn keys(&self) -> EncryptionKeys {

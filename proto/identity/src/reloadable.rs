@@ -4,11 +4,12 @@
 use crate::Error;
 use crate::ca::CertPair;
 use crate::crypto::{certificates, key, provider};
+use parking_lot::RwLock;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// This process's certificate and key. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -35,17 +36,17 @@ impl ReloadableCert {
     /// As for [`ReloadableCert::new`]. The old certificate then stays in use.
     pub fn replace(&self, pair: CertPair) -> Result<(), Error> {
         let certified = certified(&pair)?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = (pair, certified);
+        *self.current.write() = (pair, certified);
         Ok(())
     }
 
     /// The current certificate and key.
     pub fn pair(&self) -> CertPair {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.current.read().0.clone()
     }
 
     fn certified(&self) -> Arc<CertifiedKey> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.current.read().1.clone()
     }
 }
 

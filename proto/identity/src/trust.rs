@@ -7,13 +7,14 @@ use crate::Error;
 use crate::crypto::{certificates, provider, roots};
 use crate::names::Names;
 use crate::openssl_style::{self, Side};
+use parking_lot::RwLock;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The trusted CAs. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -73,12 +74,12 @@ impl Trust {
     /// See [`Trust::new`]. Nothing changes on failure.
     pub fn set_proxy_cas(&self, pem: &str) -> Result<(), Error> {
         let new = Arc::new(TrustedCas::new(pem)?);
-        *self.proxies.write().unwrap_or_else(PoisonError::into_inner) = Some(new);
+        *self.proxies.write() = Some(new);
         Ok(())
     }
 
     fn proxies(&self) -> Option<Arc<TrustedCas>> {
-        self.proxies.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.proxies.read().clone()
     }
 
     /// Whether a verified certificate (DER) belongs to a front proxy.
@@ -92,7 +93,7 @@ impl Trust {
     /// See [`Trust::new`]. Nothing changes on failure.
     pub fn replace(&self, pem: &str) -> Result<(), Error> {
         let new = Arc::new(TrustedCas::new(pem)?);
-        *self.now.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.now.write() = new;
         Ok(())
     }
 
@@ -102,7 +103,7 @@ impl Trust {
     }
 
     fn now(&self) -> Arc<TrustedCas> {
-        self.now.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.now.read().clone()
     }
 
     /// Whether the issuer name of a certificate (DER) matches a trusted CA. It does not check the signature, which was

@@ -6,11 +6,11 @@
 
 use crate::records::{Record, Records};
 use anyhow::Result;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skiff_types::bug;
 use skiff_types::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 /// A monotonic clock in milliseconds. Readings of different machines are never compared.
 pub trait Clock: Fn() -> u64 + Send + Sync {}
@@ -74,7 +74,7 @@ impl Observer {
     }
 
     fn unchanged_ms(&self, node: &str, renewals: u64, now_ms: u64) -> u64 {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let first = seen.entry(node.to_owned()).or_insert((renewals, now_ms));
         if first.0 != renewals {
             *first = (renewals, now_ms);

@@ -2,9 +2,9 @@
 //!
 //! [`crate::state`] and [`crate::plan`] interpret the instructions; this module only executes them.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use skiff_runtime::image::{Credentials, Digest, ImageName, LayerRecord};
@@ -248,7 +248,7 @@ impl<O: ImageSource> Build<'_, O> {
     }
 
     fn made(&self) -> MutexGuard<'_, Vec<(String, CacheEntry)>> {
-        self.made.lock().unwrap_or_else(PoisonError::into_inner)
+        self.made.lock()
     }
 
     /// Looks up a key in the cache.

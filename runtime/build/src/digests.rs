@@ -3,11 +3,11 @@
 //! A file is identified by its inode, size and times. Every write changes `ctime`, which cannot be forged. Only a
 //! change within the clock's granularity could go unnoticed, so recently changed files are not cached.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::{Error, Result};
@@ -51,7 +51,7 @@ impl DigestCache {
     }
 
     fn used(&self) -> MutexGuard<'_, BTreeMap<Version, [u8; 32]>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.used.lock()
     }
 
     /// The digest of a file that has not changed since it was read.

@@ -164,18 +164,18 @@ fn point(root: &OwnedFd, path: &Path, make: EntryKind) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     #[tokio::test]
     async fn reports_output_by_line() {
         let check = async |text: Vec<u8>, expect: &[usize]| {
             let reported = Mutex::new(Vec::new());
             let tell = |event: BuildEvent<'_>| match event {
-                BuildEvent::Output(line) => reported.lock().unwrap().push(line.len()),
+                BuildEvent::Output(line) => reported.lock().push(line.len()),
                 other => panic!("{other:?}"),
             };
             lines(Some(&text[..]), &tell).await;
-            assert_eq!(*reported.lock().unwrap(), expect);
+            assert_eq!(*reported.lock(), expect);
         };
         check(b"a\n\nbcd\nef".to_vec(), &[1, 0, 3, 2]).await;
         check(Vec::new(), &[]).await;

@@ -2,11 +2,12 @@
 //!
 //! A caller over the limit is rejected at once. If it waited, legitimate clients would queue behind a flood.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -46,7 +47,7 @@ impl Limiter {
 
     /// Takes a slot, or returns `None` if either limit is reached.
     pub fn try_acquire(&self, source: IpAddr) -> Option<Slot> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let (total, from_source) = (counts.total, counts.by_source.get(&source).copied().unwrap_or_default());
         if total >= self.max || from_source >= self.max_per_source {
             if counts.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
@@ -62,13 +63,13 @@ impl Limiter {
 
     /// The number of slots in use.
     pub fn in_use(&self) -> usize {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).total
+        self.counts.lock().total
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.total -= 1;
         if let Some(left @ 1..) = counts.by_source.remove(&self.source).map(|count| count - 1) {
             counts.by_source.insert(self.source, left);
@@ -146,6 +147,6 @@ mod tests {
         drop(first);
         assert!(from("192.0.2.1").is_some());
         drop((second, third));
-        assert_eq!((limiter.in_use(), limiter.counts.lock().unwrap().by_source.len()), (0, 0));
+        assert_eq!((limiter.in_use(), limiter.counts.lock().by_source.len()), (0, 0));
     }
 }

@@ -3,8 +3,9 @@
 //! The newest lines are also kept in memory, because stderr may lead to a terminal or a pipe that cannot be read back.
 
 use crate::escape::Escape as _;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
@@ -49,7 +50,7 @@ pub fn set_filter(directives: Option<&str>) -> anyhow::Result<()> {
 
 /// The newest lines of the log, up to 512 KiB.
 pub fn recent() -> String {
-    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recent = RECENT.lock();
     String::from_utf8_lossy(recent.make_contiguous()).into_owned()
 }
 
@@ -60,7 +61,7 @@ impl std::io::Write for Output {
     fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
         let line = to_line(event);
 
-        append(&mut RECENT.lock().unwrap_or_else(PoisonError::into_inner), line.as_bytes(), RECENT_BYTES_MAX);
+        append(&mut RECENT.lock(), line.as_bytes(), RECENT_BYTES_MAX);
         std::io::stderr().write_all(line.as_bytes())?;
         Ok(event.len())
     }

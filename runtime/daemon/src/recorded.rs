@@ -1,8 +1,8 @@
 //! Metrics that are recorded as events happen, held in statics, and the standard metrics of this process.
 
 use crate::metrics::{self, Buckets, Labels, family, labels, single};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Upper bounds in seconds, from a scheduling decision to an image pull.
@@ -25,7 +25,7 @@ impl<T> Recorded<T> {
     }
 
     fn series(&self) -> MutexGuard<'_, BTreeMap<Labels, T>> {
-        self.series.lock().unwrap_or_else(PoisonError::into_inner)
+        self.series.lock()
     }
 
     /// Drops the series that have this label value.

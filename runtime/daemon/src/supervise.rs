@@ -5,11 +5,11 @@
 
 use crate::metrics::{family, labels};
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::Mutex;
 
 /// Panic counts by task. Names are constants, never user input.
 static PANICS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
@@ -37,7 +37,7 @@ fn record_panic(task: &'static str, about: &str, panic: Box<dyn Any + Send>) -> 
         panic.downcast_ref::<&str>().map(|s| (*s).to_owned()).or_else(|| panic.downcast_ref::<String>().cloned());
     let message = message.unwrap_or_else(|| "panic without a message".into());
     let label = PANIC_LABELS.iter().find(|(name, _)| *name == task).map_or(task, |(_, label)| label);
-    *PANICS.lock().unwrap_or_else(|e| e.into_inner()).entry(label).or_default() += 1;
+    *PANICS.lock().entry(label).or_default() += 1;
     tracing::error!(task, about, "this is a bug in Skiff, please report it: {message}");
     Panicked(message)
 }
@@ -64,7 +64,7 @@ pub async fn catch_panic_async<T>(
 
 /// Renders the panic counts in the Prometheus text format.
 pub fn metrics() -> String {
-    let panics = PANICS.lock().unwrap_or_else(|e| e.into_inner());
+    let panics = PANICS.lock();
     let series = panics.iter().map(|(task, count)| (labels(&[("task", task)]), *count as f64));
     family("skiff_panics_total", "Caught panics, by task.", series)
 }

@@ -1,8 +1,9 @@
 //! Tracks uploaded blobs that no manifest references yet. They are protected from collection long enough to finish or
 //! resume a push.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use skiff_runtime::image::Digest;
@@ -25,7 +26,7 @@ fn is_due(since: Instant, now: Instant) -> bool {
 impl PendingBlobs {
     /// Starts or extends a blob's retention for a repository.
     pub fn hold(&self, family: &str, blob: &Digest, now: Instant) {
-        let mut blobs = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blobs = self.blobs.lock();
         blobs.insert((blob.clone(), family.to_owned()), now);
         if blobs.len() > PENDING_MAX
             && let Some(oldest) = blobs.iter().min_by_key(|(_, since)| **since).map(|(key, _)| key.clone())
@@ -35,24 +36,24 @@ impl PendingBlobs {
     }
 
     pub(crate) fn has(&self, family: &str, blob: &Digest) -> bool {
-        let blobs = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let blobs = self.blobs.lock();
         blobs.contains_key(&(blob.clone(), family.to_owned()))
     }
 
     pub(crate) fn release(&self, family: &str, blob: &Digest) {
-        self.blobs.lock().unwrap_or_else(PoisonError::into_inner).remove(&(blob.clone(), family.to_owned()));
+        self.blobs.lock().remove(&(blob.clone(), family.to_owned()));
     }
 
     /// Whether any repository still holds a blob, which must then not be removed.
     pub fn is_held(&self, blob: &Digest, now: Instant) -> bool {
-        let blobs = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let blobs = self.blobs.lock();
         let mut of_blob = blobs.range((blob.clone(), String::new())..).take_while(|((other, _), _)| other == blob);
         of_blob.any(|(_, since)| !is_due(*since, now))
     }
 
     /// Drops expired entries.
     pub(crate) fn prune(&self, now: Instant) {
-        self.blobs.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, since| !is_due(*since, now));
+        self.blobs.lock().retain(|_, since| !is_due(*since, now));
     }
 }
 

@@ -1,8 +1,9 @@
 //! Blob upload sessions. Each belongs to a repository, accepts one request at a time, and is removed on completion, a
 //! disk error or an idle timeout.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -63,7 +64,7 @@ fn unknown(id: &str) -> RegistryError {
 
 impl Uploads {
     fn sessions(&self) -> MutexGuard<'_, BTreeMap<String, Session>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 
     /// Registers an upload for a repository's full name, and returns its unguessable ID.

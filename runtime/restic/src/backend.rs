@@ -5,11 +5,12 @@
 
 use crate::storage::{CONFIG, KEYS, Storage, WHOLE_FILE};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Blobs up to this size are read with their neighbours, in windows of which the last few are cached.
@@ -49,10 +50,6 @@ pub struct Backend {
     /// By pack and offset, the most recently used first.
     windows: Mutex<VecDeque<((Id, u64), Bytes)>>,
     last_ping: Mutex<Instant>,
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn path(file_type: FileType, id: &Id) -> String {
@@ -105,7 +102,7 @@ impl Backend {
 
     /// Shows a remote storage that the backup advances, also while it finds nothing new.
     pub fn ping(&self) -> io::Result<()> {
-        let mut last = lock(&self.last_ping);
+        let mut last = self.last_ping.lock();
         if last.elapsed() > PING_INTERVAL {
             *last = Instant::now();
             self.storage.list(KEYS)?;
@@ -115,10 +112,10 @@ impl Backend {
 
     /// Stores the snapshot that `write` saves, forgets the others, and returns its ID.
     pub fn publish(&self, write: impl FnOnce() -> RusticResult<()>) -> io::Result<String> {
-        lock(&self.unpublished).clear();
+        self.unpublished.lock().clear();
         self.result(write())?;
 
-        let (id, bytes) = lock(&self.unpublished).drain().next().ok_or(io::ErrorKind::NotFound)?;
+        let (id, bytes) = self.unpublished.lock().drain().next().ok_or(io::ErrorKind::NotFound)?;
         self.storage.write(&path(FileType::Snapshot, &id), vec![bytes])?;
         Ok(id.to_hex().to_string())
     }
@@ -136,7 +133,7 @@ impl Backend {
     /// Returns the bytes from `offset` to the end of its window, which overlaps the next one by a small blob.
     fn read_window(&self, file_type: FileType, id: &Id, offset: u64) -> RusticResult<Bytes> {
         let start = offset - offset % WINDOW_BYTES;
-        let mut windows = lock(&self.windows);
+        let mut windows = self.windows.lock();
         let position = windows.iter().position(|(key, _)| *key == (*id, start));
         let window = match position.and_then(|position| windows.remove(position)) {
             Some((_, window)) => window,
@@ -164,13 +161,13 @@ impl ReadBackend for Backend {
         let mut files: Vec<_> =
             files.iter().filter_map(|(name, size)| Some((name.parse().ok()?, *size as u32))).collect();
         if file_type == FileType::Snapshot {
-            files.extend(lock(&self.unpublished).iter().map(|(id, bytes)| (*id, bytes.len() as u32)));
+            files.extend(self.unpublished.lock().iter().map(|(id, bytes)| (*id, bytes.len() as u32)));
         }
         Ok(files)
     }
 
     fn read_full(&self, file_type: FileType, id: &Id) -> RusticResult<Bytes> {
-        let unpublished = lock(&self.unpublished).get(id).cloned();
+        let unpublished = self.unpublished.lock().get(id).cloned();
         unpublished.map_or_else(|| self.read(file_type, id, WHOLE_FILE), Ok)
     }
 
@@ -195,7 +192,7 @@ impl ReadBackend for Backend {
 impl WriteBackend for Backend {
     fn write_bytes(&self, file_type: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
         if file_type == FileType::Snapshot {
-            lock(&self.unpublished).insert(*id, content.slice().concat().into());
+            self.unpublished.lock().insert(*id, content.slice().concat().into());
             return Ok(());
         }
         self.call(|| self.storage.write(&path(file_type, id), content.into_vec()))

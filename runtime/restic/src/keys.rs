@@ -1,8 +1,8 @@
 //! The password of a repository, and the keys that follow from it.
 
-use crate::backend::lock;
 use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
 use aes256ctr_poly1305aes::aead::Aead as _;
+use parking_lot::Mutex;
 use ring::hmac;
 use rustic_core::repofile::{KeyFile, MasterKey};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,6 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::sync::Mutex;
 
 /// A password has 256 random bits, so it needs no stretching. The library's default cost takes 128 MiB.
 const SCRYPT_LOG_N: u8 = 7;
@@ -27,7 +26,7 @@ impl Password {
     /// The secret's file is created on first use. If it is lost, the passwords change, and with them the repositories.
     pub fn derive(secret_file: &Path, scope: &str) -> io::Result<Password> {
         let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(secret_file)?;
-        let _turn = lock(&CREATING);
+        let _turn = CREATING.lock();
         let mut secret = io::read_to_string(&file)?;
 
         if secret.bytes().filter(u8::is_ascii_hexdigit).count() < 64 {

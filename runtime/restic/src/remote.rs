@@ -4,16 +4,16 @@
 //! credentials of the storage, and cannot name another repository. A message is a JSON header and a payload, each after
 //! its length as four bytes in big-endian order.
 
-use crate::backend::lock;
 use crate::storage::{INDEX, KEYS, PACKS, SNAPSHOTS, Storage, WHOLE_FILE, is_id, kind_of};
 use crate::{Password, Repository, SaveOptions, Saved};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::ScopedJoinHandle;
 
 /// The packs that the server is still storing while it receives the next.
@@ -123,7 +123,7 @@ impl Connection {
         let storage = Arc::new(Remote(Mutex::new(self)));
         let result = run(Repository::new(storage.clone(), password), job);
 
-        let mut connection = lock(&storage.0);
+        let mut connection = storage.0.lock();
         connection.send(&Request::Done(result.map_err(|error| error.to_string())), &[])?;
         // The server closes first, so that nothing is lost on the way. That can arrive as an error.
         if let Err(error) = io::copy(&mut connection.input, &mut io::sink()) {
@@ -148,7 +148,7 @@ struct Remote(Mutex<Connection>);
 
 impl Remote {
     fn call<T: DeserializeOwned>(&self, request: Request) -> io::Result<(T, Bytes)> {
-        let mut connection = lock(&self.0);
+        let mut connection = self.0.lock();
         connection.send(&request, &[])?;
         connection.receive()
     }
@@ -165,11 +165,11 @@ impl Storage for Remote {
     }
 
     fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()> {
-        lock(&self.0).send(&Request::Write(path.into()), &parts)
+        self.0.lock().send(&Request::Write(path.into()), &parts)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        lock(&self.0).send(&Request::Remove(path.into()), &[])
+        self.0.lock().send(&Request::Remove(path.into()), &[])
     }
 }
 

@@ -1,8 +1,9 @@
 //! Saves a tree as a snapshot: one for the first pass, and on top of it one for the second, which alone is stored.
 
-use crate::backend::{Backend, lock};
+use crate::backend::Backend;
 use crate::nodes::{ROOT, to_node};
 use crate::repository::{Indexed, Repository};
+use parking_lot::Mutex;
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::vfs::OpenFile;
 use rustic_core::{BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, RusticResult, TreeId};
@@ -11,7 +12,7 @@ use skiff_tree::{FileReader, Pass, Pause, ReadEarlier, Usage};
 use std::collections::HashMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The tag of a snapshot that is not of one moment.
 pub const INCONSISTENT: &str = "inconsistent";
@@ -144,7 +145,7 @@ impl Repository {
         let files: Mutex<HashMap<PathBuf, OpenFile>> = Mutex::default();
 
         Box::new(move |path, offset, buffer| {
-            let mut files = lock(&files);
+            let mut files = files.lock();
             if !files.contains_key(path) {
                 let node = backend.result(index.node_from_path(tree, &Path::new(ROOT).join(path)))?;
                 files.insert(path.to_owned(), backend.result(index.open_file(&node))?);

@@ -2,6 +2,7 @@
 
 use crate::*;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skiff_test_support::{TempDir, temp_dir};
 use skiff_tree::{Pass, Pause, pack, piped, unpack};
 use std::cell::RefCell;
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 const FINGERPRINT: &str = "tar --create --sparse --sparse-version=0.0 --sort=name --format=posix --numeric-owner --xattrs \
@@ -25,26 +26,26 @@ struct Memory {
 
 impl Storage for Memory {
     fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
-        let files = self.files.lock().unwrap();
+        let files = self.files.lock();
         let found = files.iter().filter(|(path, _)| path.starts_with(dir));
         Ok(found.map(|(path, bytes)| (path.rsplit('/').next().unwrap().into(), bytes.len() as u64)).collect())
     }
 
     fn read(&self, path: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
         let slice = |bytes: &Bytes| bytes.slice(range.start as usize..bytes.len().min(range.end as usize));
-        Ok(self.files.lock().unwrap().get(path).map(slice))
+        Ok(self.files.lock().get(path).map(slice))
     }
 
     fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()> {
-        if self.broken.lock().unwrap().is_some_and(|dir| path.starts_with(dir)) {
+        if self.broken.lock().is_some_and(|dir| path.starts_with(dir)) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.files.lock().unwrap().insert(path.into(), parts.concat().into());
+        self.files.lock().insert(path.into(), parts.concat().into());
         Ok(())
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.files.lock().unwrap().remove(path);
+        self.files.lock().remove(path);
         Ok(())
     }
 }
@@ -112,7 +113,7 @@ impl Volume {
     }
 
     fn stored_mib(&self) -> usize {
-        self.storage.files.lock().unwrap().values().map(Bytes::len).sum::<usize>() / MIB
+        self.storage.files.lock().values().map(Bytes::len).sum::<usize>() / MIB
     }
 }
 
@@ -166,12 +167,12 @@ fn files_that_differ_only_in_their_inode_are_read_again() {
 fn an_interrupted_backup_stores_no_snapshot_and_its_packs_are_used() {
     let mut volume = Volume::new("head -c 3M /dev/urandom >table");
     for dir in [PACKS, "index", SNAPSHOTS] {
-        *volume.storage.broken.lock().unwrap() = Some(dir);
+        *volume.storage.broken.lock() = Some(dir);
         assert_eq!(volume.save().unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!(volume.storage.list(SNAPSHOTS).unwrap(), []);
     }
 
-    *volume.storage.broken.lock().unwrap() = None;
+    *volume.storage.broken.lock() = None;
     volume.round_trip();
     assert_eq!(volume.stored_mib(), 3);
 }
@@ -204,7 +205,7 @@ fn damaged_metadata_is_named_and_a_backup_rebuilds_it_once_it_is_removed() {
     let id = volume.round_trip();
 
     for kind in [CONFIG, INDEX, SNAPSHOTS] {
-        let files = volume.storage.files.lock().unwrap().clone();
+        let files = volume.storage.files.lock().clone();
         let (path, intact) = files.iter().find(|(path, _)| path.starts_with(kind)).unwrap();
         for damage in damages {
             volume.storage.write(path, vec![damage(intact).into()]).unwrap();
@@ -214,7 +215,7 @@ fn damaged_metadata_is_named_and_a_backup_rebuilds_it_once_it_is_removed() {
         }
 
         if kind != SNAPSHOTS {
-            volume.storage.files.lock().unwrap().retain(|other, _| other != path && !other.starts_with(KEYS));
+            volume.storage.files.lock().retain(|other, _| other != path && !other.starts_with(KEYS));
             volume.repository().prepare().unwrap();
             assert_eq!(volume.restore(&id).unwrap(), *volume.at_pause.borrow());
             assert_eq!(volume.storage.list(KEYS).unwrap().len(), 1);
@@ -232,7 +233,7 @@ fn damage_is_detected_and_the_next_backup_replaces_lost_packs() {
 
     for (name, _) in first_packs {
         let path = format!("{PACKS}/{}/{name}", &name[..2]);
-        let mut damaged = volume.storage.files.lock().unwrap()[&path].to_vec();
+        let mut damaged = volume.storage.files.lock()[&path].to_vec();
         damaged[20] ^= 1;
         volume.storage.write(&path, vec![damaged.into()]).unwrap();
         assert!(volume.restore(&id).is_err());

@@ -1,5 +1,6 @@
 //! Starts pod helpers through the runtime's spawner process, which it starts on first use and replaces when needed.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::fs;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -7,7 +8,6 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -70,7 +70,7 @@ impl Launcher {
     }
 
     fn spawner(&self) -> MutexGuard<'_, Option<Spawner>> {
-        self.spawner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spawner.lock()
     }
 
     /// Sends a request. Returns the spawner's PID and the helper's status channel, which closes if the request is lost.

@@ -1,11 +1,12 @@
 //! Pod handle: starts, inspects and removes containers through the pod's helper (its shim process).
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -46,7 +47,7 @@ impl Shared {
     /// Blocks until the helper has exited, if it is our child.
     fn reap(&self) {
         // The lock is held meanwhile, so that a second caller waits too.
-        let mut child = self.child.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut child = self.child.lock();
         child.take().into_iter().for_each(HelperProcess::wait);
     }
 
@@ -266,7 +267,7 @@ impl Pod {
         cgroup.create()?;
         cgroup.limit(&spec.resources)?;
         cgroup.set_oom_group(true)?;
-        self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).insert(spec.id.clone(), pins);
+        self.shared.pins.lock().insert(spec.id.clone(), pins);
         Ok(StartRequest {
             spec,
             layers_dir: images.layers_dir().to_string_lossy().into_owned(),
@@ -382,7 +383,7 @@ impl Pod {
             Err(Error::HelperGone { .. }) => {}
             Err(error) => return Err(error),
         }
-        self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
+        self.shared.pins.lock().remove(id);
         let (shared, cgroup, dir) = (self.shared.clone(), self.container_cgroup(id), self.container_dir(id));
         blocking(move || {
             cgroup.destroy()?;
@@ -461,7 +462,7 @@ impl Pod {
                 kill_pod(&shared.dir, &shared.config);
             }
             // This overlaps with the helper's exit. Naming the containers saves listing every hierarchy.
-            let containers = std::mem::take(&mut *shared.pins.lock().unwrap_or_else(PoisonError::into_inner));
+            let containers = std::mem::take(&mut *shared.pins.lock());
             containers.keys().try_for_each(|id| shared.config.cgroup.child(id).destroy())?;
             shared.config.cgroup.destroy()?;
             shared.reap();
@@ -475,7 +476,7 @@ impl Pod {
 
     /// Pins the images of containers that an earlier process started.
     pub(super) fn adopt(&self, containers: &BTreeMap<String, ContainerSpec>) {
-        let mut pins = self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pins = self.shared.pins.lock();
         for (id, spec) in containers {
             let volumes = spec.mounts.iter().map(|mount| &mount.image).filter(|image| !image.is_empty());
             let images = volumes.chain([&spec.image]);

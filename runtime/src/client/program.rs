@@ -4,12 +4,13 @@
 //! cannot be the installed binary either, which an operator may overwrite while pods run. The copy is a file behind an
 //! overlay mount without an upper layer, whose pages the kernel can reclaim. A sealed memfd is the fallback.
 
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use nix::fcntl::{FcntlArg, OFlag, SealFlag, fcntl, openat};
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -32,7 +33,7 @@ pub(super) fn path(state_dir: &Path) -> io::Result<PathBuf> {
     static COPY: OnceLock<OwnedFd> = OnceLock::new();
     static PREPARING: Mutex<()> = Mutex::new(());
 
-    let _preparing = PREPARING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _preparing = PREPARING.lock();
     if let Some(copy) = COPY.get() {
         return Ok(sys::fd_path(copy).into());
     }

@@ -1,8 +1,8 @@
 //! Parent cgroups of the QoS classes. A class's CPU weight is the sum of its pods' requests, so any number of pods
 //! without requests still has the minimum weight.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use crate::cgroup::Cgroup;
 use crate::error::Result;
@@ -23,7 +23,7 @@ impl QosClasses {
             return Ok(root.clone());
         }
         let group = root.child(&pod.class);
-        let mut classes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut classes = self.0.lock();
         let is_new = !classes.contains_key(&pod.class);
         if is_new {
             group.create()?;

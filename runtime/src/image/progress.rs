@@ -1,6 +1,6 @@
 //! Image pull progress, shared by concurrent downloads.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 /// Progress of a pull, counting only layers that were missing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl<'a> ProgressMeter<'a> {
 
     /// Updates the progress and reports it.
     pub fn count(&self, change: impl FnOnce(&mut PullProgress)) {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress.lock();
         change(&mut progress);
         (self.report)(*progress);
     }

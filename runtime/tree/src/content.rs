@@ -5,12 +5,13 @@ use crate::handle::{Handle, at};
 use crate::scan::read_padded;
 use crate::spool::Spool;
 use crate::stream::BLOCK_BYTES;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// A smaller file is spooled whole.
@@ -64,7 +65,7 @@ impl Sources {
     }
 
     pub fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     fn read_spool(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {

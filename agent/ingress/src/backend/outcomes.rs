@@ -1,9 +1,9 @@
 //! The outcomes of the latest requests to one pod, which show whether it really serves.
 
 use http::StatusCode;
+use parking_lot::Mutex;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A pod serves nothing once this many requests in a row have failed, and has recovered once as many have not.
@@ -55,7 +55,7 @@ impl Outcomes {
             self.history.store(after, Ordering::Relaxed);
         }
         if has_failed {
-            let mut last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = self.last_failure.lock();
             let path =
                 path.filter(|path| *path != "/").map(|path| BuildHasherDefault::<DefaultHasher>::new().hash_one(path));
             let is_same = before & 1 == 0 || last.is_some_and(|last| last.only_path == path);
@@ -64,7 +64,7 @@ impl Outcomes {
     }
 
     pub fn failures(&self, now: Instant) -> Option<Failures> {
-        let last_failure = (*self.last_failure.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let last_failure = (*self.last_failure.lock())?;
         let history = self.history.load(Ordering::Relaxed);
 
         match history.trailing_ones() {

@@ -1,9 +1,10 @@
 //! Backend connection pool, with power-of-two-choices load balancing.
 
+use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::header::HOST;
@@ -108,10 +109,6 @@ impl SendError {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl InFlightGuard {
     pub fn new(pod: Arc<PodEndpoint>) -> InFlightGuard {
         pod.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -146,7 +143,7 @@ impl Pool {
     ) -> Option<Arc<PodEndpoint>> {
         let begin = [rand::random_range(0..all.len().max(1)), rand::random_range(0..all.len().max(1))];
         let picked = pick_two(all, tried, begin)?;
-        let (number, mut pods) = (tls.map_or(0, |tls| tls.id), lock(&self.pods));
+        let (number, mut pods) = (tls.map_or(0, |tls| tls.id), self.pods.lock());
         let mut pod = |at| pods.entry((at, number)).or_insert_with(|| Arc::new(PodEndpoint::new(at, tls))).clone();
         let (first, second) = (pod(picked[0]), (picked[1] != picked[0]).then(|| pod(picked[1])));
         drop(pods);
@@ -156,14 +153,14 @@ impl Pool {
     /// The pods whose latest requests have failed.
     pub fn failing(&self) -> Vec<(SocketAddr, Failures)> {
         let now = Instant::now();
-        lock(&self.pods).values().filter_map(|pod| Some((pod.at, pod.outcomes.failures(now)?))).collect()
+        self.pods.lock().values().filter_map(|pod| Some((pod.at, pod.outcomes.failures(now)?))).collect()
     }
 
     /// Drops pods that are no longer backends, and expired idle connections. Requests in flight are unaffected.
     pub fn prune(&self, wanted: impl Iterator<Item = SocketAddr>, connectors: impl Iterator<Item = u64>) {
         let wanted: HashSet<_> = wanted.collect();
         let connectors: HashSet<_> = connectors.chain([0]).collect();
-        lock(&self.pods).retain(|(at, connector), pod| {
+        self.pods.lock().retain(|(at, connector), pod| {
             pod.idle.iter().for_each(|idle| idle.prune());
             wanted.contains(at) && connectors.contains(connector)
         });
@@ -246,13 +243,13 @@ impl PodEndpoint {
         *request.uri_mut() = self.absolute_uri(request).ok_or_else(|| not_sent("the request has no host".into()))?;
         let shared = &self.shared[workers::current()];
         loop {
-            let pooled = lock(shared).clone().filter(|pooled| !pooled.is_closed());
+            let pooled = shared.lock().clone().filter(|pooled| !pooled.is_closed());
             let is_pooled = pooled.is_some();
             let mut connection = match pooled {
                 Some(pooled) => pooled,
                 None => {
                     let new = Box::pin(self.dial_http2(connect_timeout(request))).await.map_err(not_sent)?;
-                    lock(shared).insert(new).clone()
+                    shared.lock().insert(new).clone()
                 }
             };
             let mut sent = if request.body().is_repeatable() {
@@ -275,7 +272,7 @@ impl PodEndpoint {
             if !is_pooled {
                 return Err(not_sent(reason));
             }
-            *lock(shared) = None;
+            *shared.lock() = None;
         }
     }
 

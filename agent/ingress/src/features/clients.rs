@@ -1,9 +1,10 @@
 //! The proxy's state for each annotated Ingress on this node: rate limits per client address, verified passwords and
 //! the address of the authentication server. Each Ingress has its own, so one tenant cannot evict another's entries.
 
+use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ring::digest::{SHA256, digest};
@@ -63,13 +64,9 @@ struct Client {
     requests: Slot,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl IngressStates {
     pub fn get(&self, source: &str) -> Arc<IngressState> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.get(source).cloned().unwrap_or_else(|| {
             let sibling = all.iter().find(|(other, _)| other.split('/').next() == source.split('/').next());
             let turns = sibling.map(|(_, state)| state.turns.clone()).unwrap_or_default();
@@ -79,9 +76,9 @@ impl IngressStates {
 
     /// Drops the state of Ingresses that are gone.
     pub fn prune<'s>(&self, sources: impl Iterator<Item = &'s str>) {
-        if !lock(&self.0).is_empty() {
+        if !self.0.lock().is_empty() {
             let sources: HashSet<_> = sources.collect();
-            lock(&self.0).retain(|source, _| sources.contains(source.as_str()));
+            self.0.lock().retain(|source, _| sources.contains(source.as_str()));
         }
     }
 }
@@ -92,7 +89,7 @@ impl IngressState {
         if limits.exempt.iter().any(|range| range.contains(address)) {
             return Some(Slot::default());
         }
-        let mut clients = lock(&self.clients);
+        let mut clients = self.clients.lock();
         if clients.len() >= CLIENTS_MAX {
             // Forget the half that is furthest from its limit.
             let mut times: Vec<_> = clients.values().map(|one| one.paid_at[0].max(one.paid_at[1])).collect();
@@ -117,19 +114,19 @@ impl IngressState {
     /// Checks a password off the proxy's threads, and remembers a right one.
     pub async fn verify(&self, hash: &str, password: Vec<u8>) -> bool {
         let key = digest(&SHA256, &[hash.as_bytes(), b"\n", &password].concat()).as_ref().to_vec();
-        if lock(&self.verified).contains(&key) {
+        if self.verified.lock().contains(&key) {
             return true;
         }
         let turn = self.turns.hashing.clone().lock_owned().await;
         // A browser sends its first requests in parallel.
-        if lock(&self.verified).contains(&key) {
+        if self.verified.lock().contains(&key) {
             return true;
         }
         // The task holds both, because it continues if the client disconnects.
         let (held, hash) = ((turn, HASHING.acquire().await), hash.to_owned());
         let outcome = tokio::task::spawn_blocking(move || (passwords::verify(&hash, &password), held)).await;
         let Ok((true, _held)) = outcome else { return false };
-        let mut verified = lock(&self.verified);
+        let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }
@@ -180,6 +177,6 @@ mod tests {
         for client in 0..2 * CLIENTS_MAX as u32 {
             state.admit(&limits, client.to_be_bytes().into(), start);
         }
-        assert!(lock(&state.clients).len() <= CLIENTS_MAX);
+        assert!(state.clients.lock().len() <= CLIENTS_MAX);
     }
 }

@@ -1,7 +1,8 @@
 //! Idle tracking for the ingress proxy's client connections. HTTP/2 needs this because pings would hold an idle
 //! connection open indefinitely.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ impl Activity {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn begin(self: &Arc<Activity>) -> ActivityGuard {

@@ -3,9 +3,10 @@
 //! The `h2` crate flushes after each DATA frame, which costs a TLS record and a TCP segment per response. Here the
 //! flush happens when the connection has nothing more to do, so responses that are ready together share one write.
 
+use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
@@ -24,7 +25,7 @@ impl<S: AsyncWrite + Unpin> Batched<S> {
     }
 
     fn with<T>(&self, call: impl FnOnce(Pin<&mut BufWriter<S>>) -> T) -> T {
-        call(Pin::new(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner)))
+        call(Pin::new(&mut self.0.lock()))
     }
 
     /// Runs the connection that writes to the other handle, and flushes whenever it waits.

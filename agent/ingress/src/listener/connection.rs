@@ -49,7 +49,7 @@ const HTTP2: &[u8] = b"PRI";
 pub struct ConnectionHandler {
     pub proxy: Arc<Proxy>,
     pub entry: ListenPort,
-    pub tls: tls::ServerConfigs,
+    pub tls: accept::ServerConfigs,
     pub head_timeout: Duration,
 }
 
@@ -71,8 +71,8 @@ impl ConnectionHandler {
     }
 
     async fn serve_tls(&self, mut conn: ClientStream, mut origin: ClientInfo) -> io::Result<()> {
-        let (hello, client_hello) = timeout(HANDSHAKE_TIMEOUT, tls::hello(&mut conn.stream)).await??;
-        origin.server_name = Some(tls::name(&hello.client_hello()));
+        let (hello, client_hello) = timeout(HANDSHAKE_TIMEOUT, accept::hello(&mut conn.stream)).await??;
+        origin.server_name = Some(accept::name(&hello.client_hello()));
         let (protocol, verifier) = self.site_requirements(&origin)?;
         let config = match (protocol, &verifier) {
             (Some(Protocol::Tls), _) => return self.proxy_stream(conn, &origin, Some(&client_hello)).await,

@@ -5,11 +5,12 @@
 //! connections, and the longest-idle flow is evicted at that limit. A source with a quarter of the flows evicts only
 //! its own.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -102,7 +103,7 @@ impl Flows {
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<(u16, UdpEndpoints), Flow>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 
     /// Serves a port until this is dropped or has drained.

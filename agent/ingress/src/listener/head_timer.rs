@@ -3,8 +3,9 @@
 //! hyper creates a sleep for each request. Here they all postpone one Tokio timer, which needs neither the lock of the
 //! timer wheel nor a system call to wake the runtime.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,7 @@ impl HeadTimer {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

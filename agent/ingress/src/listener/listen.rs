@@ -274,7 +274,7 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut O
     setsockopt(&listener, sockopt::TcpKeepIdle, &60)?;
     setsockopt(&listener, sockopt::TcpKeepInterval, &15)?;
     setsockopt(&listener, sockopt::TcpUserTimeout, &(stall_timeout.as_millis() as u32))?;
-    let tls = tls::ServerConfigs::new(proxy.table.clone(), entry).map_err(io::Error::other)?;
+    let tls = accept::ServerConfigs::new(proxy.table.clone(), entry).map_err(io::Error::other)?;
 
     let handler = Arc::new(ConnectionHandler { proxy, entry, tls, head_timeout });
     let listener = Arc::new(listener);

@@ -4,8 +4,9 @@
 //! A connection is charged to the namespace of the last route that it used. A namespace may hold three times as many
 //! connections as are still free: three quarters of the total if it is alone, and never all.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const HELD_PER_FREE: usize = 3;
 
@@ -38,11 +39,11 @@ impl Quota {
     /// Charges a connection to the namespace of a route (`KIND NAMESPACE/NAME`). False if that has used up its share.
     pub fn admit(&self, charge: &Charge, route: &str) -> bool {
         let namespace = route.split([' ', '/']).nth(1).unwrap_or_default();
-        let mut held = charge.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = charge.0.lock();
         if held.as_ref().is_some_and(|held| held.namespace == namespace) {
             return true;
         }
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let free = (self.capacity + usize::from(held.is_some())).saturating_sub(counts.total);
         if counts.by_namespace.get(namespace).copied().unwrap_or(0) >= HELD_PER_FREE * free {
             return false;
@@ -58,13 +59,13 @@ impl Quota {
 
 impl Charge {
     pub fn is_held(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.0.lock().is_some()
     }
 }
 
 impl Drop for NamespaceCharge {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.total -= 1;
         match counts.by_namespace.get_mut(&self.namespace) {
             Some(count) if *count > 1 => *count -= 1,

@@ -3,10 +3,11 @@
 //! Both processes then hold the same kernel socket, so no queued connection or datagram is lost. `SO_REUSEPORT` cannot
 //! do that: closing one socket of a group resets its accept queue.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use nix::sys::socket::{SockType, SockaddrStorage, getsockname, getsockopt, setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpSocket};
@@ -31,7 +32,7 @@ impl Sockets {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Takes the inherited socket of this type that is bound to `address`. The wildcard addresses of both families

@@ -3,9 +3,10 @@
 //!
 //! A thread starts with its first connection. A node without Ingress traffic has none.
 
+use parking_lot::Mutex;
 use std::cell::Cell;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -35,7 +36,7 @@ struct Worker {
 impl Workers {
     /// Runs a connection's task on the thread that has the fewest.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.len() < THREADS && all.iter().all(|worker| Arc::strong_count(&worker.load) > 1) {
             match Worker::start(all.len()) {
                 Ok(worker) => all.push(worker),

@@ -1,9 +1,10 @@
 //! Wrapper for proxied request bodies: enforces the size limit, tracks upload progress and copies data for request
 //! mirroring.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ struct ProgressState {
 
 impl Progress {
     fn state(&self) -> Option<MutexGuard<'_, ProgressState>> {
-        Some(self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.0.as_ref()?.lock())
     }
 
     pub fn fault(&self) -> Option<BodyFault> {

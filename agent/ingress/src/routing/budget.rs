@@ -4,8 +4,9 @@
 //! proxy thread serves every tenant, so it takes only as many steps as a TLS handshake would cost. Anything longer
 //! starts again on another thread, where each namespace has one turn at a time.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use skiff_routing::Pattern;
@@ -107,12 +108,12 @@ impl Matcher {
     }
 
     fn queue(&self, namespace: &str) -> Queue {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner).entry(namespace.into()).or_default().clone()
+        self.queues.lock().entry(namespace.into()).or_default().clone()
     }
 
     /// Drops the queues that are not in use.
     pub fn prune(&self) {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, queue| Arc::strong_count(queue) > 1);
+        self.queues.lock().retain(|_, queue| Arc::strong_count(queue) > 1);
     }
 }
 

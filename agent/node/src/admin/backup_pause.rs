@@ -1,10 +1,11 @@
 //! Holds a volume still for the end of its backup: runs its pods' hooks, and freezes the pods between them.
 
 use super::backup_hooks;
+use parking_lot::{Condvar, Mutex};
 use skiff_pods::{Key, PodDirectory, PodSnapshot};
 use skiff_runtime::cgroup::Cgroup;
 use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -24,15 +25,15 @@ struct Turn(String);
 
 impl Turn {
     fn take(namespace: &str) -> Turn {
-        let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(RELEASED.wait_while(taken, |taken| !taken.insert(namespace.into())));
+        let mut taken = TAKEN.lock();
+        RELEASED.wait_while(&mut taken, |taken| !taken.insert(namespace.into()));
         Turn(namespace.into())
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        TAKEN.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        TAKEN.lock().remove(&self.0);
         RELEASED.notify_all();
     }
 }

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
+use parking_lot::Mutex;
 use skiff_ceph::{NodeStorage, Snapshot};
 use skiff_json::{Value, json};
 use skiff_pods::{Key, PodDirectory, PodManager, VolumeRestores};
@@ -15,7 +16,7 @@ use skiff_types::volume_restores::{ReplicatedAction, ReplicatedRequest};
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::runtime::Handle;
 
@@ -82,7 +83,7 @@ impl ReplicatedVolumes {
         work: impl FnOnce(&Path) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let turn = self.turn(image);
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = turn.lock();
 
         let result = self.mount(image, revision).and_then(|data| work(&data));
         result.and(self.unmount(image))
@@ -102,7 +103,7 @@ impl ReplicatedVolumes {
     }
 
     fn turn(&self, image: &str) -> Arc<Mutex<()>> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.lock();
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         turns.entry(image.into()).or_default().clone()
     }
@@ -118,7 +119,7 @@ impl ReplicatedVolumes {
             ReplicatedAction::Find => {
                 // A repeated restore starts here, and must not count on an upload that an earlier one is consuming.
                 let turn = self.turn(image);
-                let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+                let _turn = turn.lock();
                 return Ok(json!(self.runtime.block_on(self.storage.exists(image))?));
             }
             ReplicatedAction::Measure => {

@@ -12,6 +12,7 @@ use axum::body::Body;
 use axum::extract::{Path as UrlPath, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use parking_lot::{Mutex, MutexGuard};
 use skiff_pods::{MoveEffect, MoveRecord, MoveState, VolumeMoves};
 use skiff_tree::{Receiver, Sender};
 use skiff_types::local_volumes::is_directory_name;
@@ -19,8 +20,8 @@ use skiff_types::volume_moves::{MovedVolume, Step, StepRequest};
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 const BUSY: &str = "an earlier pass is still running";
@@ -94,7 +95,7 @@ fn decide(record: MoveRecord, id: u64, step: Step) -> MoveEffect {
 
 impl ReplicatedMoves {
     fn sessions(&self) -> MutexGuard<'_, HashMap<String, Arc<Session>>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 
     fn session(&self, id: u64, image: &str) -> anyhow::Result<Arc<Session>> {
@@ -151,7 +152,7 @@ impl ReplicatedMoves {
     /// Writes a pass. The last one has the revision at which it attaches the image.
     fn send(&self, id: u64, image: &str, last_revision: Option<u64>, output: &mut dyn Write) -> anyhow::Result<()> {
         let session = self.session(id, image)?;
-        let mut role = session.role.try_lock().ok().context(BUSY)?;
+        let mut role = session.role.try_lock().context(BUSY)?;
         let Role::Source(sender) = &mut *role else { bail!("this node is the move's target") };
 
         let Some(revision) = last_revision else {
@@ -172,7 +173,7 @@ impl ReplicatedMoves {
 
     fn receive(&self, id: u64, image: &str, is_last: bool, input: &mut dyn Read) -> anyhow::Result<()> {
         let session = self.session(id, image)?;
-        let mut role = session.role.try_lock().ok().context(BUSY)?;
+        let mut role = session.role.try_lock().context(BUSY)?;
         let Role::Target(receiver) = &mut *role else { bail!("this node is the move's source") };
 
         let check = || if session.is_ended.load(Ordering::Relaxed) { Err(io::Error::other(ENDED)) } else { Ok(()) };

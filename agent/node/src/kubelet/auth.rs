@@ -6,10 +6,10 @@ use crate::link::Link;
 use crate::requests::request;
 use http::StatusCode;
 use http::request::Parts;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
@@ -104,7 +104,7 @@ impl Authorizer {
     /// Returns the status of a review if its field `verdict` is true.
     async fn review(&self, path: &str, spec: Value, verdict: &str) -> Result<Option<Value>, Rejection> {
         let key: [u8; 32] = Sha256::digest(spec.to_string()).into();
-        let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.cache.lock();
         let cached = cache().get(&key).filter(|(until, _)| *until > Instant::now()).cloned();
         if let Some((_, status)) = cached {
             return Ok(Some(status).filter(|status| status[verdict] == true));

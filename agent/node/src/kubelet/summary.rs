@@ -1,10 +1,10 @@
 //! `/stats/summary`: the kubelet Summary API. Source: the `stats.k8s.io/v1alpha1` types.
 
 use super::sample::{PodSample, UsageSample};
+use parking_lot::Mutex;
 use skiff_json::{Value, json};
 use skiff_runtime::Stats;
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 /// Valid sample intervals for a rate. A shorter one is noisy, and a longer one is stale.
 const SPAN_MS: std::ops::RangeInclusive<u64> = 1_000..=300_000;
@@ -33,7 +33,7 @@ impl CpuRates {
     /// Returns CPU usage in nanocores since the baseline, or nothing without a usable baseline.
     pub fn of(&self, sample: &UsageSample) -> CpuCounters {
         let now = counts(sample);
-        let mut baseline = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut baseline = self.0.lock();
         let (then_ms, then) = baseline.get_or_insert_with(|| (sample.at_ms, now.clone()));
         let span_ms = sample.at_ms.saturating_sub(*then_ms);
         let rate = |(name, count): (&String, &u64)| {

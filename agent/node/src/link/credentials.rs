@@ -1,6 +1,6 @@
 //! Maintains the node's credentials: certificate renewal, CA rotation, and rejoining after removal.
 
-use super::{Link, lock};
+use super::Link;
 use crate::membership::enrol;
 use crate::membership::removed::RemovalAction;
 use anyhow::Context as _;
@@ -62,7 +62,7 @@ impl Link {
 
     /// Handles a server's rejection of this node as unknown.
     pub(super) async fn handle_rejection(&self, addr: &str, error: &anyhow::Error) {
-        let step = lock(&self.inner.rejections).rejected(Instant::now());
+        let step = self.inner.rejections.lock().rejected(Instant::now());
         match step {
             RemovalAction::Nothing => {}
             RemovalAction::Report => {

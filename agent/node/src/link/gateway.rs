@@ -4,6 +4,7 @@
 //! Heartbeats and calls need a connection to each server, and a load balancer picks any. A server's certificate names
 //! its advertised address, so the agent reconnects until it gets the server that it wants.
 
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ClientConfig;
 use rustls::server::ParsedCertificate;
 use skiff_client::grpc::{self, TlsStream};
@@ -11,7 +12,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long the advertised address is tried before the gateway is tried too.
@@ -89,7 +90,7 @@ impl Gateway {
     }
 
     fn misses(&self) -> MutexGuard<'_, HashMap<SocketAddr, (u32, Instant)>> {
-        self.misses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.misses.lock()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Heartbeat stream to one server. Responses set the heartbeat interval, renew the fencing lease and request probes.
 
 use super::failures::StreamFailures;
-use super::{Link, RETRY, lock};
+use super::{Link, RETRY};
+use parking_lot::Mutex;
 use skiff_client::grpc;
 use skiff_daemon::tasks::TaskResult;
 use skiff_proto::fleet as pb;
@@ -9,7 +10,6 @@ use skiff_runtime::boottime_ms;
 use skiff_types::fencing::LEASE_MS;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,7 +30,7 @@ struct SendTimes(Mutex<VecDeque<(u64, u64)>>);
 
 impl SendTimes {
     fn note(&self, sequence: u64) {
-        let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sent = self.0.lock();
         if sent.len() == SENT_MAX {
             sent.pop_front();
         }
@@ -38,7 +38,7 @@ impl SendTimes {
     }
 
     fn at(&self, sequence: u64) -> Option<u64> {
-        let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = self.0.lock();
         sent.iter().find(|(number, _)| *number == sequence).map(|(_, at_ms)| *at_ms)
     }
 }
@@ -50,7 +50,7 @@ impl Link {
         let mut failures = StreamFailures::default();
         loop {
             if let Err(error) = self.stream_beats(&addr, &mut failures).await {
-                let is_server_up = self.has_session() && lock(&self.inner.connected).contains_key(&addr);
+                let is_server_up = self.has_session() && self.inner.connected.lock().contains_key(&addr);
                 failures.record(&error, is_server_up);
             }
             tokio::time::sleep(RETRY).await;
@@ -153,7 +153,7 @@ impl Link {
                 holds: self.inner.lease.receiver_count() > 1,
                 can_probe: !self.probe_ports().is_empty(),
                 reached: std::mem::take(&mut reached),
-                responses: *self.inner.responses.lock().unwrap_or_else(std::sync::PoisonError::into_inner),
+                responses: *self.inner.responses.lock(),
             };
             // Record the time before sending, because the servers count from arrival.
             sent.note(sequence);

@@ -27,6 +27,7 @@ use failures::StreamFailures;
 use gateway::Gateway;
 use outage::Outage;
 use outbox::Outbox;
+use parking_lot::Mutex;
 use skiff_client::cluster_id::ServerCluster;
 use skiff_client::grpc;
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
@@ -38,8 +39,8 @@ use skiff_proto::object_updates::{ObjectUpdate, Reassembler};
 use status::{StatusCorrections, is_status_stale};
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -115,10 +116,6 @@ impl std::fmt::Display for ServerBehind {
 #[derive(Clone)]
 pub struct Link {
     inner: Arc<Inner>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
 }
 
 impl Link {
@@ -254,7 +251,7 @@ impl Link {
 
     /// The addresses to try for a request, the one most likely to work first.
     pub fn servers(&self) -> Vec<String> {
-        let (mut all, current) = (self.addresses(), lock(&self.inner.current));
+        let (mut all, current) = (self.addresses(), self.inner.current.lock());
         all.sort_by_key(|address| *address != *current);
         all
     }
@@ -262,13 +259,13 @@ impl Link {
     /// Simulates a partition from all servers for a duration. Pods keep running.
     pub fn disconnect_for(&self, how_long: Duration) {
         tracing::warn!("drill: disconnecting this node from the servers for {:.1} s", how_long.as_secs_f64());
-        *lock(&self.inner.silent_until) = Some(Instant::now() + how_long);
+        *self.inner.silent_until.lock() = Some(Instant::now() + how_long);
         self.inner.redial.send_modify(|n| *n += 1);
     }
 
     /// Whether a drill is running. The agent then responds to no probe either, so that the node is suspected.
     pub fn is_in_drill(&self) -> bool {
-        lock(&self.inner.silent_until).is_some_and(|until| Instant::now() < until)
+        self.inner.silent_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
     pub fn channel(&self, addr: &str) -> anyhow::Result<Channel> {
@@ -287,12 +284,12 @@ impl Link {
     /// Whether this node is connected to more than half of the servers.
     pub fn reaches_majority(&self) -> bool {
         let servers = self.advertised().len();
-        2 * lock(&self.inner.connected).len() > servers
+        2 * self.inner.connected.lock().len() > servers
     }
 
     /// A channel for a short request: an open connection if there is one, which saves a TLS handshake.
     pub fn shared_channel(&self, addr: &str) -> anyhow::Result<Channel> {
-        let open = lock(&self.inner.connected).get(addr).cloned();
+        let open = self.inner.connected.lock().get(addr).cloned();
         open.map_or_else(|| self.channel(addr), Ok)
     }
 
@@ -319,7 +316,7 @@ impl Link {
     }
 
     fn enqueue(&self, message: Up) {
-        lock(&self.inner.outbox).push(message);
+        self.inner.outbox.lock().push(message);
         self.inner.wake.notify_one();
     }
 
@@ -335,13 +332,13 @@ impl Link {
             Report::Pressure(pressure) => self.change_state(|state| state.pressure = pressure),
             Report::PodStatus { namespace, name, uid, status } => {
                 let status_json = skiff_json::to_vec(&*status).unwrap_or_default().into();
-                lock(&self.inner.outbox).set_status(pb::PodStatus { namespace, name, uid, status_json });
+                self.inner.outbox.lock().set_status(pb::PodStatus { namespace, name, uid, status_json });
             }
             Report::PodGone { namespace, name, uid } => {
-                lock(&self.inner.outbox).pod_is_gone(pb::PodGone { namespace, name, uid });
+                self.inner.outbox.lock().pod_is_gone(pb::PodGone { namespace, name, uid });
             }
             Report::VolumeGone { name, uid } => {
-                lock(&self.inner.outbox).volume_is_gone(pb::VolumeGone { name, uid });
+                self.inner.outbox.lock().volume_is_gone(pb::VolumeGone { name, uid });
             }
             Report::Event(e) => self.enqueue(Up::Event(pb::Event {
                 namespace: e.namespace,
@@ -365,10 +362,10 @@ impl Link {
         let id = self.inner.next_token.fetch_add(1, Ordering::Relaxed);
         request.id = id;
         let (response, token) = oneshot::channel();
-        lock(&self.inner.tokens).insert(id, response);
+        self.inner.tokens.lock().insert(id, response);
         self.enqueue(Up::Token(request));
         let result = tokio::time::timeout(Duration::from_secs(10), token).await;
-        lock(&self.inner.tokens).remove(&id);
+        self.inner.tokens.lock().remove(&id);
         match result {
             Ok(Ok(result)) => result,
             _ => Err("no server issued a token within 10 s".into()),
@@ -404,7 +401,7 @@ impl Link {
     fn note_failure(&self, addr: &str, error: &anyhow::Error, reported_at: &mut Instant) -> bool {
         tracing::debug!(addr, "session failed: {error:#}");
         let all = self.addresses();
-        let mut outage = lock(&self.inner.outage);
+        let mut outage = self.inner.outage.lock();
 
         let first = outage.fail(addr, error.root_cause().to_string(), &all);
         let lasting = || outage.describe(&all).filter(|_| reported_at.elapsed() > OUTAGE_REPORT_EVERY);
@@ -419,12 +416,12 @@ impl Link {
     }
 
     fn note_connected(&self, addr: &str) {
-        *lock(&self.inner.current) = addr.to_owned();
+        *self.inner.current.lock() = addr.to_owned();
         self.inner.has_session.store(true, Ordering::Relaxed);
         tracing::debug!(addr, "session opened");
         tasks::report_success();
 
-        if lock(&self.inner.outage).end() {
+        if self.inner.outage.lock().end() {
             tracing::info!("connected to the server at {addr} again");
         }
     }
@@ -433,9 +430,9 @@ impl Link {
         let inner = &self.inner;
         let mut redial = inner.redial.subscribe();
         let (send, outgoing) = mpsc::channel(64);
-        let object = inner.machine.object(&lock(&inner.state));
+        let object = inner.machine.object(&inner.state.lock());
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        let is_restored = lock(&inner.outage).is_restored(&self.addresses());
+        let is_restored = inner.outage.lock().is_restored(&self.addresses());
         let revision = if is_restored { 0 } else { inner.tables.borrow().desired.revision };
         let capabilities = skiff_proto::capabilities::of_agent();
         let register = pb::Register { node, node_json: object.to_string().into(), revision, capabilities };
@@ -451,7 +448,7 @@ impl Link {
         let response = response.inspect_err(|status| self.note_cluster_of(status)).map_err(|s| ended(&s))?;
         let cluster = ServerCluster::of(response.metadata());
         let mut incoming = response.into_inner();
-        lock(&inner.outbox).start_session();
+        inner.outbox.lock().start_session();
         inner.wake.notify_one();
         let enqueue = self.clone().send_loop(send);
         let handle_message = async {
@@ -489,7 +486,7 @@ impl Link {
                 }
                 self.update_trust(&welcome);
                 self.check_pod_range(&welcome);
-                lock(&self.inner.rejections).accepted();
+                self.inner.rejections.lock().accepted();
                 self.inner.welcome.send_replace(Some(welcome));
             }
             Some(Message::Objects(_)) if self.is_halted() => {}
@@ -497,7 +494,7 @@ impl Link {
                 decoder.push(part)?.into_iter().for_each(|update| self.apply_update(&update))
             }
             Some(Message::Token(response)) => {
-                if let Some(waiter) = lock(&self.inner.tokens).remove(&response.id) {
+                if let Some(waiter) = self.inner.tokens.lock().remove(&response.id) {
                     let result = if response.error.is_empty() { Ok(response.token) } else { Err(response.error) };
                     let _ = waiter.send(result);
                 }
@@ -525,18 +522,18 @@ impl Link {
 
     /// Sets the Ingress response counts for the next heartbeats, and returns whether there were new responses.
     pub fn report_responses(&self, responses: pb::Responses) -> bool {
-        lock(&self.inner.responses).replace(responses).is_some_and(|before| before.total != responses.total)
+        self.inner.responses.lock().replace(responses).is_some_and(|before| before.total != responses.total)
     }
 
     fn apply_update(&self, update: &ObjectUpdate) {
         let mut tables = Tables::clone(&self.inner.tables.borrow());
         tables.apply(&update.objects, update.revision, update.complete);
-        lock(&self.inner.outbox).observe(&tables.desired, &update.objects);
-        let ready = lock(&self.inner.state).is_ready();
+        self.inner.outbox.lock().observe(&tables.desired, &update.objects);
+        let ready = self.inner.state.lock().is_ready();
         let is_mistaken = is_status_stale(&tables, self.inner.machine.name(), ready, &update.objects);
         self.inner.tables.send_replace(Arc::new(tables));
-        if is_mistaken || lock(&self.inner.outbox).has_overwritten() {
-            lock(&self.inner.corrections).schedule(Instant::now());
+        if is_mistaken || self.inner.outbox.lock().has_overwritten() {
+            self.inner.corrections.lock().schedule(Instant::now());
         }
         self.inner.wake.notify_one();
     }
@@ -545,19 +542,19 @@ impl Link {
     async fn send_loop(self, send: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
         let mut resend_at = Instant::now() + STATUS_EVERY;
         loop {
-            let messages = lock(&self.inner.outbox).take();
+            let messages = self.inner.outbox.lock().take();
             for message in messages {
                 let message = pb::FromAgent { message: Some(message) };
                 tokio::time::timeout(SEND_TIMEOUT, send.send(message)).await??;
             }
-            let correct_at = lock(&self.inner.corrections).next;
+            let correct_at = self.inner.corrections.lock().next;
             tokio::select! {
                 () = self.inner.wake.notified() => {}
                 () = tokio::time::sleep_until(correct_at.unwrap_or(resend_at).into()) => {
                     resend_at = Instant::now() + STATUS_EVERY;
-                    lock(&self.inner.corrections).mark_sent(Instant::now());
-                    lock(&self.inner.outbox).resend_overwritten();
-                    self.send_status(&lock(&self.inner.state));
+                    self.inner.corrections.lock().mark_sent(Instant::now());
+                    self.inner.outbox.lock().resend_overwritten();
+                    self.send_status(&self.inner.state.lock());
                 }
             }
         }
@@ -570,7 +567,7 @@ impl Link {
         loop {
             let now = servers.borrow_and_update().clone();
             held.retain(|addr, _| now.contains(addr));
-            lock(&self.inner.connected).retain(|addr, _| now.contains(addr));
+            self.inner.connected.lock().retain(|addr, _| now.contains(addr));
             for addr in now {
                 held.entry(addr.clone()).or_insert_with(|| {
                     let tasks = Tasks::new((self.clone(), addr.clone())).about(addr);
@@ -588,10 +585,10 @@ impl Link {
         loop {
             self.wait_while_foreign(&addr).await;
             let result = self.receive_calls(&addr, &mut failures).await;
-            lock(&self.inner.connected).remove(&addr);
+            self.inner.connected.lock().remove(&addr);
 
             if let Err(error) = result {
-                let is_server_up = self.has_session() && *lock(&self.inner.current) == addr;
+                let is_server_up = self.has_session() && *self.inner.current.lock() == addr;
                 failures.record(&error, is_server_up);
             }
             tokio::time::sleep(RETRY).await;
@@ -602,7 +599,7 @@ impl Link {
         let mut redial = self.inner.redial.subscribe();
         let channel = self.channel(addr)?;
         let mut calls = grpc::client(channel.clone()).calls(self.pinned(pb::Hello::default())).await?.into_inner();
-        lock(&self.inner.connected).insert(addr.to_owned(), channel.clone());
+        self.inner.connected.lock().insert(addr.to_owned(), channel.clone());
         failures.clear();
 
         loop {

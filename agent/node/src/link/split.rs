@@ -3,7 +3,7 @@
 //! Sessions, calls and fencing leases are limited to the node's own cluster. Heartbeats still go to every server, so
 //! that the other cluster starts no second copy of this node's pods.
 
-use super::{Link, lock};
+use super::Link;
 use crate::membership::cluster_pin::{CHOICE_FILE, ClusterPin, Survey};
 use skiff_client::cluster_id::{self, ID_HEADER, ServerCluster};
 use skiff_daemon::tasks::TaskResult;
@@ -23,20 +23,20 @@ impl Link {
     /// Builds a request that only servers of this node's cluster accept.
     pub(super) fn pinned<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
-        if let Some(id) = lock(&self.inner.pin).id.as_ref().and_then(|id| id.parse().ok()) {
+        if let Some(id) = self.inner.pin.lock().id.as_ref().and_then(|id| id.parse().ok()) {
             request.metadata_mut().insert(ID_HEADER, id);
         }
         request
     }
 
     pub(super) fn is_own_cluster(&self, server: &ServerCluster) -> bool {
-        lock(&self.inner.pin).accepts(server)
+        self.inner.pin.lock().accepts(server)
     }
 
     /// Starts a survey at once if a rejection reveals a new cluster.
     pub(super) fn note_cluster_of(&self, rejection: &tonic::Status) {
         let server = ServerCluster::of(rejection.metadata());
-        let pin = lock(&self.inner.pin);
+        let pin = self.inner.pin.lock();
         if server.has_quorum && !pin.accepts(&server) && pin.others.is_empty() {
             self.inner.survey_now.notify_one();
         }
@@ -44,14 +44,14 @@ impl Link {
 
     /// Waits until no other cluster is known at an address.
     pub(super) async fn wait_while_foreign(&self, address: &String) {
-        while lock(&self.inner.pin).others.values().any(|servers| servers.contains(address)) {
+        while self.inner.pin.lock().others.values().any(|servers| servers.contains(address)) {
             tokio::time::sleep(super::RETRY).await;
         }
     }
 
     /// Pins the cluster of the node's first session.
     pub(super) fn pin_first_cluster(&self, server: &ServerCluster) {
-        let mut pin = lock(&self.inner.pin).clone();
+        let mut pin = self.inner.pin.lock().clone();
         if pin.id.is_none() {
             pin.id.clone_from(&server.id);
             self.store_pin(pin);
@@ -77,8 +77,8 @@ impl Link {
                 () = self.inner.survey_now.notified() => {}
             }
 
-            let pin = lock(&self.inner.pin).clone();
-            let is_connected = self.advertised().iter().all(|server| lock(&self.inner.connected).contains_key(server));
+            let pin = self.inner.pin.lock().clone();
+            let is_connected = self.advertised().iter().all(|server| self.inner.connected.lock().contains_key(server));
             let is_former_due = !pin.former_servers.is_empty() && surveyed_at.elapsed() > FORMER_INTERVAL;
             if pin.id.is_none() || (is_connected && pin.others.is_empty() && !is_former_due) {
                 continue;
@@ -87,7 +87,7 @@ impl Link {
             self.update_pin(pin).await;
             surveyed_at = Instant::now();
 
-            let conflict = lock(&self.inner.pin).conflict();
+            let conflict = self.inner.pin.lock().conflict();
             match conflict {
                 Some(message) if reported_at.is_none_or(|at: Instant| at.elapsed() > REPORT_INTERVAL) => {
                     tracing::error!("{message}");
@@ -135,7 +135,7 @@ impl Link {
     }
 
     fn store_pin(&self, pin: ClusterPin) {
-        let before = std::mem::replace(&mut *lock(&self.inner.pin), pin.clone());
+        let before = std::mem::replace(&mut *self.inner.pin.lock(), pin.clone());
         if before != pin
             && let Err(error) = pin.save(&self.inner.dir)
         {
@@ -145,7 +145,7 @@ impl Link {
 
     async fn survey(&self) -> Survey {
         let mut addresses = BTreeSet::from_iter(self.addresses());
-        let pin = lock(&self.inner.pin).clone();
+        let pin = self.inner.pin.lock().clone();
         addresses.extend(pin.former_servers.into_iter().chain(pin.others.into_values().flatten()));
 
         let probes = addresses.into_iter().map(|address| async move {

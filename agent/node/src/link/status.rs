@@ -1,6 +1,6 @@
 //! Node status reporting. The status is sent when it changes, and resent when the control plane's copy differs.
 
-use super::{Link, Up, lock};
+use super::{Link, Up};
 use crate::machine::NodeState;
 use crate::tables::Tables;
 use skiff_proto::fleet as pb;
@@ -13,7 +13,7 @@ const CORRECT_EVERY: Duration = Duration::from_millis(500);
 impl Link {
     /// Updates the node state and reports it if it changed.
     pub fn change_state(&self, change: impl FnOnce(&mut NodeState)) {
-        let mut state = lock(&self.inner.state);
+        let mut state = self.inner.state.lock();
         let before = state.clone();
         change(&mut state);
         if *state != before {

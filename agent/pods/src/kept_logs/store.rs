@@ -2,11 +2,12 @@
 //!
 //! The files are the only state. A file's modification time is when it was kept, and its age counts from there.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context as _;
@@ -110,7 +111,7 @@ impl KeptLogs {
 
     /// No file moves or is deleted while the guard is held.
     pub(super) fn freeze(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changing.lock()
     }
 
     /// Takes the selected files of a pod's log directory. The caller deletes what remains.

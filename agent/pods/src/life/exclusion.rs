@@ -3,8 +3,8 @@
 //! The scheduler and the controllers see only pod objects. After a forced deletion or a restore, a pod's processes
 //! outlive its object, and `nodeName` bypasses the scheduler. Only the node can keep such pods apart.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -68,7 +68,7 @@ impl RunningPods {
     /// Registers a pod that is about to get a sandbox. `state` must have the volumes of its claims.
     pub fn acquire(&self, pod: &Pod, state: &DesiredState) -> Result<(), Conflict> {
         let new = Holder::of(pod);
-        let mut holders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut holders = self.0.lock();
         holders.remove(&new.uid);
 
         if let Some(conflict) = holders.values().find_map(|holder| holder.conflict(&new, state)) {
@@ -81,24 +81,24 @@ impl RunningPods {
     /// Registers a pod that an earlier agent started.
     pub fn adopt(&self, pod: &Pod) {
         let holder = Holder::of(pod);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(holder.uid.clone(), holder);
+        self.0.lock().insert(holder.uid.clone(), holder);
     }
 
     /// Whether a pod with this claim may have processes.
     pub fn uses(&self, claim: &Key) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().any(|holder| holder.claims.contains(claim))
+        self.0.lock().values().any(|holder| holder.claims.contains(claim))
     }
 
     /// The pods that may have processes and write to a folder, or to one above or below it.
     pub fn writers_of(&self, path: &str) -> Vec<Key> {
-        let holders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let holders = self.0.lock();
         let writes = |holder: &&Holder| holder.folders.iter().any(|folder| skiff_folders::overlaps(folder, path));
         holders.values().filter(writes).map(|holder| holder.key.clone()).collect()
     }
 
     /// Records that a pod has no processes left.
     pub fn release(&self, pod: &Pod) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&identity(pod).uid);
+        self.0.lock().remove(&identity(pod).uid);
     }
 }
 

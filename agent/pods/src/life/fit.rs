@@ -2,8 +2,9 @@
 //!
 //! The scheduler checks the same, but a pod with `nodeName` bypasses it. Reasons and messages are the kubelet's.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use skiff_api::requirement::NodeTerm;
@@ -162,7 +163,7 @@ impl Occupant {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Footprint>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 
     /// Registers the pod if it fits, or returns the rejection.

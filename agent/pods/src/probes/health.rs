@@ -2,7 +2,7 @@
 //!
 //! Both messages have a single field, so they are encoded directly, without generated code.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::Request;
@@ -54,7 +54,7 @@ struct AbortOnDrop<T>(Mutex<Option<tokio::task::JoinHandle<T>>>);
 
 impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
-        if let Ok(Some(task)) = self.0.get_mut().map(Option::take) {
+        if let Some(task) = self.0.get_mut().take() {
             task.abort();
         }
     }

@@ -4,11 +4,11 @@
 //! planted since leads nowhere. As in Docker, a folder that a user deletes is created again. But one that has existed
 //! in the cluster and never on this machine is awaited, because the machine replaces a lost one.
 
+use parking_lot::Mutex;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use skiff_folders::{Folder, State, is_id};
@@ -254,7 +254,7 @@ impl LocalFolders {
     }
 
     fn write(&self, folder: Folder, is_awaited: bool) -> io::Result<()> {
-        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = RECORDING.lock();
         let id = folder.id();
         let existing = Path::new(&folder.real_path).ancestors().find(|above| above.exists()).filter(|_| !is_awaited);
         let mount_point = existing.map(durable::mount_point).transpose()?.unwrap_or_default();

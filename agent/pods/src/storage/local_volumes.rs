@@ -4,11 +4,11 @@
 //! start on an empty replacement. The records are beside the volume directory, so they remain when its disk does not.
 //! They also note mount points, because an unmounted disk may uncover an outdated copy.
 
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use skiff_runtime::{durable, private};
 
@@ -56,7 +56,7 @@ impl LocalVolumes {
 
     /// Records the volumes that are present, which an older release or a restore may have created.
     pub(crate) fn record_existing(&self) -> Result<(), LocalVolumeError> {
-        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = RECORDING.lock();
         self.check_disk()?;
 
         for name in names(&self.dir)? {
@@ -70,7 +70,7 @@ impl LocalVolumes {
     /// Creates the directory of a new volume, or checks that of a used one. `was_used` is the cluster's knowledge,
     /// which outlives this machine.
     pub(crate) fn prepare(&self, name: &str, was_used: bool, group: Option<u32>) -> Result<(), LocalVolumeError> {
-        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = RECORDING.lock();
         let path = self.dir.join(name);
         if was_used && !path.try_exists()? && self.recorded(name)?.is_none() {
             self.write_record(name, "")?;
@@ -135,14 +135,14 @@ impl LocalVolumes {
 
     /// Accepts whatever is at a volume's path as the volume, and creates an empty directory if nothing is.
     pub fn accept_volume(&self, name: &str) -> io::Result<()> {
-        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = RECORDING.lock();
         self.create(name, None)?;
         self.record(name, &self.dir.join(name))
     }
 
     /// Accepts the present volume directory in place of the missing disk. Volumes that it lacks stay missing.
     pub fn accept_disk(&self) -> io::Result<()> {
-        let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = RECORDING.lock();
         private::dir(&self.dir)?;
         self.record(DISK, &self.dir)
     }

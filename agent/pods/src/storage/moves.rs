@@ -3,12 +3,13 @@
 //! The target builds its copy in `.incoming`, and renames it into place at the end of the last pass, before the move is
 //! decided. So `.incoming` never has a current copy, and is removed whenever the agent starts.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, bail, ensure};
 use skiff_runtime::{durable, private};
@@ -58,10 +59,6 @@ impl Drop for Session {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl VolumeMoves {
     pub(crate) fn new(ctx: Arc<Context>) -> VolumeMoves {
         let volumes = LocalVolumes::new(&ctx.config.volumes_dir);
@@ -75,7 +72,7 @@ impl VolumeMoves {
 
     /// Removes the partial copies that an earlier agent has left.
     pub(crate) fn remove_abandoned(&self) -> io::Result<()> {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock();
         let incoming = self.dir().join(INCOMING);
         if sessions.is_empty() && incoming.try_exists()? {
             skiff_tree::remove_dir_all(incoming)?;
@@ -93,7 +90,7 @@ impl VolumeMoves {
         let spare = self.spare()?;
         let mut survey = Survey { spare, trash: self.trash.list()?, ..Survey::default() };
 
-        for (directory, session) in lock(&self.sessions).iter() {
+        for (directory, session) in self.sessions.lock().iter() {
             survey.received.insert(directory.clone(), session.received_bytes.load(Ordering::Relaxed));
         }
 
@@ -128,7 +125,7 @@ impl VolumeMoves {
     pub fn step(&self, StepRequest { id, volume, step }: StepRequest) -> anyhow::Result<bool> {
         let directory = &volume.directory;
         ensure!(is_directory_name(directory), "{directory:?} is not a volume's directory");
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         let record = MoveRecord::read(self.dir(), directory)?;
 
         let state = match record.decide(id, step) {
@@ -188,7 +185,7 @@ impl VolumeMoves {
     }
 
     fn session(&self, id: u64, directory: &str) -> anyhow::Result<Arc<Session>> {
-        let session = lock(&self.sessions).get(directory).filter(|session| session.id == id).cloned();
+        let session = self.sessions.lock().get(directory).filter(|session| session.id == id).cloned();
         session.context("the node's agent has restarted, or the move has ended")
     }
 
@@ -208,7 +205,7 @@ impl VolumeMoves {
         }
 
         Ok(move |output: &mut dyn Write| match &session.role {
-            Role::Source(sender) => sender.try_lock().map_err(|_| busy())?.send(is_last, output),
+            Role::Source(sender) => sender.try_lock().ok_or_else(busy)?.send(is_last, output),
             Role::Target { .. } => Err(io::Error::other("this node is the move's target")),
         })
     }
@@ -217,7 +214,7 @@ impl VolumeMoves {
     pub fn receive(&self, id: u64, directory: &str, is_last: bool, input: &mut dyn Read) -> anyhow::Result<()> {
         let session = self.session(id, directory)?;
         let Role::Target { receiver, staging } = &session.role else { bail!("this node is the move's source") };
-        let mut receiver = receiver.try_lock().map_err(|_| busy())?;
+        let mut receiver = receiver.try_lock().ok_or_else(busy)?;
 
         let check = || {
             if session.is_ended.load(Ordering::Relaxed) {
@@ -234,7 +231,7 @@ impl VolumeMoves {
             return Ok(());
         }
 
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         ensure!(!session.is_ended.swap(true, Ordering::Relaxed), "the move has ended");
         sessions.remove(directory);
 

@@ -2,12 +2,12 @@
 //!
 //! Source: quotactl(2), ioctl_xfs_fsgetxattr(2). ext4 and xfs use the same calls.
 
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 
@@ -49,7 +49,7 @@ nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
 pub fn limit(path: &Path, size_bytes: u64) -> io::Result<()> {
     // Serialized, so that two directories cannot pick the same free project.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = ONE_AT_A_TIME.lock();
     let dir = File::open(path)?;
     let mut state = [0u16; 64];
     // SAFETY: `struct fs_quota_stat` is 80 bytes, and its second 16-bit word holds the flags.

@@ -4,11 +4,12 @@
 //! volume only while no pod can run on that. If the agent dies halfway, the volume is missing and its pods wait.
 //! A replicated volume is mounted by the caller, and filled from the copy.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -48,7 +49,7 @@ struct Activity {
 }
 
 fn activity() -> MutexGuard<'static, Activity> {
-    ACTIVITY.lock().unwrap_or_else(PoisonError::into_inner)
+    ACTIVITY.lock()
 }
 
 /// Whether no pod may start on a volume. It blocks while a copy is installed.

@@ -3,10 +3,11 @@
 //! An entry is a directory in `.trash` beside the volumes, with `entry.json` and `data`. One that lacks either is left
 //! from an interrupted operation, and is removed.
 
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -49,7 +50,7 @@ impl VolumeTrash {
 
     /// Moves a copy of a volume here, from a path on the same disk.
     pub fn put_from(&self, path: &Path, volume: &MovedVolume, reason: &str) -> io::Result<()> {
-        let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = CHANGING.lock();
         if !path.try_exists()? {
             return Ok(());
         }
@@ -81,7 +82,7 @@ impl VolumeTrash {
 
     /// Makes an entry's data the volume [`TrashEntry::restored_name`].
     pub fn restore(&self, id: &str) -> anyhow::Result<()> {
-        let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = CHANGING.lock();
         let entry = self.list()?.into_iter().find(|entry| entry.id == id).context("the data has left the trash")?;
         let name = entry.restored_name();
         let target = self.volumes_dir.join(&name);
@@ -95,14 +96,14 @@ impl VolumeTrash {
 
     /// Deletes entries, oldest first, for as long as `reason` gives a reason to.
     fn sweep(&self, reason: impl Fn(&TrashEntry) -> io::Result<Option<&'static str>>) -> io::Result<()> {
-        let _turn = SWEEPING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = SWEEPING.lock();
         self.incomplete()?.into_iter().try_for_each(skiff_tree::remove_dir_all)?;
 
         for entry in self.list()? {
             let Some(reason) = reason(&entry)? else { break };
             let dir = self.dir.join(&entry.id);
             {
-                let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+                let _turn = CHANGING.lock();
                 durable::remove(&dir.join(ENTRY))?;
             }
 
@@ -113,7 +114,7 @@ impl VolumeTrash {
     }
 
     fn incomplete(&self) -> io::Result<Vec<PathBuf>> {
-        let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = CHANGING.lock();
         let mut incomplete = Vec::new();
         for dir in self.directories()? {
             if !dir.join(ENTRY).try_exists()? || !dir.join(DATA).try_exists()? {

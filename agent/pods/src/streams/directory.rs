@@ -1,9 +1,10 @@
 //! In-memory index of the node's pods and containers, used by logs, exec and eviction. Each pod's actor updates its
 //! entry.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_runtime::Pod as RuntimePod;
@@ -76,7 +77,7 @@ pub struct PodDirectory(Arc<Mutex<BTreeMap<Key, PodSnapshot>>>);
 impl PodDirectory {
     /// Inserts or updates a pod. Of two pods with one name, the one with a sandbox is listed.
     pub fn set(&self, key: &Key, pod: PodSnapshot) {
-        let mut pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.0.lock();
         let other_runs = pods.get(key).is_some_and(|other| other.uid != pod.uid && other.sandbox.is_some());
         if pod.sandbox.is_some() || !other_runs {
             pods.insert(key.clone(), pod);
@@ -85,7 +86,7 @@ impl PodDirectory {
 
     /// Removes a pod, unless another with the same name has replaced it.
     pub fn remove(&self, key: &Key, uid: &str) {
-        let mut pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.0.lock();
         if pods.get(key).is_some_and(|pod| pod.uid == uid) {
             pods.remove(key);
         }
@@ -93,13 +94,13 @@ impl PodDirectory {
 
     /// Every pod of the node, in the order of their names.
     pub fn all(&self) -> Vec<(Key, PodSnapshot)> {
-        let pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pods = self.0.lock();
         pods.iter().map(|(key, pod)| (key.clone(), pod.clone())).collect()
     }
 
     /// A pod by namespace and name.
     pub fn get(&self, namespace: &str, name: &str) -> Option<PodSnapshot> {
-        let pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pods = self.0.lock();
         pods.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
 }

@@ -1,9 +1,10 @@
 //! Background API writer for `skiff demo`, which records acknowledged writes to verify that none is lost.
 
 use crate::commands::cluster::LocalCluster;
+use parking_lot::Mutex;
 use skiff_json::json;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// A write that the API acknowledged.
@@ -40,11 +41,7 @@ impl Writer {
                 });
                 let write = api.post("/api/v1/namespaces/default/configmaps", &object);
                 match tokio::time::timeout(Duration::from_secs(5), write).await {
-                    Ok(Ok(_)) => list.lock().unwrap_or_else(|e| e.into_inner()).push(AckedWrite {
-                        name,
-                        begun,
-                        acknowledged: Instant::now(),
-                    }),
+                    Ok(Ok(_)) => list.lock().push(AckedWrite { name, begun, acknowledged: Instant::now() }),
                     _ => tokio::time::sleep(Duration::from_millis(5)).await,
                 }
             }
@@ -53,7 +50,7 @@ impl Writer {
     }
 
     pub fn acknowledged(&self) -> Vec<AckedWrite> {
-        self.acknowledged.lock().unwrap_or_else(|e| e.into_inner()).clone()
+        self.acknowledged.lock().clone()
     }
 
     /// Returns when the first write started after `moment` was acknowledged. Earlier writes may have committed before
@@ -72,6 +69,6 @@ impl Writer {
     pub async fn finish(self) -> anyhow::Result<Vec<AckedWrite>> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await?;
-        Ok(self.acknowledged.lock().unwrap_or_else(|e| e.into_inner()).clone())
+        Ok(self.acknowledged.lock().clone())
     }
 }

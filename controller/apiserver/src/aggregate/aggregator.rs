@@ -3,8 +3,9 @@
 use super::{ApiServices, Documents, FrontProxy};
 use crate::context::Context;
 use crate::dialer::Dialer;
+use parking_lot::RwLock;
 use skiff_api::hpa_queries::QueryResults;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 pub struct Aggregator {
     pub(super) context: Arc<Context>,

@@ -15,7 +15,7 @@ use skiff_api::hpa_queries::{
 use skiff_api::kinds::split_api_version;
 use skiff_api::object::Resource;
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "external.metrics.k8s.io";
@@ -29,7 +29,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// queries that are no longer needed are dropped.
 pub async fn fetch_all(aggregator: &Arc<Aggregator>, client: &Client, queries: BTreeSet<HpaQuery>) {
     let note = |change: &mut dyn FnMut(&mut QueryResults)| {
-        change(&mut aggregator.answers.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut aggregator.answers.write());
     };
     note(&mut |answers| {
         let kept = answers.iter().filter(|(question, _)| queries.contains(question));

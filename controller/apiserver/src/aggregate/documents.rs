@@ -1,9 +1,10 @@
 //! Cache of the discovery and OpenAPI documents of aggregated API groups.
 
+use parking_lot::RwLock;
 use skiff_api::aggregation::ApiService;
 use skiff_json::Value;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The documents of one group version.
 #[derive(Debug, Default)]
@@ -34,12 +35,12 @@ pub struct Documents(Arc<RwLock<DocumentMap>>);
 impl Documents {
     /// Replaces the cache's content.
     pub fn replace(&self, fresh: DocumentMap) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+        *self.0.write() = fresh;
     }
 
     /// The cached result for a server, or `None` if it has not been queried yet.
     pub fn get(&self, service: &ApiService) -> Option<Option<Arc<GroupDocuments>>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&service.name).cloned()
+        self.0.read().get(&service.name).cloned()
     }
 
     /// Stores a result unless one is already cached, and returns the cached one.
@@ -48,7 +49,7 @@ impl Documents {
         service: &ApiService,
         document: Option<Arc<GroupDocuments>>,
     ) -> Option<Arc<GroupDocuments>> {
-        let mut cache = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.write();
         cache.entry(service.name.clone()).or_insert(document).clone()
     }
 }

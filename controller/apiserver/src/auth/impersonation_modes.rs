@@ -8,9 +8,9 @@
 
 use super::rbac::Attributes;
 use super::user::{ANONYMOUS, AUTHENTICATED, MASTERS, NODE_USER_PREFIX, NODES, UNAUTHENTICATED, UserInfo};
+use parking_lot::Mutex;
 use skiff_types::meta::names;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 
 const GROUP: &str = "authentication.k8s.io";
 /// The extra field that holds the node of a service account token's pod.
@@ -209,12 +209,12 @@ pub struct LastModes(Mutex<HashMap<String, Mode>>);
 impl LastModes {
     /// All modes, in the order in which they are tried for a user.
     pub fn order(&self, user: &str) -> Vec<Mode> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(user).copied();
+        let last = self.0.lock().get(user).copied();
         last.into_iter().chain(Mode::ALL.into_iter().filter(|mode| Some(*mode) != last)).collect()
     }
 
     pub fn record(&self, user: &str, mode: Mode) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.len() >= CACHED_USERS_MAX && !all.contains_key(user) {
             all.clear();
         }
@@ -319,6 +319,6 @@ mod tests {
         last.record("ann", Mode::Unconstrained);
         assert_eq!((last.order("ann")[0], last.order("ann").len()), (Mode::Unconstrained, Mode::ALL.len()));
         (0..CACHED_USERS_MAX).for_each(|n| last.record(&n.to_string(), Mode::UserInfo));
-        assert!(last.0.lock().unwrap().len() <= CACHED_USERS_MAX);
+        assert!(last.0.lock().len() <= CACHED_USERS_MAX);
     }
 }

@@ -4,11 +4,12 @@ use super::trust;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use skiff_api::webhook::WebhookEndpoint;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -39,7 +40,7 @@ struct EndpointPool {
 
 impl ConnectionPool {
     fn with<T>(&self, act: impl FnOnce(&mut PoolState) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.0.lock())
     }
 
     /// The TLS configuration for an endpoint.

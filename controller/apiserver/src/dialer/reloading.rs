@@ -2,9 +2,10 @@
 //! restart. The files are not updated atomically, so an inconsistent set is ignored.
 
 use super::kubeconfig;
+use parking_lot::Mutex;
 use skiff_api::webhook::WebhookEndpoint;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,7 +37,7 @@ impl ReloadingEndpoint {
 
     /// The current endpoint, or the last valid one while the files are invalid.
     pub fn now(&self) -> Arc<WebhookEndpoint> {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if cached.checked_at.elapsed() >= RELOAD_INTERVAL {
             cached.checked_at = Instant::now();
             match kubeconfig::read(&self.path) {

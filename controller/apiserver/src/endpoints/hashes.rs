@@ -1,12 +1,13 @@
 //! Builds OpenAPI v3 documents from the kinds, and caches their hashes.
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha512};
 use skiff_api::Kind;
 use skiff_api::kinds::Registry;
 use skiff_api::openapi::{self, Dialect};
 use skiff_json::Value;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The group and version of each document, and the kinds in it, by its path below `/openapi/v3/`, such as `api/v1` or
 /// `apis/apps/v1`.
@@ -46,7 +47,7 @@ struct Hashed {
 impl OpenApiHashes {
     /// The hashes of all documents, or only of the one at `only`. They are computed on demand.
     pub fn of(&self, kinds: &Registry, only: Option<&str>) -> BTreeMap<String, String> {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         let mut all = documents(kinds);
         cache.retain(|path, _| all.contains_key(path));
         all.retain(|path, _| only.is_none_or(|only| only == path));

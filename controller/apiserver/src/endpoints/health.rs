@@ -4,10 +4,10 @@ use super::{PathRequest, not_found_page};
 use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
+use parking_lot::Mutex;
 use skiff_daemon::metrics::{self, labels};
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a write to the log may block before the check `log` fails.
@@ -51,7 +51,7 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
 /// How long the oldest attempt to lock the log's stream has waited. A writer holds that lock while its pipe is full.
 fn log_blocked_for() -> Duration {
     static WAITING_SINCE: Mutex<Option<Instant>> = Mutex::new(None);
-    let waiting = || WAITING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+    let waiting = || WAITING_SINCE.lock();
     let mut since = waiting();
     if since.is_none() {
         // Not a blocking task, which its runtime can cancel before it has reset the time.

@@ -14,6 +14,7 @@ use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::watch_cache::{Index, WatchCache};
 use http::HeaderValue;
+use parking_lot::{Mutex, MutexGuard};
 use skiff_api::fairness::{
     Classifier, Dispatched, FlowRequest, FlowSchema, GROUP, PriorityLevel, QueuePosition, Seat, Seats,
 };
@@ -21,7 +22,7 @@ use skiff_api::status::Status;
 use skiff_json::Value;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -88,7 +89,7 @@ impl ConfiguredSeats {
 
 impl SeatPool {
     fn lock(&self) -> MutexGuard<'_, ConfiguredSeats> {
-        self.seats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seats.lock()
     }
 
     /// Locks the seats, reconfiguring them first if `order` changed.

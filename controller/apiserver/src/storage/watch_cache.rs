@@ -8,12 +8,13 @@ use crate::storage::errors::store_status;
 use crate::storage::keys;
 use crate::storage::objects::{Error as ObjectsError, ObjectStore};
 use anyhow::Context as _;
+use parking_lot::RwLock;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_store::{EventKind, KeyValue, RangeRequest, Revision, WatchBatch, WatchRequest, Watcher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -90,7 +91,7 @@ impl<I: Index> WatchCache<I> {
 
     /// Reads the index and its revision.
     pub fn with_revision<T>(&self, read_index: impl FnOnce(&I, Revision) -> T) -> T {
-        let snapshot = self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner);
+        let snapshot = self.inner.snapshot.read();
         read_index(&snapshot.index, snapshot.revision)
     }
 
@@ -198,8 +199,7 @@ impl<I: Index> WatchCache<I> {
                 put(&mut fresh, store, key, kv)?;
             }
         }
-        *self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner) =
-            Snapshot { index: fresh, revision: existing.revision };
+        *self.inner.snapshot.write() = Snapshot { index: fresh, revision: existing.revision };
         self.inner.reached.send_replace(existing.revision);
         Ok(watcher)
     }
@@ -214,7 +214,7 @@ impl<I: Index> WatchCache<I> {
             let request = RangeRequest { range, revision, serializable: true, ..Default::default() };
             objects.extend(store.store().range(request).await?.kvs);
         }
-        let mut snapshot = self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner);
+        let mut snapshot = self.inner.snapshot.write();
         snapshot.index.set_kinds(&kinds, &outdated);
         for kv in &objects {
             if let Some(key) = below(prefix, &kv.key) {
@@ -233,7 +233,7 @@ impl<I: Index> WatchCache<I> {
             return Ok(());
         }
         {
-            let mut snapshot = self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner);
+            let mut snapshot = self.inner.snapshot.write();
             for event in &batch.events {
                 match (below(prefix, &event.kv.key), event.kind) {
                     (Some(key), EventKind::Put) => put(&mut snapshot.index, store, key, &event.kv)?,

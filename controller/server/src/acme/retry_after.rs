@@ -3,7 +3,8 @@
 
 use http::{HeaderMap, StatusCode};
 use jiff::{SignedDuration, Timestamp};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// Let's Encrypt's longest rate limit window. A wrong header must not stop renewals permanently.
 const WAIT_MAX: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -15,13 +16,12 @@ pub struct RetryAfter(Arc<Mutex<Option<Timestamp>>>);
 impl RetryAfter {
     pub fn record(&self, status: StatusCode, headers: &HeaderMap, now: Timestamp) {
         if let (429 | 503, Some(wait)) = (status.as_u16(), parse(headers, now)) {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(now + wait.clamp(SignedDuration::ZERO, WAIT_MAX));
+            *self.0.lock() = Some(now + wait.clamp(SignedDuration::ZERO, WAIT_MAX));
         }
     }
 
     pub fn take(&self) -> Option<Timestamp> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

@@ -3,10 +3,10 @@
 use super::records;
 use super::records::{KeyPlan, KeyRecords};
 use crate::ServerFiles;
+use parking_lot::Mutex;
 use skiff_apiserver::PlanGuard;
 use skiff_identity::encryption::{EncryptionKeys, Keyring};
 use skiff_store::{Compare, Op, Revision, Term, Txn};
-use std::sync::{Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// This server's encryption keys. Changes are written to disk before they take effect.
@@ -33,7 +33,7 @@ impl KeyManager {
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut EncryptionKeys)) -> anyhow::Result<()> {
-        let _one = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.changing.lock();
         let mut keys = self.ring.keys();
         change(&mut keys);
         self.files.save_encryption_keys(&keys)?;

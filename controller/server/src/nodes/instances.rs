@@ -4,9 +4,9 @@
 //! Another instance is the same machine after a reboot or a move if the holder is silent, and a duplicate if the
 //! holder's heartbeats continue.
 
+use parking_lot::{Mutex, MutexGuard};
 use skiff_json::Value;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A holder that is silent for this long is gone. It is twice the longest heartbeat interval.
@@ -48,7 +48,7 @@ impl NodeInstances {
     }
 
     fn beats(&self) -> MutexGuard<'_, LastBeats> {
-        self.beats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.beats.lock()
     }
 
     pub fn record(&self, node: &str, instance: &str, now: Instant) {

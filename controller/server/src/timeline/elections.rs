@@ -1,9 +1,10 @@
 //! Times Raft elections on every server, because the winner records one in the timeline only after it has ended.
 
+use parking_lot::Mutex;
 use skiff_daemon::tasks::TaskResult;
 use skiff_store::Store;
 use skiff_timeline::Election;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The last election that this server won, until it is recorded.
 #[derive(Clone, Default)]
@@ -11,7 +12,7 @@ pub struct Elections(Arc<Mutex<Option<Election>>>);
 
 impl Elections {
     pub fn take(&self, term: u64) -> Option<Election> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|election| election.term == term)
+        self.0.lock().take_if(|election| election.term == term)
     }
 
     /// Follows the store's leadership.
@@ -32,7 +33,7 @@ impl Elections {
             if let Some(leader) = state.leader {
                 if let Some(election) = current.take().filter(|_| state.is_leader()) {
                     let won = Election { term: state.term, elected_ms: now_ms, ..election };
-                    *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(won);
+                    *self.0.lock() = Some(won);
                 }
                 former = Some((leader, state.term));
             }

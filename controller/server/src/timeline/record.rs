@@ -4,13 +4,13 @@ use super::stored::{self, now_ms};
 use crate::ServerState;
 use crate::state::Leader;
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_fleet::Heartbeats;
 use skiff_manager::LeaderContext;
 use skiff_timeline::{Incident, Observation, Recorder, Write};
 use skiff_view::Changes;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
@@ -72,7 +72,7 @@ async fn record(leading: &LeaderContext, shared: &ServerState, outbox: &Outbox) 
                 let tick = |at: &Observation<'_>| stored::with_traffic(shared, |traffic| recorder.tick(at, traffic));
                 let writes = observing(leading, beats, tick);
                 if !writes.is_empty() {
-                    outbox.pending.lock().unwrap_or_else(PoisonError::into_inner).extend(writes);
+                    outbox.pending.lock().extend(writes);
                     outbox.filled.notify_one();
                 }
             }
@@ -81,7 +81,7 @@ async fn record(leading: &LeaderContext, shared: &ServerState, outbox: &Outbox) 
 }
 
 async fn store(shared: &ServerState, term: u64, outbox: &Outbox) -> TaskResult {
-    let pending = || outbox.pending.lock().unwrap_or_else(PoisonError::into_inner);
+    let pending = || outbox.pending.lock();
     loop {
         let batch: Vec<Write> = std::iter::from_fn(|| pending().pop_first()).take(BATCH_MAX).collect();
         if batch.is_empty() {

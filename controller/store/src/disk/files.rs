@@ -3,12 +3,13 @@
 //! It is injectable, so that a simulation can add torn writes, bit flips and stalls. [`RealDisk`] is the production
 //! implementation, and [`MemoryDisk`] is for stores that need no durability.
 
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek as _, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Larger files are truncated in steps before removal.
 const SHRINK_FROM_BYTES: u64 = 32 << 20;
@@ -84,7 +85,7 @@ impl RealDisk {
     }
 
     fn file(&self, name: &str) -> io::Result<Arc<File>> {
-        let mut open = self.open.lock().unwrap_or_else(|e| e.into_inner());
+        let mut open = self.open.lock();
         if let Some(file) = open.get(name) {
             return Ok(file.clone());
         }
@@ -116,8 +117,8 @@ impl RealDisk {
     }
 
     fn forget(&self, name: &str) {
-        self.open.lock().unwrap_or_else(|e| e.into_inner()).remove(name);
-        self.writable.lock().unwrap_or_else(|e| e.into_inner()).remove(name);
+        self.open.lock().remove(name);
+        self.writable.lock().remove(name);
     }
 }
 
@@ -157,7 +158,7 @@ impl Disk for RealDisk {
     fn write_at(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
         let path = self.dir.join(name);
         let file = {
-            let mut writable = self.writable.lock().unwrap_or_else(|e| e.into_inner());
+            let mut writable = self.writable.lock();
             match writable.get(name) {
                 Some(file) => file.clone(),
                 None => {
@@ -170,7 +171,7 @@ impl Disk for RealDisk {
         file.write_all_at(data, offset).map_err(explain("writing", &path))
     }
     fn sync(&self, name: &str) -> io::Result<()> {
-        let writable = self.writable.lock().unwrap_or_else(|e| e.into_inner()).get(name).cloned();
+        let writable = self.writable.lock().get(name).cloned();
         match writable {
             Some(file) => file.sync_data(),
             None => self.file(name)?.sync_data(),
@@ -217,7 +218,7 @@ pub struct MemoryDisk {
 
 impl MemoryDisk {
     fn with<T>(&self, f: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> T) -> T {
-        f(&mut self.files.lock().unwrap_or_else(|e| e.into_inner()))
+        f(&mut self.files.lock())
     }
 }
 

@@ -4,7 +4,6 @@
 use crate::command::CommandKind;
 use crate::config::Limits;
 use crate::error::Error;
-use crate::lock::lock;
 use crate::raft::replica::{Progress, most_up_to_date};
 use crate::serving::store::Store;
 use crate::types::*;
@@ -39,9 +38,9 @@ pub async fn expire_leases(store: Store) -> TaskResult {
     let mut leadership = store.leadership();
     loop {
         let now = leadership.borrow_and_update().clone();
-        let counting = lock(&shared.lessor).term();
+        let counting = shared.lessor.lock().term();
         if !now.is_leader() {
-            lock(&shared.lessor).stop();
+            shared.lessor.lock().stop();
             leadership.changed().await?;
             continue;
         }
@@ -52,11 +51,11 @@ pub async fn expire_leases(store: Store) -> TaskResult {
                 continue;
             }
             let machine = shared.read_machine();
-            lock(&shared.lessor).lead(now.term, machine.kv.leases(), shared.clock.now_ms());
+            shared.lessor.lock().lead(now.term, machine.kv.leases(), shared.clock.now_ms());
         }
         let now_ms = shared.clock.now_ms();
         let (due, next) = {
-            let lessor = lock(&shared.lessor);
+            let lessor = shared.lessor.lock();
             (lessor.due(now_ms, REVOKE_BATCH_MAX), lessor.next_due_ms())
         };
         if !due.is_empty() {

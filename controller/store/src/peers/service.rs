@@ -2,7 +2,6 @@
 //! members.
 
 use crate::command::{CommandKind, Proposal, member_to_pb};
-use crate::lock::lock;
 use crate::peers::keys::{KeyBindings, PeerKey, REMOVED};
 use crate::raft::replica::Input;
 use crate::raft::shared::Shared;
@@ -147,11 +146,11 @@ async fn receive(
     let (identity, message) = (offer.identity, Box::new(offer.message.clone()));
     let begin = move |shared: &Shared| {
         let applied = shared.applied_index.load(Ordering::Acquire);
-        lock(&shared.incoming).begin(&*shared.disk, &offer, shared.cluster_id, applied)
+        shared.incoming.lock().begin(&*shared.disk, &offer, shared.cluster_id, applied)
     };
     if let TransferStart::Resume { ticket, have } = decide(shared, begin).await? {
         let taken = receive_chunks(shared, &mut stream, replies, &identity, (ticket, have)).await;
-        lock(&shared.incoming).leave(ticket);
+        shared.incoming.lock().leave(ticket);
         taken?;
     }
     shared.input(Input::Message(message));
@@ -169,14 +168,14 @@ async fn receive_chunks(
     while have < identity.size {
         let data = next(stream).await?.data;
         shared.counters.snapshot_received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-        have = decide(shared, move |s| lock(&s.incoming).take(&*s.disk, ticket, &data)).await?;
+        have = decide(shared, move |s| s.incoming.lock().take(&*s.disk, ticket, &data)).await?;
         reply(replies, have, false).await?;
     }
     let identity = *identity;
     let mut finish = std::pin::pin!(decide(shared, move |s| {
         // Not under the lock: this may take seconds.
         let checked = check_part(&*s.disk, &identity, s.cluster_id);
-        lock(&s.incoming).finish(&*s.disk, ticket, checked)
+        s.incoming.lock().finish(&*s.disk, ticket, checked)
     }));
     loop {
         match tokio::time::timeout(VERIFY_KEEPALIVE_INTERVAL, &mut finish).await {

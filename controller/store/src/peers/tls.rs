@@ -6,12 +6,13 @@
 
 use crate::peers::keys::key_hash;
 use anyhow::{Context as _, ensure};
+use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use skiff_daemon::limiter::{Limiter, source_of};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -76,7 +77,7 @@ impl PeerTls {
     #[must_use]
     pub fn with_own_keys(self) -> PeerTls {
         let Inner { name, server_name, current, .. } = &*self.inner;
-        let current = current.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let current = current.read().clone();
         let (name, server_name) = (name.clone(), server_name.clone());
         PeerTls { inner: Arc::new(Inner { name, server_name, own_keys: true, current: RwLock::new(current) }) }
     }
@@ -87,12 +88,12 @@ impl PeerTls {
     /// As for [`PeerTls::new`]; the current configuration then remains.
     pub fn replace(&self, pem: &PeerPem) -> anyhow::Result<()> {
         let new = Arc::new(TlsConfigs::new(pem)?);
-        *self.inner.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.inner.current.write() = new;
         Ok(())
     }
 
     fn current(&self) -> Arc<TlsConfigs> {
-        self.inner.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.current.read().clone()
     }
 
     pub(crate) fn name(&self) -> &str {

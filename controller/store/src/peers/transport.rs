@@ -6,7 +6,6 @@
 
 use crate::command::member_to_pb;
 use crate::error::MemberCode;
-use crate::lock::lock;
 use crate::peers::addresses::ReportedAddresses;
 use crate::peers::keys::REMOVED;
 use crate::peers::keys::removed;
@@ -17,6 +16,7 @@ use crate::snapshots::file as snapshot;
 use crate::snapshots::outgoing::read_chunk;
 use crate::types::*;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use prost::Message as _;
 use raft::eraftpb::Message;
 use skiff_daemon::tasks::TaskResult;
@@ -24,7 +24,7 @@ use skiff_proto::store as pb;
 use skiff_proto::store::peer_client::PeerClient;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
@@ -131,7 +131,7 @@ impl Transport {
     /// The address at which a member is dialled.
     pub fn address_of(&self, id: MemberId) -> Option<String> {
         let recorded = self.recorded_address(&*self.shared()?, id);
-        lock(&self.inner.reported).resolve(id, recorded)
+        self.inner.reported.lock().resolve(id, recorded)
     }
 
     /// Dials a member at the address that it has reported, until the member list has another one for it.
@@ -143,14 +143,14 @@ impl Transport {
 
         tracing::info!("member {id:x} is now at {address}");
         let recorded = self.recorded_address(&shared, id);
-        lock(&self.inner.reported).insert(id, address, recorded);
+        self.inner.reported.lock().insert(id, address, recorded);
     }
 
     fn recorded_address(&self, shared: &Shared, id: MemberId) -> Option<String> {
-        let machine = shared.machine.read().unwrap_or_else(|e| e.into_inner());
+        let machine = shared.machine.read();
         match machine.members.get(&id) {
             Some(member) => Some(member.peer_addr.clone()),
-            None => self.inner.seeds.lock().unwrap_or_else(|e| e.into_inner()).get(&id).cloned(),
+            None => self.inner.seeds.lock().get(&id).cloned(),
         }
     }
 
@@ -162,7 +162,7 @@ impl Transport {
     fn peer(&self, id: MemberId) -> Option<Peer> {
         let shared = self.shared()?;
         let addr = self.address_of(id)?;
-        let mut peers = self.inner.peers.lock().unwrap_or_else(|e| e.into_inner());
+        let mut peers = self.inner.peers.lock();
         if let Some(peer) = peers.get(&id).filter(|p| p.addr == addr) {
             return Some(peer.clone());
         }
@@ -385,13 +385,13 @@ pub async fn deliver_proposals(
     loop {
         tokio::select! {
             _ = stopped.wait_for(|s| *s) => {
-                lock(&shared.pending).fail_all(&crate::error::Error::Stopped);
+                shared.pending.lock().fail_all(&crate::error::Error::Stopped);
                 return Ok(());
             }
             _ = leadership.changed() => {}
             () = shared.pending_changed.notified() => {}
             _ = timer.tick() => {
-                let mut pending = lock(&shared.pending);
+                let mut pending = shared.pending.lock();
                 if !pending.is_empty() {
                     pending.check_timeouts(shared.clock.now_ms(), ATTEMPT_TIMEOUT.as_millis() as u64);
                 }
@@ -400,13 +400,13 @@ pub async fn deliver_proposals(
         let now = leadership.borrow_and_update().clone();
         if led_by != Some((now.term, now.leader)) {
             led_by = Some((now.term, now.leader));
-            lock(&shared.pending).send_all_again();
+            shared.pending.lock().send_all_again();
         }
         let Some(leader) = now.leader else { continue };
-        if !lock(&shared.pending).has_unsent() {
+        if !shared.pending.lock().has_unsent() {
             continue;
         }
-        let proposals = lock(&shared.pending).take_unsent(now.term, shared.clock.now_ms());
+        let proposals = shared.pending.lock().take_unsent(now.term, shared.clock.now_ms());
         if now.is_leader() {
             shared.input(Input::Propose(proposals));
             continue;
@@ -417,7 +417,7 @@ pub async fn deliver_proposals(
             if !forward(channel, &proposals).await {
                 // Rejected, or the outcome is unknown. There may be a new leader shortly.
                 tokio::time::sleep(RETRY_MIN).await;
-                let mut pending = lock(&shared.pending);
+                let mut pending = shared.pending.lock();
                 proposals.iter().for_each(|p| pending.send_again(p.command.sequence));
                 drop(pending);
                 shared.pending_changed.notify_one();

@@ -4,7 +4,6 @@
 //! history is freed incrementally and snapshots are started.
 
 use crate::disk::background;
-use crate::lock::lock;
 use crate::machine::{Machine, Outcome};
 use crate::peers::keys::remember_removed;
 use crate::raft::replica::{Committed, Input};
@@ -12,10 +11,11 @@ use crate::raft::shared::Shared;
 use crate::snapshots::file as snapshot;
 use crate::snapshots::outgoing;
 use crate::types::*;
+use parking_lot::Mutex;
 use raft::eraftpb::ConfState;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
-use std::sync::{Arc, Mutex};
 
 /// A snapshot is taken after a number of entries (see `sizes`), or when their size reaches half the state's, which
 /// bounds the log that a restart replays. This minimum prevents rewriting the entire state for every few changes.
@@ -54,7 +54,7 @@ pub fn apply_thread(applier: &Mutex<Applier>, queue: &Receiver<ApplyTask>) -> Re
         if matches!(work, ApplyTask::Stop) {
             break;
         }
-        lock(applier).process(work)?;
+        applier.lock().process(work)?;
     }
     Ok(())
 }
@@ -105,7 +105,7 @@ impl Applier {
         crate::simulation::record_applied(&entries);
         let mut outcomes = Vec::new();
         let (revision, size, unswept) = {
-            let mut machine = shared.machine.write().unwrap_or_else(|e| e.into_inner());
+            let mut machine = shared.machine.write();
             let mut events = Vec::new();
             for entry in entries {
                 self.entries_since += 1;
@@ -131,13 +131,13 @@ impl Applier {
         };
         shared.applied_index.store(last, Ordering::Release);
         shared.applied.send_replace((last, revision));
-        lock(&shared.pending).reply(outcomes.into_iter().filter(|o| o.origin == shared.origin));
+        shared.pending.lock().reply(outcomes.into_iter().filter(|o| o.origin == shared.origin));
         if unswept {
             self.sweep_later();
         }
         let due =
             self.entries_since >= shared.sizes.snapshot_entries || self.bytes_since >= SNAPSHOT_BYTES_MIN.max(size / 2);
-        if due || lock(&self.failed).is_some() {
+        if due || self.failed.lock().is_some() {
             self.take_snapshot();
         }
         Ok(last)
@@ -149,7 +149,7 @@ impl Applier {
             return;
         }
         let now = self.shared.clock.now_ms();
-        let mut lessor = lock(&self.shared.lessor);
+        let mut lessor = self.shared.lessor.lock();
         outcomes.iter().filter_map(|o| o.lease).for_each(|event| lessor.on_event(event, now));
         self.shared.lessor_changed.notify_one();
     }
@@ -164,7 +164,7 @@ impl Applier {
 
     fn sweep(&mut self) {
         let (more, compacted) = {
-            let mut machine = self.shared.machine.write().unwrap_or_else(|e| e.into_inner());
+            let mut machine = self.shared.machine.write();
             (machine.kv.sweep(self.shared.sizes.sweep_revisions), machine.kv.compacted())
         };
         if more {
@@ -176,7 +176,7 @@ impl Applier {
 
     fn take_snapshot(&mut self) {
         let now = self.shared.clock.now_ms();
-        let failed_now = lock(&self.failed).as_ref().is_some_and(|(at, _)| now.abs_diff(*at) < SNAPSHOT_RETRY_MS);
+        let failed_now = self.failed.lock().as_ref().is_some_and(|(at, _)| now.abs_diff(*at) < SNAPSHOT_RETRY_MS);
         if failed_now || self.snapshotting.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -186,7 +186,7 @@ impl Applier {
         let failed = self.failed.clone();
         let thread = background::run("store-snapshot", move || {
             let result = take_snapshot(&shared);
-            record_failure(&mut lock(&failed), result.err().map(|reason| (shared.clock.now_ms(), reason)));
+            record_failure(&mut failed.lock(), result.err().map(|reason| (shared.clock.now_ms(), reason)));
             done.store(false, Ordering::Release);
             // Sweeping was suspended during the snapshot.
             busy.fetch_add(1, Ordering::AcqRel);
@@ -203,7 +203,7 @@ impl Applier {
         let (header, pairs) = snapshot::read(&*shared.disk, file).map_err(|e| e.to_string())?;
         let (index, revision) = (header.index, header.revision);
         {
-            let mut machine = shared.machine.write().unwrap_or_else(|e| e.into_inner());
+            let mut machine = shared.machine.write();
             *machine = Machine::restore(header, pairs);
             if !bug!("install_keeps_watches") {
                 shared.hub.interrupt();
@@ -231,7 +231,7 @@ fn forget_removed(machine: &mut Machine, now: &ConfState) {
 
 /// Removes older snapshots, and partial transfers of them, once one exists at `index`.
 fn remove_old_snapshots(shared: &Shared, index: u64) -> std::io::Result<()> {
-    lock(&shared.incoming).forget_until(&*shared.disk, index)?;
+    shared.incoming.lock().forget_until(&*shared.disk, index)?;
     outgoing::remove_outdated(&*shared.disk, &shared.sending)
 }
 

@@ -12,17 +12,17 @@
 
 use crate::disk::dir_lock::DirLock;
 use crate::disk::log::{Log, is_full};
-use crate::lock::lock;
 use crate::raft::apply::{Applier, ApplyTask, apply_thread};
 use crate::raft::replica::{Input, Output, Persist, ReadAuthority, Replica};
 use crate::raft::shared::{FOREVER, LEASE_READ, Outbox, Shared, Wake};
 use crate::raft::writer::{DiskTask, DiskWriter, disk_thread, write_failed};
 use crate::snapshots::file as snapshot;
 use crate::types::*;
+use parking_lot::Mutex;
 use raft::eraftpb::MessageType;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Maximum inputs processed before their output is flushed; larger rounds share a write better.
@@ -247,7 +247,7 @@ impl RaftThread {
 
     fn take(&mut self, input: Input) {
         if let Input::Message(message) = &input {
-            crate::lock::lock(&self.shared.last_heard_ms).insert(message.from, self.shared.clock.now_ms());
+            self.shared.last_heard_ms.lock().insert(message.from, self.shared.clock.now_ms());
         }
         if let Input::Message(message) = &input
             && message.get_msg_type() == MessageType::MsgTimeoutNow
@@ -364,7 +364,7 @@ impl RaftThread {
         }
         if !output.committed.is_empty() {
             if self.replica.is_alone() && self.apply_busy.load(Ordering::Acquire) == 0 {
-                let last = lock(&self.applier).apply(output.committed)?;
+                let last = self.applier.lock().apply(output.committed)?;
                 self.replica.take(Input::Applied(last));
             } else {
                 self.apply_later(ApplyTask::Committed(output.committed));
@@ -373,12 +373,12 @@ impl RaftThread {
         for (number, index) in output.reads {
             if number & LEASE_READ != 0 {
                 self.on_lease_acknowledged(number);
-            } else if let Some(waiter) = lock(&self.shared.reads).remove(&number) {
+            } else if let Some(waiter) = self.shared.reads.lock().remove(&number) {
                 let _ = waiter.send(index);
             }
         }
         if !output.rejected.is_empty() {
-            let mut pending = lock(&self.shared.pending);
+            let mut pending = self.shared.pending.lock();
             for proposal in output.rejected.iter().filter(|p| p.command.origin == self.shared.origin) {
                 pending.send_again(proposal.command.sequence);
             }
@@ -392,7 +392,7 @@ impl RaftThread {
         if let Some(snapshot) = &persist.snapshot {
             self.installing.push((persist.number, snapshot::file_name(snapshot.get_metadata().index)));
         } else if self.replica.is_alone() && self.disk_busy.load(Ordering::Acquire) == 0 {
-            let mut log = lock(&self.log);
+            let mut log = self.log.lock();
             let (entries, written) = (persist.entries.len(), log.append(&persist.entries, persist.hard_state.as_ref()));
             let out_of_space = log.is_out_of_space();
             drop(log);

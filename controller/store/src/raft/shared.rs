@@ -6,7 +6,6 @@ use crate::clock::Clock;
 use crate::command::Proposal;
 use crate::disk::files::Disk;
 use crate::error::Error;
-use crate::lock::lock;
 use crate::machine::Machine;
 use crate::serving::hub::Hub;
 use crate::serving::lessor::Lessor;
@@ -14,11 +13,12 @@ use crate::sizes::Sizes;
 use crate::snapshots::incoming::SnapshotReceiver;
 use crate::snapshots::outgoing::SnapshotSender;
 use crate::types::*;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use raft::eraftpb::Message;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, oneshot, watch};
 
 /// Flag that marks the driver's own read numbers, used for lease renewal.
@@ -101,7 +101,7 @@ pub struct Counters {
 impl Shared {
     /// Locks the state machine for reading.
     pub fn read_machine(&self) -> RwLockReadGuard<'_, Machine> {
-        self.machine.read().unwrap_or_else(|e| e.into_inner())
+        self.machine.read()
     }
 
     /// Stops the replica and fails all waiting requests. To its peers the member appears dead.
@@ -111,8 +111,8 @@ impl Shared {
         self.lease_until.store(0, Ordering::Release);
         self.failure.send_replace(Some(reason.clone()));
         let _ = self.inbox.send(Wake::Stop);
-        lock(&self.pending).fail_all(&Error::Failed(reason));
-        lock(&self.reads).clear();
+        self.pending.lock().fail_all(&Error::Failed(reason));
+        self.reads.lock().clear();
         self.hub.close();
     }
 

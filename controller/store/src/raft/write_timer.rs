@@ -1,7 +1,6 @@
 //! Times the writes to the log, so that a server can report a disk that hangs or crawls, on any file system.
 
-use crate::lock::lock;
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// Writes that ended longer ago say nothing about the disk now.
@@ -28,18 +27,18 @@ struct Times {
 impl WriteTimer {
     pub fn time<T>(&self, write: impl FnOnce() -> T) -> T {
         let started = Instant::now();
-        lock(&self.0).started = Some(started);
+        self.0.lock().started = Some(started);
         let result = write();
 
         let ended = Instant::now();
-        let mut times = lock(&self.0);
+        let mut times = self.0.lock();
         let [newest, second, _] = times.durations;
         *times = Times { started: None, ended: Some(ended), durations: [ended - started, newest, second] };
         result
     }
 
     pub fn latency(&self) -> WriteLatency {
-        let times = lock(&self.0);
+        let times = self.0.lock();
         let is_recent = times.ended.is_some_and(|ended| ended.elapsed() < RECENT);
 
         WriteLatency {

@@ -6,16 +6,16 @@
 //! is unknown.
 
 use crate::disk::log::{Log, is_full};
-use crate::lock::lock;
 use crate::raft::replica::{Input, Persist};
 use crate::raft::shared::Shared;
 use crate::snapshots::incoming;
 
+use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Work for the disk.
@@ -86,7 +86,7 @@ impl DiskWriter {
     /// Writes all queued work with one sync. Whatever does not fit on a full disk remains for the next round.
     pub fn round(&mut self, first: Option<DiskTask>, queue: &Receiver<DiskTask>) -> Result<(), String> {
         let log = self.log.clone();
-        let mut log = lock(&log);
+        let mut log = log.lock();
         let mut next = first.or_else(|| queue.try_recv().ok());
         while let Some(work) = next {
             self.task_count += 1;

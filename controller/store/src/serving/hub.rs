@@ -13,9 +13,10 @@ use crate::error::WatchError;
 use crate::kv::Kv;
 use crate::types::*;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -78,8 +79,8 @@ struct Sink {
     batch: FeedBatch,
 }
 
-fn lock(index: &Mutex<Index>) -> std::sync::MutexGuard<'_, Index> {
-    index.lock().unwrap_or_else(|e| e.into_inner())
+fn lock(index: &Mutex<Index>) -> parking_lot::MutexGuard<'_, Index> {
+    index.lock()
 }
 
 impl Index {

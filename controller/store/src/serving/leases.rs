@@ -2,7 +2,6 @@
 
 use crate::command::CommandKind;
 use crate::error::Error;
-use crate::lock::lock;
 use crate::peers::transport;
 use crate::raft::shared::Shared;
 use crate::serving::store::{REQUEST_TIMEOUT, Store};
@@ -103,7 +102,7 @@ impl Store {
 impl Shared {
     /// Remaining TTLs, after renewing if requested; `None` if this member does not track leases for that term.
     pub fn lease_times(&self, term: Term, ids: &[LeaseId], renew: bool) -> Option<Vec<Option<LeaseTime>>> {
-        let mut lessor = lock(&self.lessor);
+        let mut lessor = self.lessor.lock();
         if lessor.term() != Some(term) {
             return None;
         }
@@ -113,6 +112,6 @@ impl Shared {
 
     /// Whether this member leads and tracks leases in that term.
     pub fn tracks_leases_in(&self, term: Term) -> bool {
-        lock(&self.lessor).term() == Some(term) && self.leadership.borrow().is_leader()
+        self.lessor.lock().term() == Some(term) && self.leadership.borrow().is_leader()
     }
 }

@@ -8,7 +8,6 @@ use crate::config::Limits;
 use crate::error::{Error, WatchError};
 use crate::injected;
 use crate::kv::sweep::Hasher;
-use crate::lock::lock;
 use crate::machine::Machine;
 use crate::peers::keys::KeyBindings;
 use crate::peers::transport::Transport;
@@ -286,7 +285,7 @@ impl Store {
     /// same two revisions have the same hash.
     pub async fn hash_kv(&self, revision: Revision) -> Result<(u32, Revision, Revision), Error> {
         let (compacted, at) = {
-            let mut machine = self.shared().machine.write().unwrap_or_else(|e| e.into_inner());
+            let mut machine = self.shared().machine.write();
             let current = machine.kv.revision();
             if revision > current {
                 return Err(Error::Future { requested: revision, current });
@@ -312,7 +311,7 @@ impl Store {
             }
         });
         let digest = digest.await;
-        self.shared().machine.write().unwrap_or_else(|e| e.into_inner()).kv.unpin();
+        self.shared().machine.write().kv.unpin();
         digest.map(|digest| (digest, compacted, at)).map_err(|e| Error::Failed(e.to_string()))
     }
 
@@ -379,7 +378,7 @@ impl Store {
             }
             leadership.is_leader()
         };
-        lock(&shared.pending).add(proposal.clone(), reply, now, deadline, leads);
+        shared.pending.lock().add(proposal.clone(), reply, now, deadline, leads);
         if leads {
             let _ = shared.inbox.send(Wake::Propose(proposal));
         } else {
@@ -401,7 +400,7 @@ impl Store {
     /// The time since a member's last Raft message to this one.
     pub fn silence(&self, member: MemberId) -> Option<Duration> {
         let shared = self.shared();
-        let last_ms = crate::lock::lock(&shared.last_heard_ms).get(&member).copied();
+        let last_ms = shared.last_heard_ms.lock().get(&member).copied();
         last_ms.map(|last_ms| Duration::from_millis(shared.clock.now_ms().saturating_sub(last_ms)))
     }
 
@@ -552,7 +551,7 @@ async fn serve_read_index(
             }
             let number = shared.next_read();
             let (reply, index) = oneshot::channel();
-            lock(&shared.reads).insert(number, reply);
+            shared.reads.lock().insert(number, reply);
             leadership.borrow_and_update();
             shared.input(Input::ReadIndex(number));
             let attempt = tokio::select! {
@@ -560,7 +559,7 @@ async fn serve_read_index(
                 _ = leadership.changed() => None,
                 () = tokio::time::sleep(READ_ATTEMPT) => None,
             };
-            lock(&shared.reads).remove(&number);
+            shared.reads.lock().remove(&number);
             match attempt {
                 Some(index) => break Ok(index),
                 None if tokio::time::Instant::now() >= deadline => break Err(Error::NoLeader),

@@ -14,7 +14,6 @@ pub use crate::disk::log::Log;
 pub use crate::disk::record::{ReadResult, next as next_record};
 pub use crate::kv::Kv;
 pub use crate::kv::sweep::Hasher;
-pub use crate::lock::lock;
 pub use crate::machine::Machine;
 pub use crate::raft::apply::{Applier, ApplyTask};
 pub use crate::raft::driver::{LEASE, Queues, RaftThread, Round, assemble};

@@ -10,11 +10,12 @@ use crate::machine::Machine;
 use crate::sizes::Sizes;
 use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
+use parking_lot::RwLock;
 use prost::Message as _;
 use raft::eraftpb::{ConfState, SnapshotMetadata};
 use skiff_proto::store as pb;
 use std::io;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 pub const PREFIX: &str = "snap-";
 const UNFINISHED: &str = "tmp-snap";
@@ -54,7 +55,7 @@ pub fn write(
     keys: usize,
 ) -> io::Result<pb::SnapshotHeader> {
     let header = {
-        let mut machine = machine.write().unwrap_or_else(|e| e.into_inner());
+        let mut machine = machine.write();
         machine.kv.pin();
         machine.header(cluster_id)
     };
@@ -68,7 +69,7 @@ pub fn write(
         Ok(true) => Ok(()),
         Err(e) => Err(e),
     };
-    machine.write().unwrap_or_else(|e| e.into_inner()).kv.unpin();
+    machine.write().kv.unpin();
     if written.is_err() {
         // On a full disk, a partial snapshot must not use up space that is being freed.
         let _ = disk.remove(UNFINISHED);
@@ -80,12 +81,12 @@ pub fn write(
 /// Returns the records of a snapshot of the current state. They share their keys and values with the store.
 pub fn capture(machine: &RwLock<Machine>, cluster_id: u64) -> (pb::SnapshotHeader, Vec<pb::SnapshotPairs>) {
     let header = {
-        let mut machine = machine.write().unwrap_or_else(|e| e.into_inner());
+        let mut machine = machine.write();
         machine.kv.pin();
         machine.header(cluster_id)
     };
     let records = records(machine, header.revision, Sizes::default().snapshot_keys).collect();
-    machine.write().unwrap_or_else(|e| e.into_inner()).kv.unpin();
+    machine.write().kv.unpin();
     (header, records)
 }
 
@@ -123,8 +124,7 @@ fn records(machine: &RwLock<Machine>, revision: Revision, keys: usize) -> impl I
     let (mut next, mut total) = (Some(None::<Bytes>), 0);
     let read = move || {
         let after = next.take()?;
-        let (pairs, last) =
-            machine.read().unwrap_or_else(|e| e.into_inner()).kv.chunk_after(after.as_ref(), keys, revision);
+        let (pairs, last) = machine.read().kv.chunk_after(after.as_ref(), keys, revision);
         total += pairs.len() as u64;
         next = last.map(Some);
         let record = |some: &[_]| pb::SnapshotPairs { pairs: some.iter().map(stored).collect(), ..Default::default() };

@@ -348,7 +348,7 @@ mod tests {
         }
         (machine.index, machine.term) = (index, 3);
         let disk = MemoryDisk::default();
-        snapshot::write(&disk, &std::sync::RwLock::new(machine), CLUSTER, 4).unwrap();
+        snapshot::write(&disk, &parking_lot::RwLock::new(machine), CLUSTER, 4).unwrap();
         let metadata = Some(SnapshotMetadata { index, term: 3, ..Default::default() });
         let snapshot = Some(Snapshot { metadata, ..Default::default() });
         let message = Message { term, snapshot, ..Default::default() };

@@ -4,13 +4,12 @@
 //! during a transfer, so an unreachable peer costs no disk space.
 
 use crate::disk::files::Disk;
-use crate::lock::lock;
 use crate::snapshots::file as snapshot;
 use crate::snapshots::incoming::{SnapshotId, SnapshotOffer};
+use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::Message;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::sync::{Mutex, MutexGuard};
 
 /// The snapshots being sent to other members.
 #[derive(Default)]
@@ -24,18 +23,18 @@ pub struct SnapshotSender {
 impl SnapshotSender {
     /// The files that must not be removed. None is added while the guard is held.
     pub fn held(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
-        lock(&self.held)
+        self.held.lock()
     }
 
     /// Protects the snapshot at this index until the matching [`SnapshotSender::release`].
     pub fn hold(&self, index: u64) {
-        *lock(&self.held).entry(snapshot::file_name(index)).or_default() += 1;
+        *self.held.lock().entry(snapshot::file_name(index)).or_default() += 1;
     }
 
     /// Releases a hold, and removes the file if it is unused and outdated.
     pub fn release(&self, disk: &dyn Disk, index: u64) -> io::Result<()> {
         let name = snapshot::file_name(index);
-        let mut held = lock(&self.held);
+        let mut held = self.held.lock();
         if let Some(count) = held.get_mut(&name) {
             *count -= 1;
         }
@@ -48,14 +47,14 @@ impl SnapshotSender {
     pub fn offer(&self, disk: &dyn Disk, message: Message, cluster_id: u64) -> io::Result<SnapshotOffer> {
         let metadata = message.get_snapshot().get_metadata();
         let (index, term) = (metadata.index, metadata.term);
-        let cached = (*lock(&self.cached)).filter(|cached| (cached.index, cached.term) == (index, term));
+        let cached = (*self.cached.lock()).filter(|cached| (cached.index, cached.term) == (index, term));
         let identity = match cached {
             Some(cached) => cached,
             None => identify(disk, index, term)?,
         };
         // Raft may not know yet that a newer snapshot has replaced it.
         disk.size(&snapshot::file_name(index))?;
-        *lock(&self.cached) = Some(identity);
+        *self.cached.lock() = Some(identity);
         Ok(SnapshotOffer { message, cluster_id, identity })
     }
 }

@@ -1,9 +1,10 @@
 //! The state and last error of each task in this process, for `skiff doctor` and the metrics.
 
 use crate::metrics::{family, labels};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -58,10 +59,6 @@ struct Health {
     logged: Option<(Instant, String)>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Record {
     pub fn register(name: &'static str, subject: &str) -> Arc<Record> {
         let health = Health {
@@ -73,16 +70,16 @@ impl Record {
             logged: None,
         };
         let record = Arc::new(Record { name, subject: subject.to_owned(), health: Mutex::new(health) });
-        lock(&ERRORS).entry(name).or_default();
+        ERRORS.lock().entry(name).or_default();
 
-        let mut records = lock(&RECORDS);
+        let mut records = RECORDS.lock();
         records.retain(|record| record.strong_count() > 0);
         records.push(Arc::downgrade(&record));
         record
     }
 
     fn health(&self) -> MutexGuard<'_, Health> {
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         if let Some(expired) = health.expires.take_if(|expires| *expires <= Instant::now()) {
             health.state = TaskState::Running;
             health.since = expired;
@@ -96,7 +93,7 @@ impl Record {
 
     pub fn fail(&self, mut error: String, expires: Option<Instant>) {
         error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
-        *lock(&ERRORS).entry(self.name).or_default() += 1;
+        *ERRORS.lock().entry(self.name).or_default() += 1;
 
         let mut health = self.health();
         if health.state == TaskState::Running {
@@ -148,7 +145,7 @@ impl Record {
 
 /// Lists the tasks of this process, sorted by name.
 pub fn statuses() -> Vec<TaskStatus> {
-    let records: Vec<_> = lock(&RECORDS).iter().filter_map(Weak::upgrade).collect();
+    let records: Vec<_> = RECORDS.lock().iter().filter_map(Weak::upgrade).collect();
     let mut statuses: Vec<_> = records.iter().map(|record| record.status()).collect();
     statuses.sort_by(|a, b| (&a.name, &a.subject).cmp(&(&b.name, &b.subject)));
     statuses
@@ -156,7 +153,7 @@ pub fn statuses() -> Vec<TaskStatus> {
 
 /// Renders the metrics of this process's tasks in the Prometheus text format, with `others` of a child process.
 pub fn metrics(others: &[TaskStatus]) -> String {
-    let mut errors: BTreeMap<&str, u64> = lock(&ERRORS).clone();
+    let mut errors: BTreeMap<&str, u64> = ERRORS.lock().clone();
     for task in others {
         *errors.entry(&task.name).or_default() += task.errors;
     }

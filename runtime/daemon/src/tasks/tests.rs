@@ -2,8 +2,8 @@
 
 use super::*;
 use anyhow::{Context as _, anyhow};
+use parking_lot::Mutex;
 use std::future::pending;
-use std::sync::Mutex;
 
 /// Each test has its own clock, but the process has one list of tasks. Reading that list expires the errors of all
 /// tasks by the reader's clock, so the tests run one at a time.
@@ -19,8 +19,8 @@ async fn a_failed_task_restarts_with_backoff_and_recovers() {
     let begun = Instant::now();
     let tasks = Tasks::new(Arc::new(Mutex::new(Vec::new())));
     tasks.spawn("restarts", move |starts| async move {
-        starts.lock().unwrap().push(begun.elapsed().as_millis());
-        let run = starts.lock().unwrap().len();
+        starts.lock().push(begun.elapsed().as_millis());
+        let run = starts.lock().len();
         match run {
             1 => panic!("a bug"),
             2 | 3 => Err(anyhow!("no quorum")).context("reading the store"),
@@ -29,7 +29,7 @@ async fn a_failed_task_restarts_with_backoff_and_recovers() {
     });
 
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(*tasks.context().lock().unwrap(), [0, 100, 300, 700]);
+    assert_eq!(*tasks.context().lock(), [0, 100, 300, 700]);
     assert_eq!(status("restarts").unwrap().state, TaskState::Failing);
     assert!(metrics(&[]).contains("skiff_task_failing{task=\"restarts\"} 1\n"));
 

@@ -5,8 +5,9 @@
 //! their number, exceeds a limit. It measures entries by the library's rules, so the two always agree on where a header
 //! is.
 
+use parking_lot::Mutex;
 use std::io::{self, Read};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use super::pax::PaxFields;
 
@@ -55,7 +56,7 @@ pub struct PaxRecord(Arc<Mutex<Vec<u8>>>);
 impl PaxRecord {
     /// Takes the record of the entry that the archive has just returned.
     pub fn take(&self) -> PaxFields {
-        PaxFields(std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)))
+        PaxFields(std::mem::take(&mut *self.0.lock()))
     }
 }
 
@@ -166,7 +167,7 @@ impl<R: Read> TarGuard<R> {
         let size = size.and_then(|extension| extension.value().ok()?.parse().ok());
         self.size = size.or(self.size);
         if !record.is_empty() {
-            *self.pax.0.lock().unwrap_or_else(PoisonError::into_inner) = record;
+            *self.pax.0.lock() = record;
         }
     }
 

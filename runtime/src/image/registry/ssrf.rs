@@ -4,9 +4,10 @@
 //! A name is checked by the addresses that are actually dialled, since a separate lookup could return different ones
 //! (DNS rebinding).
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -44,7 +45,7 @@ impl AddressPolicy {
         }
 
         let port = url.port_or_known_default()?;
-        self.requested.lock().unwrap_or_else(PoisonError::into_inner).insert((url.host_str()?.to_owned(), port));
+        self.requested.lock().insert((url.host_str()?.to_owned(), port));
         self.check(address(url)?, &[port]).err()
     }
 
@@ -65,7 +66,7 @@ impl AddressPolicy {
             self.local.get_or_init(|| found.iter().all(|at| at.ip().is_loopback()));
         }
 
-        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let requested = self.requested.lock();
         let ports: Vec<_> = requested.iter().filter(|(host, _)| host == name).map(|(_, port)| *port).collect();
         let blocked = |at: &SocketAddr| self.check(at.ip(), &ports).err();
         let reason = found.iter().find_map(blocked).unwrap_or("it has no address");

@@ -1,8 +1,9 @@
 //! Cache of the blob and manifest digests that an image manifest or index references, directly or transitively.
 //! Manifests are immutable, and each uncached lookup would read and hash every document.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use crate::image::digest::Digest;
 
@@ -18,7 +19,7 @@ pub struct ClosureCache(Mutex<BTreeMap<Digest, ManifestClosure>>);
 
 impl ClosureCache {
     fn sets(&self) -> MutexGuard<'_, BTreeMap<Digest, ManifestClosure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn get(&self, root: &Digest) -> Option<ManifestClosure> {

@@ -7,12 +7,13 @@
 //! Processes may share a store. Each has a private working directory, changes the index under a lock, and reloads it
 //! after another process changes it. Garbage collection does not run while more than one process has the store open.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use super::closure_cache::ClosureCache;
@@ -185,7 +186,7 @@ impl ImageStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.state.lock()
     }
 
     /// Locks the state after reloading the index.
@@ -211,7 +212,7 @@ impl ImageStore {
     }
 
     pub(in crate::image) fn hosts(&self) -> MutexGuard<'_, RegistryHosts> {
-        self.inner.hosts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.hosts.lock()
     }
 
     pub(in crate::image) fn dir(&self) -> &Path {

@@ -1,9 +1,10 @@
 //! HTTP/1 connections to a pod: their buffers, and the list of idle ones.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
@@ -82,7 +83,7 @@ struct State {
 
 impl IdleConnections {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Starts the task that drops a connection as soon as the pod closes it, unless that task is running. A pod that

@@ -3,9 +3,10 @@
 //! It generates valid messages, damages most of them, and delivers them in pieces. `SKIFF_FUZZ_SECONDS` sets the
 //! duration, and `SKIFF_FUZZ_SEED` the first seed.
 
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -106,14 +107,14 @@ async fn requests_of(stream: impl AsyncRead + AsyncWrite + Unpin) -> Vec<(Method
     let service = hyper::service::service_fn(|request: Request<Incoming>| async {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        found.lock().unwrap().push((head.method, percent_decode(head.uri.to_string().as_bytes()).collect(), body));
+        found.lock().push((head.method, percent_decode(head.uri.to_string().as_bytes()).collect(), body));
         Ok::<_, hyper::Error>(Response::new(Empty::<Bytes>::new()))
     });
 
     // An invalid request ends the list.
     let mut server = hyper::server::conn::http1::Builder::new();
     drop(server.half_close(true).serve_connection(TokioIo::new(stream), service).await);
-    found.into_inner().unwrap()
+    found.into_inner()
 }
 
 async fn check_requests(random: &mut Random) {

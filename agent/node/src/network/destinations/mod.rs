@@ -10,6 +10,7 @@ mod tests;
 use crate::network::isolation_facts::{Grant, Party};
 use crate::tables::Tables;
 use index::{Arrival, Index};
+use parking_lot::Mutex;
 use skiff_api::network_policy::matches;
 use skiff_api::selector::LabelSelector;
 use skiff_pods::Key;
@@ -17,7 +18,7 @@ use skiff_routing::Target;
 use skiff_runtime::destination::{Blocked, check_address};
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 const CACHED_VERDICTS_MAX: usize = 4096;
 
@@ -63,7 +64,7 @@ impl Destinations {
         }
         let Some(tables) = &self.tables else { return Ok(()) };
 
-        let verdicts = || self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let verdicts = || self.verdicts.lock();
         let key = (namespace.to_owned(), to, purpose.clone());
         if let Some(known) = verdicts().get(&key) {
             return *known;

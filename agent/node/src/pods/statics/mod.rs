@@ -10,6 +10,7 @@ use crate::link::Link;
 use crate::requests::request;
 use files::ManifestFiles;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use parking_lot::{Mutex, MutexGuard};
 use skiff_ceph::NodeStorage;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
@@ -17,7 +18,7 @@ use skiff_pods::{DesiredState, Key, ObjectMap, PodEvent, Report};
 use skiff_types::meta;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -123,7 +124,7 @@ impl StaticPods {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn scan(&self) {

@@ -8,9 +8,10 @@ use crate::auth::user::UserInfo;
 use crate::config::Config;
 use crate::config_file;
 use anyhow::{Context as _, bail};
+use parking_lot::RwLock;
 use skiff_api::validate::FieldError;
 use skiff_daemon::tasks::Tasks;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Accepted API versions, which are equivalent.
 const VERSIONS: [&str; 3] =
@@ -97,7 +98,7 @@ struct ActiveIssuers {
 
 impl Issuers {
     fn now(&self) -> Arc<ActiveIssuers> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     fn replace(&self, trusted: IssuerSettings) {
@@ -108,7 +109,7 @@ impl Issuers {
         };
         let issuers = trusted.issuers.into_iter().map(start).collect();
         let anonymous = trusted.anonymous;
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(ActiveIssuers { issuers, anonymous });
+        *self.0.write() = Arc::new(ActiveIssuers { issuers, anonymous });
     }
 
     /// Activates the issuers, and watches the configuration file for changes.

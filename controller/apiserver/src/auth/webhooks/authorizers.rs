@@ -4,11 +4,12 @@
 
 use super::access::{AccessWebhook, WebhookConfig};
 use crate::config_file;
+use parking_lot::RwLock;
 use serde::Deserialize;
 use skiff_api::validate::FieldError;
 use skiff_daemon::tasks::Tasks;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 const VERSIONS: [&str; 3] =
     ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
@@ -74,7 +75,7 @@ impl Authorizers {
             tasks.with(found.clone()).spawn("authorization-config", move |shared| {
                 config_file::watch_file(path.clone(), move |text| {
                     let ordered = parse(text)?;
-                    *shared.0.write().unwrap_or_else(PoisonError::into_inner) = ordered;
+                    *shared.0.write() = ordered;
                     Ok(())
                 })
             });
@@ -83,7 +84,7 @@ impl Authorizers {
     }
 
     pub fn now(&self) -> AuthorizerChain {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

@@ -1,8 +1,8 @@
 //! TTL cache of authentication and authorization webhook responses.
 
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ impl<T> Default for TtlCache<T> {
 impl<T: Clone> TtlCache<T> {
     pub fn get(&self, request: &str) -> Option<T> {
         let key: Key = Sha256::digest(request).into();
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.lock();
         entries.get(&key).filter(|(_, until)| *until > Instant::now()).map(|(response, _)| response.clone())
     }
 
@@ -33,7 +33,7 @@ impl<T: Clone> TtlCache<T> {
             return;
         }
         let now = Instant::now();
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
             entries.retain(|_, (_, until)| *until > now);
         }
@@ -58,6 +58,6 @@ mod tests {
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(cache.get("a"), None);
         (0..2 * ENTRIES_MAX).for_each(|n| cache.put(&n.to_string(), n, Duration::from_secs(5)));
-        assert!(cache.0.lock().unwrap().len() <= ENTRIES_MAX);
+        assert!(cache.0.lock().len() <= ENTRIES_MAX);
     }
 }

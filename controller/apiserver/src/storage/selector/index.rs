@@ -6,11 +6,12 @@ use super::attrs::{SelectorAttrs, find};
 use super::interner::{Interner, Symbol};
 use super::key_set::KeySet;
 use crate::storage::watch_cache::Index;
+use parking_lot::Mutex;
 use skiff_api::kinds::{self, Kind, Registry};
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The scope and selectors of a list.
 pub struct SelectorQuery<'a> {
@@ -91,7 +92,7 @@ impl Index for SelectorIndex {
     const BY_KIND: bool = true;
 
     fn outdated(&self, registry: &Registry) -> Vec<String> {
-        let wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let wanted = self.wanted.lock();
         let is_current =
             |prefix: &&String| self.kinds.contains_key(*prefix) && is_same(&self.registry, registry, prefix);
         wanted.iter().filter(|prefix| !is_current(prefix)).cloned().collect()
@@ -104,7 +105,7 @@ impl Index for SelectorIndex {
             self.kinds.remove(key_prefix);
             match KindIndex::of(registry, key_prefix) {
                 Some(empty) => drop(self.kinds.insert(key_prefix.clone(), empty)),
-                None => drop(self.wanted.get_mut().unwrap_or_else(PoisonError::into_inner).remove(key_prefix)),
+                None => drop(self.wanted.get_mut().remove(key_prefix)),
             }
         }
         self.registry = registry.clone();
@@ -205,7 +206,7 @@ impl SelectorIndex {
             !self.kinds.contains_key(*key_prefix) && *key_prefix != UNINDEXED && kind_at(registry, key_prefix).is_some()
         };
         let Some(key_prefix) = kind_of(scope).filter(is_missing) else { return false };
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).insert(key_prefix.to_owned());
+        self.wanted.lock().insert(key_prefix.to_owned());
         true
     }
 

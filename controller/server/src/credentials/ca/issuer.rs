@@ -2,8 +2,9 @@
 
 use super::plan::Rotation;
 use crate::ServerFiles;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use skiff_identity::{Ca, CertPair, Trust};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The store key of the rotation step. It is outside the API's objects, so permission to read Secrets does not expose
@@ -32,7 +33,7 @@ impl ClusterCa {
 
     /// Returns the current issuing CA.
     pub fn ca(&self) -> Arc<Ca> {
-        self.issuing.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.issuing.read().clone()
     }
 
     /// Returns this server's trusted CAs.
@@ -53,7 +54,7 @@ impl ClusterCa {
     /// Locks changes to this server's trust and certificate. A renewal during a rotation step would otherwise restore
     /// what the step has just replaced.
     pub fn lock(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changing.lock()
     }
 }
 

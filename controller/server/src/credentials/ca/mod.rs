@@ -24,7 +24,7 @@ use plan::Rotation;
 use skiff_apiserver::ObjectStore;
 use skiff_daemon::tasks::TaskResult;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Polling interval for the rotation step, which is a local in-memory read.
@@ -87,7 +87,7 @@ impl ClusterCa {
         shared.files.replace_ca(&pair)?;
         self.trust.replace(&bundle)?;
         shared.peer_tls.replace(&crate::state::peer_pem(&bundle, shared.own.pair()))?;
-        *self.issuing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(ca);
+        *self.issuing.write() = Arc::new(ca);
         self.bundle.send_replace(bundle);
         tracing::info!(step = rotation.step.as_str(), "this server has applied a CA rotation step");
         Ok(())

@@ -10,8 +10,9 @@ use crate::go_regex::{GoRegex, Parsed};
 use cel::common::types::{CelBool, CelInt, DYN_TYPE, INT_TYPE, STRING_TYPE};
 use cel::common::value::CowVal;
 use cel::{DeclarationError, Env, ExecutionError};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 /// Cache capacity. The cache is cleared when it is full.
 const CACHE_MAX: usize = 256;
@@ -77,7 +78,7 @@ fn pattern(
     budget: &CowVal<'_, '_>,
 ) -> Result<Arc<GoRegex>, ExecutionError> {
     let (length, by) = (string(value)?.len() as u64, string(by)?);
-    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = CACHE.lock();
     let known = match cache.get(by) {
         Some(known) => known.clone(),
         None => {
