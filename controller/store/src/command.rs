@@ -89,6 +89,7 @@ fn to_pb(command: &Command) -> pb::Command {
         CommandKind::Alarm { alarm, raise } => Some(P::Alarm(alarm_to_pb(alarm, *raise))),
         CommandKind::Noop => None,
     };
+
     let Command { origin, sequence, fence, .. } = *command;
     pb::Command { format: COMMAND_FORMAT, origin, sequence, fence, kind }
 }
@@ -98,6 +99,7 @@ fn from_pb(command: pb::Command) -> Result<Command, BadCommand> {
     if command.format > COMMAND_FORMAT {
         return Err(BadCommand::UnknownFormat(command.format));
     }
+
     let kind = match command.kind {
         Some(P::Txn(txn)) => CommandKind::Txn(txn_from_pb(txn)),
         Some(P::Compact(at)) => CommandKind::Compact(at),
@@ -107,6 +109,7 @@ fn from_pb(command: pb::Command) -> Result<Command, BadCommand> {
         Some(P::Alarm(alarm)) => CommandKind::Alarm { alarm: alarm_from_pb(&alarm), raise: alarm.raise },
         None => CommandKind::Noop,
     };
+
     Ok(Command { origin: command.origin, sequence: command.sequence, fence: command.fence, kind })
 }
 

@@ -101,11 +101,13 @@ impl Identity {
             learner: false,
             key_hash: config.tls.as_ref().and_then(PeerTls::bound_key).unwrap_or_default(),
         };
+
         if disk.list()?.iter().any(|name| name == IDENTITY) {
             let (cluster_id, id) = read_identity(disk)?;
             member.id = id;
             return Ok(Identity { cluster_id, member, seeds: read_seeds(disk)? });
         }
+
         if !config.initial.is_empty() {
             let group = InitialCluster::new(&config.initial, &config.initial_token);
             member.id = group.find(&config.peer_addr)?;
@@ -115,6 +117,7 @@ impl Identity {
             write_identity(disk, group.cluster_id, member.id, &[])?;
             return Ok(Identity { cluster_id: group.cluster_id, member, seeds: Vec::new() });
         }
+
         member.id = rand::rng().random_range(1..u64::MAX);
         if config.join.is_empty() {
             let cluster_id = rand::rng().random_range(1..u64::MAX);
@@ -122,6 +125,7 @@ impl Identity {
             write_identity(disk, cluster_id, member.id, &[])?;
             return Ok(Identity { cluster_id, member, seeds: Vec::new() });
         }
+
         member.learner = config.learner;
         let (cluster_id, seeds, id) = transport::join(&config.join, config.tls.as_ref(), &member).await?;
         member.id = id;
@@ -134,7 +138,8 @@ impl Identity {
 /// from a snapshot.
 fn found(disk: &dyn Disk, cluster_id: u64, member: &Member) -> anyhow::Result<()> {
     let mut machine = Machine::new();
-    (machine.index, machine.term) = (1, 1);
+    machine.index = 1;
+    machine.term = 1;
     machine.conf_state = ConfState { voters: vec![member.id], ..Default::default() };
     machine.members.insert(member.id, member.clone());
     snapshot::write_owned(disk, machine, cluster_id).context("writing the first snapshot")?;
@@ -161,6 +166,7 @@ impl InitialCluster {
             // Each member announces its key hash at startup.
             key_hash: String::new(),
         });
+
         InitialCluster { cluster_id: digest(&[token, "cluster", &addrs.join(",")]), members: members.collect() }
     }
 
@@ -175,7 +181,8 @@ impl InitialCluster {
 
     /// Sets the machine's members, as if by a first log entry.
     pub fn seed_machine(&self, machine: &mut Machine) {
-        (machine.index, machine.term) = (1, 1);
+        machine.index = 1;
+        machine.term = 1;
         machine.conf_state = ConfState { voters: self.members.iter().map(|m| m.id).collect(), ..Default::default() };
         machine.members = self.members.iter().map(|m| (m.id, m.clone())).collect();
     }
@@ -219,6 +226,7 @@ fn write_identity_as(format: u32, disk: &dyn Disk, ids: (u64, MemberId), seeds: 
     let mut file = Vec::new();
     record::push(&mut file, format!("{format} {cluster_id:x} {id:x}").as_bytes());
     seeds.iter().for_each(|seed| record::push(&mut file, &member_to_pb(seed).encode_to_vec()));
+
     let unfinished = "tmp-identity";
     disk.remove(unfinished)?;
     disk.append(unfinished, &file)?;
@@ -233,9 +241,11 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
             "the file `{IDENTITY}` in the data directory is damaged. Set this member's store aside (on a server: `skiff start-empty server`) and let it join again, or restore a backup if it has no peers (`skiff backup restore`)"
         )
     };
+
     let text = String::from_utf8_lossy(text).into_owned();
     let mut fields = text.split(' ');
     let format: u32 = fields.next().and_then(|w| w.parse().ok()).unwrap_or(u32::MAX);
+
     if format > LOCKED_FORMAT {
         bail!(
             "this data directory was written by a newer version of Skiff (format {format}, this version knows {LOCKED_FORMAT}); use that version, or another directory"
@@ -246,6 +256,7 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
             "this data directory was written by a development version of Skiff whose log format is no longer supported; use that version, or another directory"
         );
     }
+
     let mut number = || fields.next().and_then(|w| u64::from_str_radix(w, 16).ok());
     match (number(), number()) {
         (Some(cluster_id), Some(id)) => Ok((cluster_id, id)),
@@ -256,7 +267,8 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
 /// The seed members; empty in a directory that predates them.
 fn read_seeds(disk: &dyn Disk) -> anyhow::Result<Vec<Member>> {
     let data = disk.read(IDENTITY).context("reading this member's identity")?;
-    let (mut seeds, mut at) = (Vec::new(), 0);
+    let mut seeds = Vec::new();
+    let mut at = 0;
     while let record::ReadResult::Record(payload, after) = record::next(&data, at) {
         if at > 0 {
             seeds.push(member_from_pb(pb::MemberRecord::decode(payload).context("the members that this one joined")?));

@@ -68,11 +68,11 @@ impl MemberCode {
 
     /// The code's name in the peer protocol.
     pub(crate) fn as_str(self) -> &'static str {
-        Self::ALL.iter().find(|(code, _)| *code == self).map_or("undecided", |(_, as_str)| as_str)
+        Self::ALL.iter().find(|(code, _)| *code == self).map_or("undecided", |(_, name)| name)
     }
 
-    pub(crate) fn from_name(as_str: &str) -> Self {
-        Self::ALL.iter().find(|(_, w)| *w == as_str).map_or(MemberCode::Undecided, |(code, _)| *code)
+    pub(crate) fn from_name(name: &str) -> Self {
+        Self::ALL.iter().find(|(_, known)| *known == name).map_or(MemberCode::Undecided, |(code, _)| *code)
     }
 }
 

@@ -37,9 +37,11 @@ impl Session {
             self.floor = sequence;
             return true;
         }
+
         if !self.above.insert(sequence) {
             return false;
         }
+
         while self.above.remove(&(self.floor + 1)) {
             self.floor += 1;
         }
@@ -92,10 +94,14 @@ impl Machine {
 
     /// Applies one command of the entry at `index` and `term`. None if it was applied before.
     pub fn apply(&mut self, index: u64, term: Term, command: &Command) -> Option<Outcome> {
-        let (origin, sequence) = (command.origin, command.sequence);
-        if origin != 0 && !self.record(origin, sequence, index) && !bug!("commands_applied_twice") {
-            return None;
+        let Command { origin, sequence, .. } = *command;
+        if origin != 0 {
+            let is_new = self.record(origin, sequence, index);
+            if !is_new && !bug!("commands_applied_twice") {
+                return None;
+            }
         }
+
         let mut outcome = Outcome { origin, sequence, result: Err(Error::Stopped), events: Vec::new(), lease: None };
         outcome.result = if command.fence != 0 && command.fence != term && !bug!("fence_ignored") {
             Err(Error::Fenced { fence: command.fence, term })
@@ -152,13 +158,14 @@ impl Machine {
     fn record(&mut self, origin: u64, sequence: u64, index: u64) -> bool {
         let session = self.sessions.entry(origin).or_default();
         session.last_index = index;
-        let new = session.record(sequence);
+        let is_new = session.record(sequence);
+
         if self.sessions.len() > SESSIONS_MAX
             && let Some(idle) = self.sessions.iter().min_by_key(|(o, s)| (s.last_index, **o)).map(|(o, _)| *o)
         {
             self.sessions.remove(&idle);
         }
-        new
+        is_new
     }
 
     /// Everything but the pairs, as a snapshot's header.
@@ -190,12 +197,13 @@ impl Machine {
 
     /// The machine that a snapshot's header and pairs describe.
     pub fn restore(header: pb::SnapshotHeader, pairs: Vec<KeyValue>) -> Self {
-        let kept = if bug!("snapshot_without_sessions") { Vec::new() } else { header.sessions };
-        let sessions = kept.into_iter().map(|s| {
+        let stored = if bug!("snapshot_without_sessions") { Vec::new() } else { header.sessions };
+        let sessions = stored.into_iter().map(|s| {
             let session = Session { floor: s.floor, above: s.above.into_iter().collect(), last_index: s.last_index };
             (s.origin, session)
         });
         let leases = header.leases.into_iter().map(|l| Lease { id: l.id, ttl_s: l.ttl_s });
+
         Machine {
             kv: Kv::restore(
                 header.revision - bug!("snapshot_restores_wrong_revision") as u64,

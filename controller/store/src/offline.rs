@@ -30,14 +30,18 @@ pub(crate) fn chunks(header: SnapshotHeader, records: Vec<SnapshotPairs>) -> imp
     let sizes = records.iter().map(SnapshotPairs::encoded_len).chain([header.encoded_len()]);
     let size: usize = sizes.map(|size| record::HEADER + size).sum();
     let mut left = size.next_multiple_of(BLOCK) + SUM;
-    let mut payloads = [header.encode_to_vec()].into_iter().chain(records.into_iter().map(|one| one.encode_to_vec()));
+
+    let encoded_records = records.into_iter().map(|record| record.encode_to_vec());
+    let mut payloads = [header.encode_to_vec()].into_iter().chain(encoded_records);
     let mut hasher = Sha256::new();
+
     std::iter::from_fn(move || {
         let mut data = Vec::new();
         match payloads.next() {
             Some(payload) => record::push(&mut data, &payload),
             None => data.resize(left.checked_sub(SUM)?, 0),
         }
+
         hasher.update(&data);
         if left - data.len() == SUM {
             data.extend_from_slice(&hasher.finalize_reset());
@@ -52,9 +56,11 @@ fn load(file: &Path) -> anyhow::Result<Machine> {
     let mut data: Bytes =
         std::fs::read(file).with_context(|| format!("reading the snapshot {}", file.display()))?.into();
     let damaged = || format!("{} is not a complete snapshot of Skiff's store", file.display());
+
     ensure!(data.len() > SUM && data.len() % BLOCK == SUM, "{}: its size is {} bytes", damaged(), data.len());
     let sum = data.split_off(data.len() - SUM);
     ensure!(Sha256::digest(&data)[..] == *sum, "{}: its checksum is wrong", damaged());
+
     let (header, pairs) = snapshot::parse(&data).map_err(|e| anyhow::anyhow!("{}: {e}", damaged()))?;
     Ok(Machine::restore(header, pairs))
 }
@@ -100,7 +106,8 @@ fn live_keys(machine: &Machine) -> usize {
 
 fn digest(machine: &Machine) -> u32 {
     let mut hasher = Hasher::new(machine.kv.compacted(), machine.kv.revision());
-    machine.kv.chunk_after(None, usize::MAX, machine.kv.revision()).0.iter().for_each(|pair| hasher.feed(pair));
+    let (pairs, _) = machine.kv.chunk_after(None, usize::MAX, machine.kv.revision());
+    pairs.iter().for_each(|pair| hasher.feed(pair));
     hasher.finish()
 }
 
@@ -127,9 +134,11 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> anyhow::Result<MemberId
         "{} already holds a member's data; specify a directory that does not exist yet",
         dir.display()
     );
+
     let mut machine = load(file)?;
     let group = InitialCluster::new(&options.initial, &options.initial_token);
     let id = group.find(&options.peer_addr)?;
+
     machine = drop_history(machine, options.revision_bump);
     group.seed_machine(&mut machine);
     init_data_dir(dir, machine, group.cluster_id, id)?;
@@ -142,8 +151,9 @@ pub fn restore_alone(file: &Path, dir: &Path, revision: &dyn Fn(Revision) -> Rev
     let machine = load(file)?;
     let current = machine.kv.revision();
     let mut machine = drop_history(machine, revision(current).saturating_sub(current));
-    let group =
-        InitialCluster::new(&[Peer { name: String::new(), addr: String::new() }], &rand::random::<u64>().to_string());
+
+    let unnamed = Peer { name: String::new(), addr: String::new() };
+    let group = InitialCluster::new(&[unnamed], &rand::random::<u64>().to_string());
     group.seed_machine(&mut machine);
     init_data_dir(dir, machine, group.cluster_id, group.find("")?)
 }
@@ -169,6 +179,7 @@ fn drop_history(machine: Machine, bump: u64) -> Machine {
         removed_keys: Vec::new(),
         ..header
     };
+
     let all = KeyRange::prefix("");
     let request = RangeRequest { range: all, ..Default::default() };
     let live = machine.kv.range(&request).map(|found| found.kvs).unwrap_or_default();
@@ -217,11 +228,13 @@ fn read_dir(dir: &Path) -> anyhow::Result<LoadedDir> {
 fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
     let disk = Arc::new(RealDisk::new(dir.to_owned())?);
     let (cluster_id, member_id) = config::read_identity(&*disk)?;
+
     let file = snapshot::newest(&*disk)?
         .context("no snapshot found, although every member starts with one: files are missing")?;
     let (header, pairs) = snapshot::read(&*disk, &file)?;
     ensure!(header.cluster_id == cluster_id, "the snapshot {file} belongs to another cluster");
     let mut machine = Machine::restore(header, pairs);
+
     let found = Log::inspect(disk)?;
     found.check_no_gap(machine.index)?;
     let snapshot_index = machine.index;
@@ -233,6 +246,7 @@ fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
             first.index
         );
     }
+
     let committed = found.hard_state.commit.max(snapshot_index);
     let range = entries.first().zip(entries.last()).map(|(a, b)| (a.index, b.index));
     for entry in entries {
@@ -243,8 +257,10 @@ fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
                 machine.apply(entry.index, entry.term, command);
             }
         }
-        (machine.index, machine.term) = (entry.index, entry.term);
+        machine.index = entry.index;
+        machine.term = entry.term;
     }
+
     let report = VerifyReport {
         cluster_id,
         member_id,
@@ -298,10 +314,12 @@ pub fn recover_at(
             "member {id:x} is not in its group's member list: it was removed, so its data cannot be used for a recovery"
         )
     })?;
+
     if let Some(addr) = peer_addr {
         member.peer_addr = addr.to_owned();
     }
     member.learner = false;
+
     let lost = machine.members.values().filter(|m| m.id != id).cloned().collect();
     let last = report.entries.map_or(report.snapshot_index, |(_, last)| last);
     let recovery =
@@ -309,12 +327,14 @@ pub fn recover_at(
     if !execute {
         return Ok(recovery);
     }
+
     std::fs::rename(dir, &recovery.backup)
         .with_context(|| format!("backing up {} as {}", dir.display(), recovery.backup.display()))?;
     if let Some(next) = revision {
         let current = machine.kv.revision();
         machine = drop_history(machine, next(current).saturating_sub(current));
     }
+
     let revision = machine.kv.revision();
     machine.conf_state = ConfState { voters: vec![id], ..Default::default() };
     machine.members = [(id, member)].into();
@@ -324,6 +344,7 @@ pub fn recover_at(
     // A new term, so that nothing from the old group counts as newer.
     machine.term = recovery.report.term + 1;
     machine.index += 1;
+
     let cluster_id = rand::random_range(1..u64::MAX);
     init_data_dir(dir, machine, cluster_id, id).with_context(|| {
         format!(

@@ -72,20 +72,24 @@ impl Store {
             Some(dir) => Some(DirLock::acquire(dir).await?),
             None => None,
         };
+
         incoming::sweep_unfinished(&*disk)?;
-        let data = Identity::open(&*disk, &config).await?;
-        let seeds: HashMap<_, _> = data.seeds.iter().map(|m| (m.id, m.peer_addr.clone())).collect();
+        let identity = Identity::open(&*disk, &config).await?;
+        let seeds: HashMap<_, _> = identity.seeds.iter().map(|m| (m.id, m.peer_addr.clone())).collect();
         let (log, raft_log, machine) = load(&disk)?;
-        let id = data.member.id;
+        let id = identity.member.id;
         let replica =
             Replica::new(id, raft_log, TIMING, Sizes::default()).with_context(|| format!("starting member {id:x}"))?;
+
         let (inbox, wakes) = channel();
-        let shared = Arc::new(initial_state(id, data.cluster_id, disk, machine, inbox));
+        let shared = Arc::new(initial_state(id, identity.cluster_id, disk, machine, inbox));
         lock(&shared.pending).set_runtime(tokio::runtime::Handle::current());
+
         let bound = config.tls.as_ref().is_some_and(|tls| tls.bound_key().is_some());
         let transport = Transport::new(config.tls.clone(), config.peer_addr.clone(), seeds);
         transport.attach(&shared);
         let outbox: Arc<dyn Outbox> = Arc::new(transport.clone());
+
         driver::start(shared.clone(), replica, log, wakes, outbox, TICK, claim)
             .context("starting the store's threads")?;
         let store = Store::from_replica(shared.clone(), transport.clone(), config.limits);
@@ -105,7 +109,7 @@ impl Store {
         tasks.spawn("store-leases", maintenance::expire_leases);
         tasks.spawn("store-compaction", maintenance::compact_and_enforce_quota);
         tasks.spawn("store-disk", maintenance::transfer_leadership_when_full);
-        tasks.spawn("store-announce", move |store| membership::announce(store, data.member.clone(), bound));
+        tasks.spawn("store-announce", move |store| membership::announce(store, identity.member.clone(), bound));
         if bound {
             tasks.spawn("store-discovery", move |store| discovery::run(store, config.contact_host.clone()));
         }
@@ -124,10 +128,12 @@ impl Store {
         let members_only = MembersOnly::new(tls.clone());
         listener.set_nonblocking(true)?;
         let incoming = tokio::net::TcpListener::from_std(listener)?;
+
         let service = pb::peer_server::PeerServer::new(PeerService::new(self.clone()))
             .max_decoding_message_size(64 << 20)
             .max_encoding_message_size(64 << 20);
         let service = InterceptedService::new(service, members_only);
+
         let mut stopped = self.stopped();
         tasks.spawn_once("store-listener", async move {
             let stop = async move {
@@ -156,6 +162,7 @@ fn load(disk: &Arc<dyn Disk>) -> anyhow::Result<(Log, RaftLog, Machine)> {
             found.torn_bytes
         );
     }
+
     let (machine, metadata) = match snapshot::newest(&**disk)? {
         Some(file) => {
             let (header, pairs) = snapshot::read(&**disk, &file)?;
@@ -164,6 +171,7 @@ fn load(disk: &Arc<dyn Disk>) -> anyhow::Result<(Log, RaftLog, Machine)> {
         }
         None => (Machine::new(), Default::default()),
     };
+
     found.check_no_gap(machine.index).context("opening the store's log")?;
     outgoing::remove_outdated(&**disk, &Default::default())?;
     Ok((log, RaftLog::new(metadata, found.hard_state, found.entries), machine))
@@ -171,7 +179,10 @@ fn load(disk: &Arc<dyn Disk>) -> anyhow::Result<(Log, RaftLog, Machine)> {
 
 /// The initial shared state of a member.
 fn initial_state(id: MemberId, cluster_id: u64, disk: Arc<dyn Disk>, machine: Machine, inbox: Sender<Wake>) -> Shared {
-    let (index, revision, compacted) = (machine.index, machine.kv.revision(), machine.kv.compacted());
+    let index = machine.index;
+    let revision = machine.kv.revision();
+    let compacted = machine.kv.compacted();
+
     Shared {
         id,
         cluster_id,

@@ -26,6 +26,7 @@ impl DirLock {
         let path = dir.join(NAME);
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let file = file.with_context(|| format!("opening {}", path.display()))?;
+
         while !lock(&file, dir)? {
             if tokio::time::Instant::now() >= deadline {
                 bail!(in_use_message(dir));

@@ -88,13 +88,15 @@ impl RealDisk {
         if let Some(file) = open.get(name) {
             return Ok(file.clone());
         }
+
         let path = self.dir.join(name);
-        let new = !path.exists();
+        let is_new = !path.exists();
         let file = OpenOptions::new().append(true).create(true).open(&path);
         let file = Arc::new(file.map_err(explain("opening", &path))?);
-        if new {
+        if is_new {
             self.sync_dir()?;
         }
+
         open.insert(name.to_owned(), file.clone());
         Ok(file)
     }
@@ -102,6 +104,7 @@ impl RealDisk {
     fn fill_with_zeros(&self, name: &str, len: usize) -> io::Result<()> {
         let path = self.dir.join(name);
         let file = File::create(&path).map_err(explain("making", &path))?;
+
         let zeros = vec![0; (1 << 20).min(len)];
         let mut left = len;
         while left > 0 {
@@ -111,6 +114,7 @@ impl RealDisk {
             file.sync_data().map_err(explain("syncing", &path))?;
             left -= part;
         }
+
         file.sync_all().map_err(explain("syncing", &path))?;
         self.sync_dir()
     }
@@ -195,7 +199,8 @@ impl Disk for RealDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.forget(from);
         self.forget(to);
-        let (from, to) = (self.dir.join(from), self.dir.join(to));
+        let from = self.dir.join(from);
+        let to = self.dir.join(to);
         std::fs::rename(&from, &to).map_err(explain("renaming", &from))?;
         self.sync_dir()
     }
@@ -245,7 +250,8 @@ impl Disk for MemoryDisk {
     fn write_at(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
         self.with(|files| {
             let file = files.entry(name.to_owned()).or_default();
-            let (from, to) = (offset as usize, offset as usize + data.len());
+            let from = offset as usize;
+            let to = from + data.len();
             if file.len() < to {
                 file.resize(to, 0);
             }

@@ -103,6 +103,7 @@ impl Log {
         };
         let names: Vec<_> =
             disk.list().map_err(io_error("the directory"))?.into_iter().filter(|n| n.starts_with(PREFIX)).collect();
+
         let mut log = Log {
             disk: disk.clone(),
             segments: Vec::new(),
@@ -113,10 +114,12 @@ impl Log {
             sizes: Sizes::default(),
         };
         let mut found = RecoveredLog { hard_state: HardState::default(), entries: Vec::new(), torn_bytes: 0 };
+
         for (i, name) in names.iter().enumerate() {
             let data = disk.read(name).map_err(io_error(name))?;
             let number = u64::from_str_radix(&name[PREFIX.len()..], 16).unwrap_or(0);
             let mut segment = Segment { name: name.clone(), number, bytes: 0, preallocated: data.len(), last_index: 0 };
+
             let mut at = 0;
             loop {
                 match record::next(&data, at) {
@@ -137,9 +140,11 @@ impl Log {
                     ReadResult::Bad => return Err(LogError::Damaged { file: name.clone(), offset: at }),
                 }
             }
+
             segment.bytes = if bug!("torn_tail_kept") { at + found.torn_bytes } else { at };
             log.segments.push(segment);
         }
+
         log.hard_state = found.hard_state.clone();
         Ok((log, found))
     }
@@ -156,14 +161,16 @@ impl Log {
                 self.hard_state.vote = 0;
             }
         }
+
         let bytes: usize = entries.iter().map(|e| e.data.len() + ITEM_BYTES).sum();
         if self.is_next_due(bytes) {
             self.begin_segment()?;
         }
-        let new = self.segments.last().is_some_and(|segment| segment.bytes == 0);
+
+        let is_new_segment = self.segments.last().is_some_and(|segment| segment.bytes == 0);
         self.buffer.clear();
         record::push_with(&mut self.buffer, |buffer| {
-            if (new && !bug!("hard_state_not_in_new_segment")) || hard_state.is_some() {
+            if (is_new_segment && !bug!("hard_state_not_in_new_segment")) || hard_state.is_some() {
                 push(buffer, KIND_HARD_STATE, &self.hard_state);
             }
             entries.iter().for_each(|entry| push(buffer, KIND_ENTRY, entry));
@@ -171,6 +178,7 @@ impl Log {
         if bug!("hard_state_not_in_new_segment") && entries.is_empty() && hard_state.is_none() {
             return Ok(());
         }
+
         let Some(segment) = self.segments.last_mut() else { return Ok(()) };
         if let Err(e) = self.disk.write_at(&segment.name, segment.bytes as u64, &self.buffer) {
             if is_full(&e) && !bug!("part_of_a_batch_left_behind") {
@@ -180,9 +188,11 @@ impl Log {
             }
             return Err(e);
         }
+
         if !bug!("append_without_sync") {
             self.disk.sync(&segment.name).map_err(uncertain)?;
         }
+
         segment.bytes += self.buffer.len();
         // Releases the memory of an unusually large batch.
         self.buffer.shrink_to(BUFFER_BYTES);
@@ -202,9 +212,11 @@ impl Log {
         if !self.out_of_space || matches!(self.next_segment, NextSegment::Preallocating(_)) {
             self.poll_preallocation();
         }
+
         self.segments.last().is_some_and(|segment| {
-            segment.bytes + bytes > segment.preallocated
-                && (matches!(self.next_segment, NextSegment::Ready) || segment.bytes >= self.sizes.segment_bytes())
+            let overflows = segment.bytes + bytes > segment.preallocated;
+            let is_next_ready = matches!(self.next_segment, NextSegment::Ready);
+            overflows && (is_next_ready || segment.bytes >= self.sizes.segment_bytes())
         })
     }
 
@@ -217,8 +229,14 @@ impl Log {
     pub fn poll_preallocation(&mut self) {
         match &self.next_segment {
             NextSegment::Preallocating(preallocated) => match preallocated.try_recv() {
-                Ok(Ok(())) => (self.next_segment, self.out_of_space) = (NextSegment::Ready, false),
-                Ok(Err(e)) => (self.next_segment, self.out_of_space) = (NextSegment::None, is_full(&e)),
+                Ok(Ok(())) => {
+                    self.next_segment = NextSegment::Ready;
+                    self.out_of_space = false;
+                }
+                Ok(Err(e)) => {
+                    self.next_segment = NextSegment::None;
+                    self.out_of_space = is_full(&e);
+                }
                 Err(TryRecvError::Disconnected) => self.next_segment = NextSegment::None,
                 Err(TryRecvError::Empty) => {}
             },
@@ -230,6 +248,7 @@ impl Log {
     fn begin_segment(&mut self) -> io::Result<()> {
         let number = self.segments.last().map_or(1, |s| s.number + 1);
         let name = format!("{PREFIX}{number:016x}");
+
         let ready = match std::mem::replace(&mut self.next_segment, NextSegment::None) {
             NextSegment::Ready => true,
             NextSegment::Preallocating(preallocated) => {
@@ -237,6 +256,7 @@ impl Log {
             }
             NextSegment::None => false,
         };
+
         let preallocated = if ready { self.sizes.segment_bytes() } else { self.sizes.first_segment_bytes };
         if ready {
             self.disk.rename(NEXT_SEGMENT_FILE, &name)?;
@@ -246,6 +266,7 @@ impl Log {
                 .create_zeroed(&name, self.sizes.first_segment_bytes)
                 .inspect_err(|e| self.out_of_space = is_full(e))?;
         }
+
         self.segments.push(Segment { name, number, bytes: 0, preallocated, last_index: 0 });
         self.start_preallocation();
         Ok(())
@@ -295,8 +316,10 @@ impl Log {
         if self.segments.last().is_none_or(|segment| segment.bytes > 0) {
             self.begin_segment()?;
         }
+
         let hard_state = if bug!("hard_state_lost_on_reset") { HardState::default() } else { self.hard_state.clone() };
         self.append_to_new(&hard_state)?;
+
         while self.segments.len() > 1 {
             self.disk.remove(&self.segments[0].name).map_err(uncertain)?;
             self.segments.remove(0);
@@ -368,12 +391,14 @@ impl RecoveredLog {
             Some((&KIND_ENTRY, body)) => {
                 let Ok(entry) = Entry::decode(body) else { return Ok(false) };
                 segment.last_index = entry.index;
+
                 if bug!("log_suffix_not_replaced") && self.entries.last().is_some_and(|e| e.index >= entry.index) {
                     return Ok(true);
                 }
                 while self.entries.last().is_some_and(|e| e.index >= entry.index) {
                     self.entries.pop();
                 }
+
                 if self.entries.last().is_some_and(|last| last.index + 1 != entry.index) {
                     if bug!("log_gap_under_snapshot_refused") {
                         return Err(LogError::Gap { file: file.to_owned(), last: 0, next: entry.index });
@@ -381,6 +406,7 @@ impl RecoveredLog {
                     // A snapshot from the leader replaced the earlier entries, and a crash prevented their removal.
                     self.entries.clear();
                 }
+
                 self.entries.push(entry);
             }
             _ => return Ok(false),

@@ -22,8 +22,10 @@ pub fn push_with(buffer: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; HEADER]);
     write(buffer);
+
     let payload = &buffer[start + HEADER..];
-    let (len, sum) = (payload.len() as u32, crc32fast::hash(payload));
+    let len = payload.len() as u32;
+    let sum = crc32fast::hash(payload);
     buffer[start..start + 4].copy_from_slice(&len.to_le_bytes());
     buffer[start + 4..start + HEADER].copy_from_slice(&sum.to_le_bytes());
 }
@@ -78,9 +80,11 @@ pub fn read_next(from: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<bool> 
     from.take(HEADER as u64).read_to_end(buffer)?;
     let Some(len) = buffer.first_chunk::<4>().filter(|_| buffer.len() == HEADER) else { return Ok(false) };
     let len = u32::from_le_bytes(*len) as usize;
+
     if len == 0 || len > PAYLOAD_MAX {
         return Ok(false);
     }
+
     from.take(len as u64).read_to_end(buffer)?;
     Ok(valid_payload(buffer).is_some())
 }

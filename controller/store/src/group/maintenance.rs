@@ -38,36 +38,40 @@ pub async fn expire_leases(store: Store) -> TaskResult {
     let shared = store.shared().clone();
     let mut leadership = store.leadership();
     loop {
-        let now = leadership.borrow_and_update().clone();
-        let counting = lock(&shared.lessor).term();
-        if !now.is_leader() {
+        let current = leadership.borrow_and_update().clone();
+        let lessor_term = lock(&shared.lessor).term();
+        if !current.is_leader() {
             lock(&shared.lessor).stop();
             leadership.changed().await?;
             continue;
         }
-        if counting != Some(now.term) {
+
+        if lessor_term != Some(current.term) {
             // Applies the grants of earlier leaders first.
             store.barrier().await.context("catching up with the log")?;
-            if store.term() != now.term {
+            if store.term() != current.term {
                 continue;
             }
             let machine = shared.read_machine();
-            lock(&shared.lessor).lead(now.term, machine.kv.leases(), shared.clock.now_ms());
+            lock(&shared.lessor).lead(current.term, machine.kv.leases(), shared.clock.now_ms());
         }
+
         let now_ms = shared.clock.now_ms();
-        let (due, next) = {
+        let (due, next_due_ms) = {
             let lessor = lock(&shared.lessor);
             (lessor.due(now_ms, REVOKE_BATCH_MAX), lessor.next_due_ms())
         };
+
         if !due.is_empty() {
             let revocations: Vec<_> = due
                 .into_iter()
                 .map(|id| {
                     let store = store.clone();
-                    let term = now.term;
+                    let term = current.term;
                     tokio::spawn(async move { store.submit(term, CommandKind::LeaseRevoke(id)).await })
                 })
                 .collect();
+
             let mut failed = false;
             for revocation in revocations {
                 match revocation.await? {
@@ -83,7 +87,9 @@ pub async fn expire_leases(store: Store) -> TaskResult {
             }
             continue;
         }
-        let wait = next.map_or(Duration::from_secs(60), |at| Duration::from_millis(at.saturating_sub(now_ms).max(1)));
+
+        let wait =
+            next_due_ms.map_or(Duration::from_secs(60), |at| Duration::from_millis(at.saturating_sub(now_ms).max(1)));
         tokio::select! {
             _ = leadership.changed() => {}
             () = shared.lessor_changed.notified() => {}
@@ -95,45 +101,57 @@ pub async fn expire_leases(store: Store) -> TaskResult {
 
 /// Compacts old history, and raises or clears the space alarm according to the quota.
 pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
-    let mut seen = RevisionSamples::default();
+    let mut samples = RevisionSamples::default();
     loop {
         tokio::time::sleep(COMPACT_EVERY).await;
         if !store.leadership().borrow().is_leader() {
-            seen = RevisionSamples::default();
+            samples = RevisionSamples::default();
             continue;
         }
+
         let limits = store.limits();
-        let (due, full, eased) = {
+        let Upkeep { compact_to, is_over_quota, alarms_to_clear } = {
             let machine = store.shared().read_machine();
             let kv = &machine.kv;
-            let aged = seen.record(store.shared().clock.now_ms(), kv.revision(), limits.history_age);
-            let due = compaction_due(limits, kv.revision(), kv.compacted(), kv.history_size(), aged);
+            let aged = samples.record(store.shared().clock.now_ms(), kv.revision(), limits.history_age);
+            let compact_to = compaction_due(limits, kv.revision(), kv.compacted(), kv.history_size(), aged);
+
             let quota = limits.quota_bytes;
-            let full = quota > 0 && kv.size() > quota && !machine.is_full();
-            let eased = machine.is_full() && (quota == 0 || kv.size() < quota / 100 * QUOTA_CLEAR_PERCENT);
-            let eased: Vec<_> = match eased {
+            let is_over_quota = quota > 0 && kv.size() > quota && !machine.is_full();
+            let has_space_again = machine.is_full() && (quota == 0 || kv.size() < quota / 100 * QUOTA_CLEAR_PERCENT);
+            let alarms_to_clear = match has_space_again {
                 true => machine.alarms.iter().filter(|a| a.kind == AlarmKind::NoSpace).copied().collect(),
                 false => Vec::new(),
             };
-            (due, full, eased)
+            Upkeep { compact_to, is_over_quota, alarms_to_clear }
         };
-        if let Some(revision) = due {
+
+        if let Some(revision) = compact_to {
             // A client may have compacted further meanwhile.
             match store.compact(revision, false).await {
                 Ok(()) | Err(Error::Compacted { .. }) => tracing::debug!(revision, "compacted the history"),
                 Err(error) => tasks::report_item_error(&format_args!("compacting the history: {error}")),
             }
         }
-        if full {
+
+        if is_over_quota {
             store
                 .alarm(Alarm { member: store.id(), kind: AlarmKind::NoSpace }, true)
                 .await
                 .context("raising the space alarm")?;
         }
-        for alarm in eased {
+
+        for alarm in alarms_to_clear {
             store.alarm(alarm, false).await.context("clearing the space alarm")?;
         }
     }
+}
+
+/// The work that one round of [`compact_and_enforce_quota`] found.
+struct Upkeep {
+    compact_to: Option<Revision>,
+    is_over_quota: bool,
+    alarms_to_clear: Vec<Alarm>,
 }
 
 /// Transfers leadership while this member's disk is full. A group tolerates one full disk, but a leader with one
@@ -147,11 +165,13 @@ pub async fn transfer_leadership_when_full(store: Store) -> TaskResult {
             candidates = TransferCandidates::default();
             continue;
         }
+
         let committed = store.shared().committed_index.load(Ordering::Acquire);
         let now_ms = store.shared().clock.now_ms();
         let Some(transferee) = candidates.next(&store.progress().await, store.id(), committed, now_ms) else {
             continue;
         };
+
         match store.move_leader(transferee).await {
             Ok(()) => {
                 tracing::info!("transferred leadership to member {transferee:x} because this member's disk is full")
@@ -182,10 +202,13 @@ impl TransferCandidates {
         if self.idle_since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= wait.as_millis() as u64) {
             *self = TransferCandidates { rounds: self.rounds.saturating_add(1).min(16), ..Default::default() };
         }
-        let can = |m: &Progress| m.votes && m.id != own && m.matched + TRANSFEREE_LAG_MAX >= committed;
-        let transferee = most_up_to_date(group, |m| can(m) && !self.tried.contains(&m.id));
+
+        let is_eligible = |m: &Progress| m.votes && m.id != own && m.matched + TRANSFEREE_LAG_MAX >= committed;
+        let transferee = most_up_to_date(group, |m| is_eligible(m) && !self.tried.contains(&m.id));
         match transferee {
-            Some(transferee) => drop(self.tried.insert(transferee)),
+            Some(transferee) => {
+                self.tried.insert(transferee);
+            }
             None => self.idle_since_ms = self.idle_since_ms.or(Some(now_ms)),
         }
         transferee
@@ -222,9 +245,9 @@ fn compaction_due(
     history_bytes: usize,
     aged: Option<Revision>,
 ) -> Option<Revision> {
-    let keep =
-        if history_bytes > limits.history_bytes { limits.history_revisions / 10 } else { limits.history_revisions }
-            as u64;
+    let is_over_budget = history_bytes > limits.history_bytes;
+    let keep = if is_over_budget { limits.history_revisions / 10 } else { limits.history_revisions } as u64;
+
     let held = revision - compacted;
     let by_count = (held > keep * 2).then(|| revision - keep);
     by_count.max(aged).filter(|at| *at > compacted)
@@ -241,9 +264,11 @@ impl Store {
         if self.shared().disk_full.load(Ordering::Acquire) {
             return Some("the store's disk is full: free space on it");
         }
-        let (machine, quota) = (self.shared().read_machine(), self.limits().quota_bytes);
-        (machine.is_full() || quota > 0 && machine.kv.size() > quota)
-            .then_some("the store has reached its quota: delete objects")
+
+        let machine = self.shared().read_machine();
+        let quota = self.limits().quota_bytes;
+        let is_over_quota = machine.is_full() || quota > 0 && machine.kv.size() > quota;
+        is_over_quota.then_some("the store has reached its quota: delete objects")
     }
 
     /// Like [`Store::txn`], for the small puts that a deletion needs: a deletion timestamp, the removal of a finalizer.
@@ -279,19 +304,21 @@ impl Store {
             let machine = self.shared().read_machine();
             (machine.kv.size(), machine.is_full())
         };
+
         if full {
             return Err(Error::NoSpace);
         }
         if size + put_bytes(txn) <= quota {
             return Ok(());
         }
+
         let _ = self.alarm(Alarm { member: self.id(), kind: AlarmKind::NoSpace }, true).await;
         Err(Error::NoSpace)
     }
 }
 
 fn put_bytes(txn: &Txn) -> usize {
-    let of = |ops: &[Op]| -> usize {
+    let bytes_of = |ops: &[Op]| -> usize {
         let bytes = ops.iter().map(|op| match op {
             Op::Put(put) => put.key.len() + put.value.len(),
             Op::Txn(nested) => put_bytes(nested),
@@ -299,7 +326,7 @@ fn put_bytes(txn: &Txn) -> usize {
         });
         bytes.sum()
     };
-    of(&txn.success).max(of(&txn.failure))
+    bytes_of(&txn.success).max(bytes_of(&txn.failure))
 }
 
 #[cfg(test)]

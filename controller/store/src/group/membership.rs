@@ -55,18 +55,19 @@ impl Store {
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         let mut leadership = self.leadership();
         loop {
-            let now = leadership.borrow_and_update().clone();
-            let done = match now.leader {
+            let current = leadership.borrow_and_update().clone();
+            let result = match current.leader {
                 None => Err(Error::NoLeader),
                 Some(id) if id == self.id() => self.lead_change(change.clone()).await,
                 Some(id) => self.forward_change(id, &change).await,
             };
-            match done {
+
+            match result {
                 Err(_) if self.is_own_removal(&change) && self.stopped_for_removal() => return Ok(()),
                 Err(Error::NoLeader | Error::NotLeader) if tokio::time::Instant::now() < deadline => {
                     let _ = tokio::time::timeout(POLL_INTERVAL, leadership.changed()).await;
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -83,6 +84,7 @@ impl Store {
         use pb::change_request::Change;
         let channel = self.transport().channel_to(leader).ok_or(Error::NoLeader)?;
         let is_own_removal = self.is_own_removal(change);
+
         let change = match change {
             MemberChange::Add(member) => Change::Add(member_to_pb(member)),
             MemberChange::Remove(id) => Change::Remove(*id),
@@ -90,6 +92,7 @@ impl Store {
             MemberChange::Voters(ids) => Change::Voters(pb::Voters { ids: ids.clone() }),
             MemberChange::Update(member) => Change::Update(member_to_pb(member)),
         };
+
         let response = transport::client(channel).change(pb::ChangeRequest { change: Some(change) }).await;
         let response = response.map_err(|_| Error::NoLeader)?.into_inner();
         if response.refused {
@@ -98,6 +101,7 @@ impl Store {
         if !response.code.is_empty() {
             return Err(member_error(0, MemberCode::from_name(&response.code), response.problem));
         }
+
         if is_own_removal { Ok(()) } else { self.wait_index(response.index).await }
     }
 
@@ -112,6 +116,7 @@ impl Store {
             Some(Change::Update(member)) => MemberChange::Update(member_from_pb(member)),
             None => return pb::ChangeAnswer::default(),
         };
+
         match self.lead_change(change).await {
             Ok(()) => pb::ChangeAnswer { index: self.status().applied_index, ..Default::default() },
             Err(Error::Member { code, problem, .. }) => {
@@ -136,6 +141,7 @@ impl Store {
             let change = Some(pb::change_request::Change::Update(member_to_pb(this)));
             let mut client = transport::client(channel);
             let result = tokio::time::timeout(CALL_TIMEOUT, client.change(pb::ChangeRequest { change })).await;
+
             // Only the leader accepts it.
             let Some(response) = result.ok().and_then(Result::ok).map(tonic::Response::into_inner) else { continue };
             if response.code == MemberCode::NotFound.as_str() {
@@ -151,9 +157,9 @@ impl Store {
     /// entries can be sure.
     pub(crate) fn was_removed(&self, id: MemberId) -> bool {
         let shared = self.shared();
-        let sure = shared.has_lease() && shared.has_applied(shared.committed_index.load(Ordering::Acquire));
+        let is_up_to_date = shared.has_lease() && shared.has_applied(shared.committed_index.load(Ordering::Acquire));
         let machine = shared.read_machine();
-        sure && !machine.members.contains_key(&id) && !in_conf_state(&machine.conf_state, id)
+        is_up_to_date && !machine.members.contains_key(&id) && !in_conf_state(&machine.conf_state, id)
     }
 }
 
@@ -166,6 +172,7 @@ pub async fn stop_when_removed(store: Store) -> TaskResult {
             let machine = store.shared().read_machine();
             machine.members.contains_key(&store.id()) || in_conf_state(&machine.conf_state, store.id())
         };
+
         if belonged && !belongs {
             store.shared().fail(removed("its own log"));
             return Ok(());
@@ -230,14 +237,15 @@ impl AnnounceTrigger {
 async fn reannounce_key(store: Store, this: Member, mut last: AnnounceTrigger) -> TaskResult {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = AnnounceTrigger::current(&store);
-        if now == last {
+        let current = AnnounceTrigger::current(&store);
+        if current == last {
             continue;
         }
+
         // Takes the other fields from the current record, since an operator may have changed them.
         let Some(known) = store.record(this.id) else { continue };
         if submit_record(&store, Member { key_hash: this.key_hash.clone(), ..known }).await {
-            last = now;
+            last = current;
         }
     }
 }

@@ -29,6 +29,7 @@ impl Store {
         if !self.leadership().borrow().is_leader() {
             return Err(Error::NotLeader);
         }
+
         match change {
             MemberChange::Add(member) => self.add_member(member).await,
             MemberChange::Remove(id) => self.remove(id).await,
@@ -42,10 +43,12 @@ impl Store {
                     None => return Err(Error::NotLeader),
                 };
                 self.check_address(&member)?;
+
                 let name = if member.name.is_empty() { old.name } else { member.name };
                 let client_addr = if member.client_addr.is_empty() { old.client_addr } else { member.client_addr };
                 let key_hash = if member.key_hash.is_empty() { old.key_hash } else { member.key_hash };
                 let member = Member { name, client_addr, key_hash, learner: old.learner, ..member };
+
                 if self.record(member.id).as_ref() == Some(&member) {
                     return Ok(());
                 }
@@ -74,6 +77,7 @@ impl Store {
             let problem = format!("the name {:?} belongs to member {:x}; choose another name", other.name, other.id);
             return Err(member_error(member.id, MemberCode::NameTaken, problem));
         }
+
         self.check_address(&member)?;
         let id = member.id;
         self.submit(0, CommandKind::Member(member)).await?;
@@ -92,15 +96,18 @@ impl Store {
             let problem = "it is the only voter: add another and wait until it has caught up, then remove this one";
             return Err(member_error(id, MemberCode::NotEnoughStarted, problem));
         }
-        let left: Vec<_> = voters.iter().filter(|voter| **voter != id).copied().collect();
-        if left.len() < voters.len() {
-            self.check_majority(&left).await?;
+
+        let remaining: Vec<_> = voters.iter().filter(|voter| **voter != id).copied().collect();
+        if remaining.len() < voters.len() {
+            self.check_majority(&remaining).await?;
         }
+
         if id == self.id() {
             // The next leader removes this member, because a removed leader could not confirm the change.
-            self.transfer_to_best(&left).await?;
+            self.transfer_to_best(&remaining).await?;
             return Err(Error::NotLeader);
         }
+
         self.change(&[(id, ConfChangeType::RemoveNode)]).await?;
         self.commit_noop().await;
         Ok(())
@@ -119,28 +126,32 @@ impl Store {
     async fn set_voters(&self, mut desired: Vec<MemberId>) -> Result<(), Error> {
         desired.sort_unstable();
         desired.dedup();
-        let now = self.shared().read_machine().conf_state.voters.clone();
+
+        let current = self.shared().read_machine().conf_state.voters.clone();
         for id in &desired {
             self.record(*id).ok_or_else(|| unknown(*id))?;
-            if !now.contains(id) {
+            if !current.contains(id) {
                 self.check_caught_up(*id).await?;
             }
         }
         self.check_majority(&desired).await?;
-        let stay: Vec<_> = now.iter().filter(|id| desired.contains(id)).copied().collect();
-        if !desired.contains(&self.id()) && !stay.is_empty() {
+
+        let staying: Vec<_> = current.iter().filter(|id| desired.contains(id)).copied().collect();
+        if !desired.contains(&self.id()) && !staying.is_empty() {
             // The next leader applies the change, because a removed leader could not confirm it.
-            self.transfer_to_best(&stay).await?;
+            self.transfer_to_best(&staying).await?;
             return Err(Error::NotLeader);
         }
+
         let leaves_last = (!desired.contains(&self.id())).then(|| self.id());
-        let new = desired.iter().filter(|id| !now.contains(id)).map(|id| (*id, ConfChangeType::AddNode));
-        let old = now.iter().filter(|id| !desired.contains(id) && Some(**id) != leaves_last);
-        let steps: Vec<_> = new.chain(old.map(|id| (*id, ConfChangeType::RemoveNode))).collect();
+        let added = desired.iter().filter(|id| !current.contains(id)).map(|id| (*id, ConfChangeType::AddNode));
+        let removed = current.iter().filter(|id| !desired.contains(id) && Some(**id) != leaves_last);
+        let steps: Vec<_> = added.chain(removed.map(|id| (*id, ConfChangeType::RemoveNode))).collect();
         if !steps.is_empty() {
             self.change(&steps).await?;
             self.commit_noop().await;
         }
+
         for id in desired {
             self.mark_promoted(id).await?;
         }
@@ -183,6 +194,7 @@ impl Store {
         self.submit(0, CommandKind::Noop).await?;
         let newest = self.progress().await.iter().map(|m| m.matched).max().unwrap_or(0);
         let deadline = tokio::time::Instant::now() + ACK_TIMEOUT;
+
         loop {
             let progress = self.progress().await;
             let acknowledged = |id: &&MemberId| progress.iter().any(|m| m.id == **id && m.matched >= newest);
@@ -221,6 +233,7 @@ impl Store {
         if to == self.id() {
             return Ok(());
         }
+
         self.shared().input(Input::TransferTo(to));
         let mut leadership = self.leadership();
         let moved = leadership.wait_for(|l| l.leader.is_some_and(|id| id != self.id()));
@@ -234,6 +247,7 @@ impl Store {
     async fn change(&self, steps: &[(MemberId, ConfChangeType)]) -> Result<(), Error> {
         let mut applied = self.shared().applied.subscribe();
         let deadline = tokio::time::Instant::now() + CHANGE_TIMEOUT;
+
         while tokio::time::Instant::now() < deadline {
             self.shared().input(Input::Change(conf_change(steps)));
             let done = applied.wait_for(|_| steps.iter().all(|(id, change)| self.conf_reflects(*id, *change)));
@@ -244,6 +258,7 @@ impl Store {
                 return Err(Error::NoLeader);
             }
         }
+
         let id = steps.first().map_or(0, |(id, _)| *id);
         let problem = format!("the membership change was not committed within {} s", CHANGE_TIMEOUT.as_secs());
         Err(member_error(id, MemberCode::Undecided, problem))
@@ -253,7 +268,8 @@ impl Store {
     fn conf_reflects(&self, id: MemberId, change: ConfChangeType) -> bool {
         let machine = self.shared().read_machine();
         let conf = &machine.conf_state;
-        let (votes, learns) = (conf.voters.contains(&id), conf.learners.contains(&id));
+        let votes = conf.voters.contains(&id);
+        let learns = conf.learners.contains(&id);
         let matches_change = match change {
             ConfChangeType::AddNode => votes,
             ConfChangeType::AddLearnerNode => votes || learns,
@@ -269,17 +285,20 @@ pub async fn auto_promote(store: Store) -> TaskResult {
     loop {
         leadership.wait_for(Leadership::is_leader).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
+
         let ready: Vec<_> = {
             let machine = store.shared().read_machine();
             let learners = machine.conf_state.learners.iter();
             learners.filter(|id| machine.members.get(id).is_some_and(|m| !m.learner)).copied().collect()
         };
+
         let mut steps = Vec::new();
         for id in ready {
             if store.has_caught_up(id).await {
                 steps.push((id, ConfChangeType::AddNode));
             }
         }
+
         if !steps.is_empty()
             && let Err(error) = store.change(&steps).await
         {

@@ -110,6 +110,7 @@ impl Blocks {
             self.newest = None;
             self.close(open);
         }
+
         let block = match self.newest {
             Some(open) => open,
             None => {
@@ -118,6 +119,7 @@ impl Blocks {
                 block
             }
         };
+
         let at = self.append(block, record);
         self.newest = (!self.is_large(needed)).then_some(block);
         if self.newest.is_none() {
@@ -135,6 +137,7 @@ impl Blocks {
             self.close(block);
             return at;
         }
+
         if let Some(open) = self.settling.filter(|open| !self.has_space(*open, needed)) {
             self.close(open);
             self.settling = None;

@@ -68,12 +68,14 @@ impl Leaf {
             self.places.insert(place, at);
             return None;
         }
+
         // Keys are often inserted in order, so appending leaves the lower leaf full.
         let split = if place == len { place } else { len / 2 };
         let mut upper = Leaf::default();
         let places = self.places.split_off(split);
         upper.extend(self, places);
         self.places.shrink_to_fit();
+
         match place <= split && split < leaf_keys {
             true => self.places.insert(place, at),
             false => upper.places.insert(place - split, at),
@@ -178,10 +180,11 @@ impl Index {
         if count == 0 {
             return Vec::new();
         }
+
         let mut gone = leaf.take(leaf.places[place]);
-        let mut left = gone.split_off(count);
-        left.shrink_to_fit();
-        match leaf.place_of(left) {
+        let mut remaining = gone.split_off(count);
+        remaining.shrink_to_fit();
+        match leaf.place_of(remaining) {
             Some(newest) => leaf.places[place] = newest,
             None => {
                 leaf.places.remove(place);
@@ -198,6 +201,7 @@ impl Index {
         let Some((_, leaf)) = self.leaf_mut(blocks.key(from)) else { return };
         let Ok(place) = leaf.find(blocks, blocks.key(from)) else { return };
         let Some(of_key) = leaf.versions(place).iter().position(|at| *at == from) else { return };
+
         let mut versions = leaf.take(leaf.places[place]);
         versions[of_key] = to(blocks);
         if let Some(newest) = leaf.place_of(versions) {
@@ -215,14 +219,16 @@ impl Index {
         let before = |key: &[u8], leaf: &Leaf| leaf.places.partition_point(|place| blocks.key(*place) < key);
         let (least, skip) = self.leaf(start).map_or((&[][..], 0), |(least, leaf)| (least, before(start, leaf)));
         let stop = end.filter(|end| *end > start).map_or(Bound::Unbounded, Bound::Excluded);
-        let nothing = end.is_some_and(|end| end <= start);
+        let is_empty = end.is_some_and(|end| end <= start);
+
         let leaves = self.leaves.range::<[u8], _>((Bound::Included(least), stop));
         // Only the last leaf can hold keys that are not before the end.
         let last = leaves.clone().next_back().map(|(least, leaf)| {
             let places = end.map_or(leaf.places.len(), |end| before(end, leaf));
             (&**least, places)
         });
-        let leaves = leaves.take_while(move |_| !nothing).enumerate();
+        let leaves = leaves.take_while(move |_| !is_empty).enumerate();
+
         leaves.flat_map(move |(i, (least, leaf))| {
             let last = last.filter(|(last, _)| std::ptr::eq(*last, &**least));
             let until = last.map_or(leaf.places.len(), |(_, places)| places);
@@ -248,13 +254,16 @@ impl Index {
         if leaf.places.capacity() > 4 * len + 8 {
             leaf.places.shrink_to(2 * len);
         }
+
         if least.is_empty() || len > self.leaf_keys / 8 {
             return;
         }
+
         let before = self.leaves.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(least))).next_back();
         if before.is_none_or(|(_, before)| before.places.len() + len > self.leaf_keys / 2) && len > 0 {
             return;
         }
+
         let mut rest = self.leaves.remove(least).unwrap_or_default();
         if let Some((_, before)) = self.leaf_mut(least) {
             let places = std::mem::take(&mut rest.places);

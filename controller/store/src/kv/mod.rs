@@ -59,12 +59,14 @@ impl Kv {
     ) -> Self {
         let mut kv = Kv { revision, compacted, ..Default::default() };
         leases.for_each(|lease| kv.leases.restore(lease));
+
         let pairs: Vec<KeyValue> = pairs.collect();
         // Compacted versions are dropped here, because a sweep finds them through history that is no longer available.
         let unreadable = |of_key: &[KeyValue]| sweep::unreadable(of_key.iter().map(Record::of), compacted);
         let pairs = pairs.chunk_by(|a, b| a.key == b.key).flat_map(|of_key| &of_key[unreadable(of_key)..]);
         let pairs: Vec<&KeyValue> = pairs.collect();
         let places = kv.store_versions(&pairs);
+
         let mut done = 0;
         for of_key in pairs.chunk_by(|a, b| a.key == b.key) {
             let Some(newest) = of_key.last().map(|pair| Record::of(pair)) else { continue };
@@ -83,16 +85,17 @@ impl Kv {
     fn store_versions(&mut self, pairs: &[&KeyValue]) -> Vec<RecordRef> {
         let mut places: Vec<_> = pairs.iter().map(|_| RecordRef::default()).collect();
         let mut changes = Vec::new();
-        for (pair, store_versions) in pairs.iter().zip(&mut places) {
+        for (pair, place) in pairs.iter().zip(&mut places) {
             match pair.mod_revision > self.compacted {
-                true => changes.push((pair, store_versions)),
-                false => *store_versions = self.blocks.settle(&Record::of(pair)),
+                true => changes.push((pair, place)),
+                false => *place = self.blocks.settle(&Record::of(pair)),
             }
         }
+
         // The sort is stable, so key order is preserved within a revision.
         changes.sort_by_key(|(pair, _)| pair.mod_revision);
-        for (pair, store_versions) in changes {
-            *store_versions = self.blocks.push(&Record::of(pair));
+        for (pair, place) in changes {
+            *place = self.blocks.push(&Record::of(pair));
         }
         places
     }
@@ -130,21 +133,25 @@ impl Kv {
     }
 
     fn put(&mut self, put: &Put, revision: Revision, events: &mut Vec<Arc<Event>>) -> Option<Arc<KeyValue>> {
-        let (mut prev, mut at) = (None, RecordRef::default());
+        let mut prev = None;
+        let mut at = RecordRef::default();
         self.index.push(&mut self.blocks, &put.key, |blocks, versions| {
             prev = blocks.newest(versions).map(|(at, record)| Arc::new(blocks.pair(at, record)));
             at = blocks.push(&version(put, prev.as_deref(), revision));
             at
         });
+
         let record = self.blocks.get(at);
         self.size += record.size();
         self.live += record.size();
         self.live -= prev.as_ref().map_or(0, |p| Record::of(p).size());
-        let before = prev.as_ref().map_or(0, |p| p.lease);
-        if before != record.lease {
-            self.leases.detach(before, record.key);
+
+        let prev_lease = prev.as_ref().map_or(0, |p| p.lease);
+        if prev_lease != record.lease {
+            self.leases.detach(prev_lease, record.key);
             self.leases.attach(record.lease, record.key);
         }
+
         // The event gets a copy, because the request's bytes would pin a network or log buffer.
         let kv = Arc::new(record.to_pair());
         events.push(Arc::new(Event::new(EventKind::Put, kv, prev.clone())));

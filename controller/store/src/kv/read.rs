@@ -66,9 +66,11 @@ impl Kv {
             response.count = pairs.count();
             return response;
         }
-        let natural = request.sort == SortTarget::Key && !request.descending;
+
+        let is_key_order = request.sort == SortTarget::Key && !request.descending;
         // In ascending key order the limit can be applied while scanning; otherwise all pairs must be sorted first.
-        let keep = if natural && request.limit > 0 { request.limit } else { usize::MAX };
+        let keep = if is_key_order && request.limit > 0 { request.limit } else { usize::MAX };
+
         for (at, record) in pairs {
             response.count += 1;
             if !request.bounds.admit(record.create_revision, record.mod_revision) {
@@ -80,13 +82,15 @@ impl Kv {
             }
             response.kvs.push(self.blocks.pair(at, record));
         }
-        if !natural {
+
+        if !is_key_order {
             sort(&mut response.kvs, request.sort, request.descending);
             if request.limit > 0 && response.kvs.len() > request.limit {
                 response.kvs.truncate(request.limit);
                 response.more = true;
             }
         }
+
         if request.keys_only {
             for kv in &mut response.kvs {
                 kv.value = Bytes::new();
@@ -122,7 +126,7 @@ impl<'a, I: Iterator<Item = &'a [RecordRef]>> Iterator for Walk<'a, I> {
     type Item = &'a [RecordRef];
     fn next(&mut self) -> Option<&'a [RecordRef]> {
         match self {
-            Walk::One(one) => one.take(),
+            Walk::One(versions) => versions.take(),
             Walk::Many(all) => all.next(),
         }
     }

@@ -64,11 +64,14 @@ impl<'a> Record<'a> {
         let (key, mut rest) = split_key(data);
         let mod_revision = take_number(&mut rest);
         let version = take_number(&mut rest);
-        let (mut create_revision, mut lease) = (0, 0);
+
+        let mut create_revision = 0;
+        let mut lease = 0;
         if version != 0 {
             create_revision = mod_revision - take_number(&mut rest);
             lease = take_number(&mut rest) as LeaseId;
         }
+
         let length = take_number(&mut rest) as usize;
         let (value, rest) = rest.split_at(length);
         (Record { key, value, create_revision, mod_revision, version, lease }, data.len() - rest.len())
@@ -110,7 +113,8 @@ fn push_number(to: &mut Vec<u8>, mut number: u64) {
 }
 
 fn take_number(from: &mut &[u8]) -> u64 {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     while let Some((byte, rest)) = from.split_first() {
         *from = rest;
         number |= u64::from(byte & 0x7f) << shift;

@@ -28,14 +28,17 @@ impl Kv {
         if self.pins > 0 {
             return false;
         }
-        let (mut dropped, mut last) = (0, 0);
+
+        let mut dropped = 0;
+        let mut last = 0;
         let mut key = Vec::new();
         while let Some((_, change)) = self.blocks.oldest().filter(|(_, change)| change.mod_revision <= self.compacted) {
             if change.mod_revision != last {
                 if dropped == revisions {
                     return true;
                 }
-                (dropped, last) = (dropped + 1, change.mod_revision);
+                dropped += 1;
+                last = change.mod_revision;
             }
             key.clear();
             key.extend_from_slice(change.key);
@@ -43,6 +46,7 @@ impl Kv {
             // Only keys that changed since the last compaction can have something to drop.
             self.sweep_key(&key);
         }
+
         if dropped == 0 {
             self.clean();
         }

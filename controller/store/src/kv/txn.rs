@@ -16,6 +16,7 @@ impl Kv {
             }
             return Err(e);
         }
+
         let next = self.revision + 1;
         let mut events = Vec::new();
         let mut response = self.run(txn, next, &mut events);
@@ -28,7 +29,8 @@ impl Kv {
     #[cold]
     fn apply_partially(&mut self, txn: &Txn) {
         if let Some(Op::Put(put)) = self.branch(txn).first().cloned() {
-            let (next, mut events) = (self.revision + 1, Vec::new());
+            let next = self.revision + 1;
+            let mut events = Vec::new();
             self.put(&put, next, &mut events);
             self.finish_change(&events);
         }
@@ -86,6 +88,7 @@ impl Kv {
         let branch = if plan.succeeded { &txn.success } else { &txn.failure };
         let mut nested_plans = plan.nested.iter();
         let mut responses = Vec::with_capacity(branch.len());
+
         for op in branch {
             responses.push(match op {
                 Op::Put(put) => {
@@ -138,7 +141,8 @@ impl ChangedKeys {
             self.first = Some(key.clone());
             return Ok(());
         };
-        if first == key || !self.more.insert(key.clone()) {
+        let is_duplicate = first == key || !self.more.insert(key.clone());
+        if is_duplicate {
             return Err(Error::DuplicateKey(text(key)));
         }
         Ok(())

@@ -27,6 +27,7 @@ impl MembersOnly {
 impl Interceptor for MembersOnly {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let Some(tls) = &self.tls else { return Ok(request) };
+
         let presented = request.peer_certs();
         let leaf = presented.as_deref().and_then(|chain| chain.first());
         let Some(leaf) = leaf.filter(|leaf| has_dns_name(leaf, tls.name())) else {
@@ -35,6 +36,7 @@ impl Interceptor for MembersOnly {
                 tls.name()
             )));
         };
+
         if tls.bound_key().is_some() {
             let key = key_hash(leaf).ok_or_else(|| Status::permission_denied("the certificate cannot be read"))?;
             request.extensions_mut().insert(PeerKey(key));

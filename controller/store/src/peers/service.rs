@@ -101,12 +101,13 @@ async fn decide<T: Send + 'static>(
     work: impl FnOnce(&Shared) -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, Status> {
     let shared = shared.clone();
-    let done = tokio::task::spawn_blocking(move || work(&shared)).await.map_err(|e| Status::internal(e.to_string()))?;
-    done.map_err(|refused| match refused {
-        ReceiveError::Cluster | ReceiveError::Older => Status::failed_precondition(refused.to_string()),
-        ReceiveError::Superseded => Status::aborted(refused.to_string()),
-        ReceiveError::TooLarge { .. } | ReceiveError::Mismatch { .. } => Status::data_loss(refused.to_string()),
-        ReceiveError::Io(_) => Status::internal(refused.to_string()),
+    let result =
+        tokio::task::spawn_blocking(move || work(&shared)).await.map_err(|e| Status::internal(e.to_string()))?;
+    result.map_err(|error| match error {
+        ReceiveError::Cluster | ReceiveError::Older => Status::failed_precondition(error.to_string()),
+        ReceiveError::Superseded => Status::aborted(error.to_string()),
+        ReceiveError::TooLarge { .. } | ReceiveError::Mismatch { .. } => Status::data_loss(error.to_string()),
+        ReceiveError::Io(_) => Status::internal(error.to_string()),
     })
 }
 
@@ -117,10 +118,11 @@ impl PeerService {
         mut stream: Streaming<pb::SnapshotChunk>,
         replies: &ReplySender,
     ) -> Result<(), Status> {
-        let offer =
-            next(&mut stream).await?.offer.ok_or_else(|| Status::invalid_argument("a snapshot without an offer"))?;
+        let first_chunk = next(&mut stream).await?;
+        let offer = first_chunk.offer.ok_or_else(|| Status::invalid_argument("a snapshot without an offer"))?;
         let offer = SnapshotOffer::from_pb(&offer)
             .map_err(|e| Status::invalid_argument(format!("not an offer of a snapshot: {e}")))?;
+
         self.check_acts_as(key, offer.message.from)?;
         self.check_recipient(&offer.message)?;
         receive(self.store.shared(), offer, stream, replies).await
@@ -144,16 +146,19 @@ async fn receive(
     mut stream: Streaming<pb::SnapshotChunk>,
     replies: &ReplySender,
 ) -> Result<(), Status> {
-    let (identity, message) = (offer.identity, Box::new(offer.message.clone()));
+    let identity = offer.identity;
+    let message = Box::new(offer.message.clone());
     let begin = move |shared: &Shared| {
         let applied = shared.applied_index.load(Ordering::Acquire);
         lock(&shared.incoming).begin(&*shared.disk, &offer, shared.cluster_id, applied)
     };
+
     if let TransferStart::Resume { ticket, have } = decide(shared, begin).await? {
-        let taken = receive_chunks(shared, &mut stream, replies, &identity, (ticket, have)).await;
+        let received = receive_chunks(shared, &mut stream, replies, &identity, (ticket, have)).await;
         lock(&shared.incoming).leave(ticket);
-        taken?;
+        received?;
     }
+
     shared.input(Input::Message(message));
     reply(replies, identity.size, true).await
 }
@@ -173,6 +178,7 @@ async fn receive_chunks(
         reply(replies, have, false).await?;
     }
     let identity = *identity;
+
     let mut finish = std::pin::pin!(decide(shared, move |s| {
         // Not under the lock: this may take seconds.
         let checked = check_part(&*s.disk, &identity, s.cluster_id);
@@ -191,13 +197,16 @@ impl Peer for PeerService {
     async fn messages(&self, request: Request<Streaming<pb::RaftMessages>>) -> Result<Response<pb::Empty>, Status> {
         let key = key_of(&request);
         let mut stream = request.into_inner();
-        let (mut from, mut last_checked) = (0, None::<Instant>);
+        let mut from = 0;
+        let mut last_checked = None::<Instant>;
+
         loop {
             match stream.message().await {
                 Ok(Some(item)) => {
                     if item.cluster_id != self.shared().cluster_id {
                         return Err(Status::failed_precondition("these messages belong to another cluster"));
                     }
+
                     if item.from != from || last_checked.is_none_or(|at| at.elapsed() > RECHECK_INTERVAL) {
                         last_checked = Some(Instant::now());
                         if self.store.was_removed(item.from) {
@@ -206,6 +215,7 @@ impl Peer for PeerService {
                         self.check_acts_as(key.as_ref(), item.from)?;
                         from = item.from;
                     }
+
                     for message in item.messages {
                         let message = decode(&message)?;
                         // Raft forwards some messages under their original sender's id. Those are dropped here, and the
@@ -220,6 +230,7 @@ impl Peer for PeerService {
                 Err(_) => break,
             }
         }
+
         // A live peer never closes its stream, so if it was the leader, an election need not wait for the timeout.
         if from != 0 {
             self.store.peer_closed(from);
@@ -247,11 +258,13 @@ impl Peer for PeerService {
     async fn forward(&self, request: Request<pb::Forwarded>) -> Result<Response<pb::ForwardAnswer>, Status> {
         let accepted = self.store.leadership().borrow().is_leader();
         let key = key_of(&request);
+
         if accepted {
             self.check_member(key.as_ref())?;
             let proposals: Result<Vec<_>, _> =
                 request.into_inner().commands.into_iter().map(|c| Proposal::decode(c).map(Arc::new)).collect();
             let proposals = proposals.map_err(|e| Status::invalid_argument(e.to_string()))?;
+
             // A member may announce only its own name and addresses.
             for proposal in &proposals {
                 if let CommandKind::Member(member) = &proposal.command.kind {
@@ -259,6 +272,7 @@ impl Peer for PeerService {
                     check_announced_key(key.as_ref(), &member.key_hash)?;
                 }
             }
+
             self.shared().input(Input::Propose(proposals));
         }
         Ok(Response::new(pb::ForwardAnswer { accepted }))
@@ -282,6 +296,7 @@ impl Peer for PeerService {
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeAnswer>, Status> {
         let key = key_of(&request);
         let request = request.into_inner();
+
         match &request.change {
             Some(pb::change_request::Change::Update(member)) => {
                 let known = self.shared().read_machine().members.contains_key(&member.id);
@@ -315,19 +330,23 @@ impl Peer for PeerService {
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinAnswer>, Status> {
         let key = key_of(&request);
         let record = request.into_inner().member.ok_or_else(|| Status::invalid_argument("no member named"))?;
+
         let leadership = self.store.leadership().borrow().clone();
         if !leadership.is_leader() {
             let leader = self.store.members().into_iter().find(|m| Some(m.id) == leadership.leader);
             let leader = leader.ok_or_else(|| Status::unavailable("the store has no leader at the moment"))?;
             return Ok(Response::new(pb::JoinAnswer { leader_addr: leader.peer_addr, ..Default::default() }));
         }
+
         let mut member = crate::command::member_from_pb(record);
         // If its address was added before it started, it takes that member's id.
         let unstarted = self.store.unstarted_member(&member.peer_addr);
         let mut member_id = unstarted.as_ref().map_or(0, |m| m.id);
         if let Some(unstarted) = unstarted {
-            (member.id, member.learner) = (unstarted.id, unstarted.learner);
+            member.id = unstarted.id;
+            member.learner = unstarted.learner;
         }
+
         if let Some(PeerKey(hash)) = &key {
             if let Some(id) = self.store.interrupted_join(hash).await {
                 member.id = id;
@@ -337,10 +356,12 @@ impl Peer for PeerService {
             member.key_hash = hash.clone();
             self.store.remove_abandoned(&member).await.map_err(|error| Status::unavailable(error.to_string()))?;
         }
+
         self.store.add_member(member).await.map_err(|e| match e {
             crate::error::Error::Member { .. } => Status::failed_precondition(e.to_string()),
             other => Status::unavailable(other.to_string()),
         })?;
+
         let members = self.store.members().iter().map(member_to_pb).collect();
         let cluster_id = self.shared().cluster_id;
         Ok(Response::new(pb::JoinAnswer { cluster_id, members, leader_addr: String::new(), member_id }))

@@ -77,7 +77,8 @@ impl PeerTls {
     pub fn with_own_keys(self) -> PeerTls {
         let Inner { name, server_name, current, .. } = &*self.inner;
         let current = current.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let (name, server_name) = (name.clone(), server_name.clone());
+        let name = name.clone();
+        let server_name = server_name.clone();
         PeerTls { inner: Arc::new(Inner { name, server_name, own_keys: true, current: RwLock::new(current) }) }
     }
 
@@ -145,8 +146,10 @@ impl PeerTls {
                         continue;
                     }
                 };
+
                 let Some(handshake) = limiter.try_acquire(source_of(from.ip())) else { continue };
-                let (accepted, acceptor) = (accepted.clone(), TlsAcceptor::from(tls.current().server.clone()));
+                let accepted = accepted.clone();
+                let acceptor = TlsAcceptor::from(tls.current().server.clone());
                 tokio::spawn(async move {
                     let _ = tcp.set_nodelay(true);
                     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
@@ -170,16 +173,20 @@ impl TlsConfigs {
         let chain = certificates(&pem.certificate).context("reading the certificate for peers (PEM)")?;
         let leaf = chain.first().context("the peer certificate file contains no certificate")?;
         let key_hash = key_hash(leaf).context("the certificate for peers cannot be read")?;
+
         let mut roots = RootCertStore::empty();
         for ca_cert in certificates(&pem.ca).context("reading the peer CA (PEM)")? {
             roots.add(ca_cert).context("the peer CA")?;
         }
         ensure!(!roots.is_empty(), "the peer CA file contains no certificate");
+
         let key = || PrivateKeyDer::from_pem_slice(pem.key.as_bytes()).context("reading the key for peers (PEM)");
-        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .context("the peer CA")?;
+
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
@@ -190,6 +197,7 @@ impl TlsConfigs {
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key()?)
             .context("the peers' TLS configuration")?;
+
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
         Ok(TlsConfigs { client: Arc::new(client), server: Arc::new(server), key_hash })

@@ -86,7 +86,8 @@ fn connect(endpoint: Endpoint, addr: &str, tls: Option<&PeerTls>) -> Channel {
     let Some(tls) = tls.cloned() else { return endpoint.connect_lazy() };
     let addr = addr.to_owned();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-        let (tls, addr) = (tls.clone(), addr.clone());
+        let tls = tls.clone();
+        let addr = addr.clone();
         async move { tls.dial(&addr).await.map(TokioIo::new) }
     }))
 }
@@ -166,6 +167,7 @@ impl Transport {
         if let Some(peer) = peers.get(&id).filter(|p| p.addr == addr) {
             return Some(peer.clone());
         }
+
         // Also called from the raft thread, which is outside the tokio runtime.
         let _guard = self.inner.runtime.enter();
         let channel = channel(&addr, self.inner.tls.as_ref())
@@ -180,6 +182,7 @@ impl Transport {
             messages,
             Arc::downgrade(&shared),
         ));
+
         let peer = Peer { addr, queue, channel };
         peers.insert(id, peer.clone());
         Some(peer)
@@ -190,6 +193,7 @@ impl Outbox for Transport {
     fn send(&self, message: Message) {
         let to = message.to;
         let Some(peer) = self.peer(to) else { return };
+
         if is_snapshot(&message) {
             let Some(shared) = self.shared() else { return };
             let _guard = self.inner.runtime.enter();
@@ -204,6 +208,7 @@ impl Outbox for Transport {
             }
             return;
         }
+
         if peer.queue.try_send(message).is_err()
             && let Some(shared) = self.shared()
         {
@@ -228,7 +233,8 @@ fn error_chain(status: &tonic::Status) -> String {
 
 /// Takes one batch from the front of the queue, leaving the rest.
 fn batch(mut waiting: impl Iterator<Item = bytes::Bytes>) -> Vec<bytes::Bytes> {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     while bytes < BATCH_BYTES
         && let Some(next) = waiting.next()
     {
@@ -247,14 +253,17 @@ async fn send_messages(
     mut messages: mpsc::Receiver<Message>,
     shared: Weak<Shared>,
 ) {
-    let (mut retry, mut last_logged) = (RETRY_MIN, None);
+    let mut retry = RETRY_MIN;
+    let mut last_logged = None;
     while let Some(first) = messages.recv().await {
         let (stream, items) = mpsc::channel::<pb::RaftMessages>(16);
         let started = tokio::time::Instant::now();
+
         let call = async {
             let stream = tokio_stream::wrappers::ReceiverStream::new(items);
             client(channel.clone()).messages(stream).await
         };
+
         let mut next = Some(first);
         let pump = async {
             while let Some(message) = next {
@@ -268,23 +277,28 @@ async fn send_messages(
                 next = messages.recv().await;
             }
         };
-        let ended = tokio::select! {
-            ended = call => ended.err(),
+
+        let failure = tokio::select! {
+            failure = call => failure.err(),
             () = pump => None,
         };
+
         let Some(shared) = shared.upgrade() else { return };
-        if ended.as_ref().is_some_and(|s| s.code() == tonic::Code::PermissionDenied && s.message() == REMOVED) {
+        if failure.as_ref().is_some_and(|s| s.code() == tonic::Code::PermissionDenied && s.message() == REMOVED) {
             return shared.fail(removed(&format!("member {to:x} at {addr}")));
         }
-        let ended = ended.map(|status| error_chain(&status));
+
+        let failure = failure.map(|status| error_chain(&status));
+
         // A peer that is down is retried forever. Each error is logged once per outage.
         if started.elapsed() > UP_MIN {
             last_logged = None;
         }
-        if let Some(problem) = ended.filter(|p| last_logged.as_ref() != Some(p)) {
+        if let Some(problem) = failure.filter(|p| last_logged.as_ref() != Some(p)) {
             tracing::warn!("cannot send messages to member {to:x} at {addr}: {problem}");
             last_logged = Some(problem);
         }
+
         shared.input(Input::Unreachable(to));
         drop(shared);
         tokio::time::sleep(retry).await;
@@ -296,14 +310,17 @@ async fn send_messages(
 
 /// Sends the missing part of a snapshot to a peer, and reports the result to Raft.
 async fn send_snapshot(shared: Arc<Shared>, channel: Channel, message: Message) {
-    let (to, index) = (message.to, message.get_snapshot().get_metadata().index);
+    let to = message.to;
+    let index = message.get_snapshot().get_metadata().index;
     shared.sending.hold(index);
     let sent = send_missing_chunks(&shared, channel, message).await;
+
     let held = shared.clone();
     let released = tokio::task::spawn_blocking(move || held.sending.release(&*held.disk, index)).await;
     if let Ok(Err(e)) = released {
         tracing::warn!("removing old snapshots of the store failed: {e}; will retry after the next snapshot");
     }
+
     let counter = if sent.is_ok() { &shared.counters.snapshots_sent } else { &shared.counters.snapshots_broken };
     counter.fetch_add(1, Ordering::Relaxed);
     if let Err(e) = &sent {
@@ -315,7 +332,9 @@ async fn send_snapshot(shared: Arc<Shared>, channel: Channel, message: Message) 
 async fn send_missing_chunks(shared: &Arc<Shared>, channel: Channel, message: Message) -> Result<(), String> {
     let sender = shared.clone();
     let offer = blocking(move || sender.sending.offer(&*sender.disk, message, sender.cluster_id)).await?;
-    let (index, size) = (offer.identity.index, offer.identity.size);
+    let index = offer.identity.index;
+    let size = offer.identity.size;
+
     // Buffers only one chunk, so that data a slow link cannot take yet stays on disk.
     let (chunks, stream) = mpsc::channel(1);
     let first = pb::SnapshotChunk { offer: Some(offer.to_pb()), data: bytes::Bytes::new() };
@@ -324,19 +343,23 @@ async fn send_missing_chunks(shared: &Arc<Shared>, channel: Channel, message: Me
     let call = client.snapshot(tokio_stream::wrappers::ReceiverStream::new(stream));
     let mut replies = with_timeout(FIRST_REPLY_TIMEOUT, call).await?.map_err(|e| error_chain(&e))?.into_inner();
     let mut reply = next_reply(&mut replies, FIRST_REPLY_TIMEOUT).await?;
+
     let mut sent = reply.have;
     shared.counters.snapshot_resumed_bytes.fetch_add(sent, Ordering::Relaxed);
-    let (disk, from) = (shared.disk.clone(), sent);
+    let disk = shared.disk.clone();
+    let from = sent;
     let mut file = blocking(move || disk.open_read_at(&snapshot::file_name(index), from)).await?;
+
     while !reply.done {
         if sent < size && sent < reply.have + WINDOW_BYTES {
-            let most = shared.sizes.snapshot_chunk_bytes;
-            let (back, data) = blocking(move || read_chunk(&mut *file, most).map(|data| (file, data))).await?;
+            let chunk_bytes = shared.sizes.snapshot_chunk_bytes;
+            let (back, data) = blocking(move || read_chunk(&mut *file, chunk_bytes).map(|data| (file, data))).await?;
             file = back;
             let count = data.len() as u64;
             if count == 0 {
                 return Err(format!("its file ends at byte {sent} of {size}"));
             }
+
             let chunk = pb::SnapshotChunk { offer: None, data: data.into() };
             if with_timeout(PROGRESS_TIMEOUT, chunks.send(chunk)).await?.is_ok() {
                 sent += count;
@@ -382,6 +405,7 @@ pub async fn deliver_proposals(
     let mut leadership = shared.leadership.subscribe();
     let mut led_by = None;
     let mut timer = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
+
     loop {
         tokio::select! {
             _ = stopped.wait_for(|s| *s) => {
@@ -397,22 +421,26 @@ pub async fn deliver_proposals(
                 }
             }
         }
-        let now = leadership.borrow_and_update().clone();
-        if led_by != Some((now.term, now.leader)) {
-            led_by = Some((now.term, now.leader));
+
+        let current = leadership.borrow_and_update().clone();
+        if led_by != Some((current.term, current.leader)) {
+            led_by = Some((current.term, current.leader));
             lock(&shared.pending).send_all_again();
         }
-        let Some(leader) = now.leader else { continue };
+
+        let Some(leader) = current.leader else { continue };
         if !lock(&shared.pending).has_unsent() {
             continue;
         }
-        let proposals = lock(&shared.pending).take_unsent(now.term, shared.clock.now_ms());
-        if now.is_leader() {
+        let proposals = lock(&shared.pending).take_unsent(current.term, shared.clock.now_ms());
+        if current.is_leader() {
             shared.input(Input::Propose(proposals));
             continue;
         }
+
         let slot = in_flight.clone().acquire_owned().await?;
-        let (shared, channel) = (shared.clone(), transport.channel_to(leader));
+        let shared = shared.clone();
+        let channel = transport.channel_to(leader);
         tokio::spawn(async move {
             if !forward(channel, &proposals).await {
                 // Rejected, or the outcome is unknown. There may be a new leader shortly.
@@ -430,12 +458,16 @@ pub async fn deliver_proposals(
 /// Forwards commands to the leader and returns whether it accepted them. Their outcomes arrive through the log.
 async fn forward(channel: Option<Channel>, proposals: &[Arc<crate::command::Proposal>]) -> bool {
     let Some(channel) = channel else { return false };
-    let (mut client, mut left) = (client(channel), proposals);
+    let mut client = client(channel);
+    let mut left = proposals;
     while !left.is_empty() {
         let commands = batch(left.iter().map(|p| p.encoded.clone()));
         left = &left[commands.len()..];
+
         let call = client.forward(pb::Forwarded { commands });
-        if !matches!(tokio::time::timeout(ATTEMPT_TIMEOUT, call).await, Ok(Ok(reply)) if reply.get_ref().accepted) {
+        let result = tokio::time::timeout(ATTEMPT_TIMEOUT, call).await;
+        let is_accepted = matches!(result, Ok(Ok(reply)) if reply.get_ref().accepted);
+        if !is_accepted {
             return false;
         }
     }
@@ -452,6 +484,7 @@ pub async fn join(
     let mut problem = String::from("no address to join was given");
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     let mut addrs: Vec<String> = seeds.to_vec();
+
     while tokio::time::Instant::now() < deadline {
         for addr in addrs.clone() {
             let channel = match channel(&addr, tls) {
@@ -461,6 +494,7 @@ pub async fn join(
                     continue;
                 }
             };
+
             let request = pb::JoinRequest { member: Some(member_to_pb(member)) };
             match client(channel).join(request).await.map(tonic::Response::into_inner) {
                 Ok(reply) if reply.leader_addr.is_empty() => {
@@ -475,8 +509,8 @@ pub async fn join(
                     break;
                 }
                 Err(e) if e.code() == tonic::Code::FailedPrecondition => {
-                    let (code, problem) = (MemberCode::NameTaken, e.message().to_owned());
-                    return Err(crate::error::Error::Member { id: member.id, code, problem });
+                    let problem = e.message().to_owned();
+                    return Err(crate::error::Error::Member { id: member.id, code: MemberCode::NameTaken, problem });
                 }
                 Err(e) => {
                     problem = format!("{addr}: {}", error_chain(&e));
@@ -489,8 +523,9 @@ pub async fn join(
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let (code, problem) = (MemberCode::Undecided, format!("could not join the store: {problem}"));
-    Err(crate::error::Error::Member { id: member.id, code, problem })
+
+    let problem = format!("could not join the store: {problem}");
+    Err(crate::error::Error::Member { id: member.id, code: MemberCode::Undecided, problem })
 }
 
 #[cfg(test)]

@@ -103,6 +103,7 @@ impl Applier {
         let Some(last) = entries.last().map(|e| e.index) else { return Ok(0) };
         #[cfg(simulation)]
         crate::simulation::record_applied(&entries);
+
         let mut outcomes = Vec::new();
         let (revision, size, unswept) = {
             let mut machine = shared.machine.write().unwrap_or_else(|e| e.into_inner());
@@ -116,12 +117,15 @@ impl Applier {
                         outcomes.push(outcome);
                     }
                 }
-                (machine.index, machine.term) = (entry.index, entry.term);
+
+                machine.index = entry.index;
+                machine.term = entry.term;
                 if let Some(conf_state) = entry.conf_state {
                     forget_removed(&mut machine, &conf_state);
                     machine.conf_state = conf_state;
                 }
             }
+
             let revision = machine.kv.revision();
             if !events.is_empty() {
                 shared.hub.publish(revision, &events);
@@ -129,12 +133,14 @@ impl Applier {
             self.update_lessor(&outcomes);
             (revision, machine.kv.size(), !machine.kv.swept())
         };
+
         shared.applied_index.store(last, Ordering::Release);
         shared.applied.send_replace((last, revision));
         lock(&shared.pending).reply(outcomes.into_iter().filter(|o| o.origin == shared.origin));
         if unswept {
             self.sweep_later();
         }
+
         let due =
             self.entries_since >= shared.sizes.snapshot_entries || self.bytes_since >= SNAPSHOT_BYTES_MIN.max(size / 2);
         if due || lock(&self.failed).is_some() {
@@ -148,6 +154,7 @@ impl Applier {
         if outcomes.iter().all(|o| o.lease.is_none()) {
             return;
         }
+
         let now = self.shared.clock.now_ms();
         let mut lessor = lock(&self.shared.lessor);
         outcomes.iter().filter_map(|o| o.lease).for_each(|event| lessor.on_event(event, now));
@@ -165,7 +172,8 @@ impl Applier {
     fn sweep(&mut self) {
         let (more, compacted) = {
             let mut machine = self.shared.machine.write().unwrap_or_else(|e| e.into_inner());
-            (machine.kv.sweep(self.shared.sizes.sweep_revisions), machine.kv.compacted())
+            let more = machine.kv.sweep(self.shared.sizes.sweep_revisions);
+            (more, machine.kv.compacted())
         };
         if more {
             self.sweep_later();
@@ -176,22 +184,33 @@ impl Applier {
 
     fn take_snapshot(&mut self) {
         let now = self.shared.clock.now_ms();
-        let failed_now = lock(&self.failed).as_ref().is_some_and(|(at, _)| now.abs_diff(*at) < SNAPSHOT_RETRY_MS);
-        if failed_now || self.snapshotting.swap(true, Ordering::AcqRel) {
+        let failed_recently = lock(&self.failed).as_ref().is_some_and(|(at, _)| now.abs_diff(*at) < SNAPSHOT_RETRY_MS);
+        if failed_recently {
             return;
         }
-        (self.entries_since, self.bytes_since) = (0, 0);
-        let (shared, done, later, busy) =
-            (self.shared.clone(), self.snapshotting.clone(), self.later.clone(), self.busy.clone());
+        let is_running = self.snapshotting.swap(true, Ordering::AcqRel);
+        if is_running {
+            return;
+        }
+
+        self.entries_since = 0;
+        self.bytes_since = 0;
+
+        let shared = self.shared.clone();
+        let snapshotting = self.snapshotting.clone();
+        let later = self.later.clone();
+        let busy = self.busy.clone();
+
         let failed = self.failed.clone();
         let thread = background::run("store-snapshot", move || {
             let result = take_snapshot(&shared);
             record_failure(&mut lock(&failed), result.err().map(|reason| (shared.clock.now_ms(), reason)));
-            done.store(false, Ordering::Release);
+            snapshotting.store(false, Ordering::Release);
             // Sweeping was suspended during the snapshot.
             busy.fetch_add(1, Ordering::AcqRel);
             let _ = later.send(ApplyTask::Sweep);
         });
+
         if let Err(e) = thread {
             tracing::warn!("cannot start a thread for a store snapshot: {e}; will retry later");
             self.snapshotting.store(false, Ordering::Release);
@@ -201,7 +220,9 @@ impl Applier {
     fn install(&mut self, file: &str) -> Result<(), String> {
         let shared = &self.shared;
         let (header, pairs) = snapshot::read(&*shared.disk, file).map_err(|e| e.to_string())?;
-        let (index, revision) = (header.index, header.revision);
+        let index = header.index;
+        let revision = header.revision;
+
         {
             let mut machine = shared.machine.write().unwrap_or_else(|e| e.into_inner());
             *machine = Machine::restore(header, pairs);
@@ -209,6 +230,7 @@ impl Applier {
                 shared.hub.interrupt();
             }
         }
+
         shared.applied_index.store(index, Ordering::Release);
         shared.applied.send_replace((index, revision));
         shared.input(Input::Applied(index));
@@ -221,8 +243,10 @@ fn forget_removed(machine: &mut Machine, now: &ConfState) {
     let all = |c: &ConfState| -> Vec<MemberId> {
         [&c.voters, &c.learners, &c.voters_outgoing, &c.learners_next].into_iter().flatten().copied().collect()
     };
-    let (before, now) = (all(&machine.conf_state), all(now));
+    let before = all(&machine.conf_state);
+    let now = all(now);
     let leaves = |id: &MemberId| !now.contains(id) && before.contains(id);
+
     let keys: Vec<_> = machine.members.values().filter(|m| leaves(&m.id)).map(|m| m.key_hash.clone()).collect();
     machine.members.retain(|id, _| !leaves(id));
     remember_removed(&mut machine.removed_keys, keys.into_iter());

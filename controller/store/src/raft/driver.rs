@@ -48,18 +48,19 @@ pub fn start(
     claim: Option<DirLock>,
 ) -> std::io::Result<()> {
     // The directory stays locked for as long as the log may be written.
-    let claim = Arc::new(claim);
-    let (for_raft, for_disk) = (claim.clone(), claim);
+    let for_disk = Arc::new(claim);
+    let for_raft = for_disk.clone();
+
     let (raft, queues) = assemble(shared.clone(), replica, log, outbox);
     let spawn = |name: &str, shared: Arc<Shared>, body: Box<dyn FnOnce() -> Result<(), String> + Send>| {
-        std::thread::Builder::new().name(name.into()).stack_size(1 << 20).spawn(move || match std::panic::catch_unwind(
-            std::panic::AssertUnwindSafe(body),
-        ) {
+        let run = move || match std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)) {
             Ok(Ok(())) => {}
             Ok(Err(reason)) => shared.fail(reason),
             Err(_) => shared.fail("a broken invariant (see the panic message above)".into()),
-        })
+        };
+        std::thread::Builder::new().name(name.into()).stack_size(1 << 20).spawn(run)
     };
+
     let Queues { disk, to_disk, applier, to_apply } = queues;
     spawn(
         "store-disk",
@@ -98,6 +99,7 @@ pub fn assemble(shared: Arc<Shared>, replica: Replica, log: Log, outbox: Arc<dyn
     let apply_busy = applier.busy();
     let applier = Arc::new(Mutex::new(applier));
     let disk = DiskWriter::new(shared.clone(), log.clone());
+
     let raft = RaftThread {
         shared,
         replica,
@@ -177,9 +179,11 @@ impl RaftThread {
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
+
             let mut round = Round::default();
-            while let Some(now) = wake {
-                if self.handle_wake(now, &mut round) {
+            while let Some(current) = wake {
+                let should_stop = self.handle_wake(current, &mut round);
+                if should_stop {
                     return Ok(());
                 }
                 if round.taken == INPUTS_PER_ROUND {
@@ -192,6 +196,7 @@ impl RaftThread {
                 };
             }
             self.high_load = round.proposals >= HIGH_LOAD_PROPOSALS;
+
             let now = Instant::now();
             if now >= next_tick {
                 // Missed ticks (SIGSTOP, a busy machine) are skipped, because the pause was local.
@@ -257,12 +262,14 @@ impl RaftThread {
             // another member.
             return;
         }
+
         if let Input::Persisted(number) = &input {
             let done: Vec<_> = self.installing.extract_if(.., |(n, _)| *n <= *number).collect();
             for (_, file) in done {
                 self.apply_later(ApplyTask::Install(file));
             }
         }
+
         if matches!(input, Input::ReplaceFiles) {
             self.replaces_files = true;
             self.write_later(DiskTask::CloseSegment);
@@ -272,7 +279,8 @@ impl RaftThread {
         let taken = if let Input::SnapshotTaken(snapshot) = &input { Some(snapshot.index) } else { None };
         self.replica.take(input);
         if let Some(covered) = taken {
-            let index = if std::mem::take(&mut self.replaces_files) { covered } else { self.replica.base_index() };
+            let replaces_files = std::mem::take(&mut self.replaces_files);
+            let index = if replaces_files { covered } else { self.replica.base_index() };
             self.write_later(DiskTask::DropUntil(index));
         }
     }
@@ -293,6 +301,7 @@ impl RaftThread {
         if self.lease.next.is_some_and(|next| now < next) {
             return;
         }
+
         self.lease.next = Some(now + LEASE_EVERY);
         self.lease.number += 1;
         let number = LEASE_READ | self.lease.number;
@@ -349,6 +358,7 @@ impl RaftThread {
         if let Some(reason) = output.broken {
             return Err(reason);
         }
+
         if let Some((term, leader, leads)) = output.leadership {
             if leads {
                 self.shared.counters.elections.fetch_add(1, Ordering::Relaxed);
@@ -356,12 +366,14 @@ impl RaftThread {
             let leader = (leader != 0).then_some(leader);
             self.shared.leadership.send_replace(Leadership { term, leader, this: self.shared.id });
         }
+
         if let Some(persist) = output.persist {
             self.persist(persist)?;
         }
         if output.snapshot_wanted {
             self.apply_later(ApplyTask::TakeSnapshot);
         }
+
         if !output.committed.is_empty() {
             if self.replica.is_alone() && self.apply_busy.load(Ordering::Acquire) == 0 {
                 let last = lock(&self.applier).apply(output.committed)?;
@@ -370,6 +382,7 @@ impl RaftThread {
                 self.apply_later(ApplyTask::Committed(output.committed));
             }
         }
+
         for (number, index) in output.reads {
             if number & LEASE_READ != 0 {
                 self.on_lease_acknowledged(number);
@@ -377,6 +390,7 @@ impl RaftThread {
                 let _ = waiter.send(index);
             }
         }
+
         if !output.rejected.is_empty() {
             let mut pending = lock(&self.shared.pending);
             for proposal in output.rejected.iter().filter(|p| p.command.origin == self.shared.origin) {
@@ -393,13 +407,16 @@ impl RaftThread {
             self.installing.push((persist.number, snapshot::file_name(snapshot.get_metadata().index)));
         } else if self.replica.is_alone() && self.disk_busy.load(Ordering::Acquire) == 0 {
             let mut log = lock(&self.log);
-            let (entries, written) = (persist.entries.len(), log.append(&persist.entries, persist.hard_state.as_ref()));
+            let entries = persist.entries.len();
+            let written = log.append(&persist.entries, persist.hard_state.as_ref());
             let out_of_space = log.is_out_of_space();
             drop(log);
+
             if out_of_space && !self.shared.disk_full.load(Ordering::Acquire) {
                 self.shared.set_disk_full(true);
                 self.write_later(DiskTask::PollForSpace);
             }
+
             match written {
                 Ok(()) => {
                     self.count(entries);
@@ -411,6 +428,7 @@ impl RaftThread {
                 Err(e) => return Err(write_failed(e)),
             }
         }
+
         let number = persist.number;
         let early = bug!("acknowledge_before_write") && persist.snapshot.is_none();
         self.write_later(DiskTask::Persist(Box::new(persist)));

@@ -56,6 +56,7 @@ impl PendingProposals {
     pub fn reply(&mut self, outcomes: impl Iterator<Item = Outcome>) {
         let found = outcomes.filter_map(|o| self.waiting.remove(&o.sequence).map(|waiting| (waiting, o.result)));
         let found: Vec<_> = found.collect();
+
         let deliver = |found: Vec<(PendingEntry, _)>| {
             for (waiting, result) in found {
                 let _ = waiting.reply.send(result);
@@ -84,23 +85,25 @@ impl PendingProposals {
     /// Fails expired commands, and schedules those sent more than `attempt_ms` ago for resending.
     pub fn check_timeouts(&mut self, now_ms: u64, attempt_ms: u64) {
         let waiting = std::mem::take(&mut self.waiting);
-        for (sequence, mut w) in waiting {
-            if w.reply.is_closed() && !w.ever_sent {
+        for (sequence, mut entry) in waiting {
+            if entry.reply.is_closed() && !entry.ever_sent {
                 continue;
             }
-            if now_ms >= w.deadline_ms {
-                let error = match w.ever_sent {
+
+            if now_ms >= entry.deadline_ms {
+                let error = match entry.ever_sent {
                     true => Error::Unknown("timed out".into()),
                     false => Error::NoLeader,
                 };
-                let _ = w.reply.send(Err(error));
+                let _ = entry.reply.send(Err(error));
                 continue;
             }
-            if w.sent_ms.is_some_and(|sent| now_ms >= sent + attempt_ms) {
-                w.sent_ms = None;
+
+            if entry.sent_ms.is_some_and(|sent| now_ms >= sent + attempt_ms) {
+                entry.sent_ms = None;
                 self.unsent.push(sequence);
             }
-            self.waiting.insert(sequence, w);
+            self.waiting.insert(sequence, entry);
         }
     }
 
@@ -109,6 +112,7 @@ impl PendingProposals {
         let mut sequences = std::mem::take(&mut self.unsent);
         sequences.sort_unstable();
         sequences.dedup();
+
         let mut proposals = Vec::with_capacity(sequences.len());
         for sequence in sequences {
             let Some(waiting) = self.waiting.get_mut(&sequence) else { continue };
@@ -124,6 +128,7 @@ impl PendingProposals {
                 }
                 continue;
             }
+
             waiting.sent_ms = Some(now_ms);
             waiting.ever_sent = true;
             proposals.push(waiting.proposal.clone());

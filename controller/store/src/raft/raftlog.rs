@@ -37,6 +37,7 @@ impl RaftLog {
         hard_state.commit = hard_state.commit.max(snapshot.index);
         let base = (snapshot.index, snapshot.term);
         let entries: VecDeque<_> = entries.into_iter().filter(|e| e.index > base.0).collect();
+
         if !bug!("restart_forgets_agreed_changes") {
             hard_state.commit = hard_state.commit.max(commit_implied_by_changes(&entries));
         }
@@ -165,10 +166,12 @@ impl Storage for RaftLog {
         if high > self.last().0 + 1 {
             return Err(Error::Store(StorageError::Unavailable));
         }
+
         let first = (low - self.base.0 - 1) as usize;
         let count = (high - low) as usize;
         let mut left = max_size.into().unwrap_or(u64::MAX);
         let mut found = Vec::new();
+
         for entry in self.entries.iter().skip(first).take(count) {
             let size = size(entry) as u64;
             // Return at least one entry, so that an entry over the limit is still sent.

@@ -190,6 +190,7 @@ impl Replica {
             max_committed_size_per_ready: 8 << 20,
             ..Default::default()
         };
+
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let has_run_before = log.has_run_before();
         let term_and_vote = log.term_and_vote();
@@ -197,6 +198,7 @@ impl Replica {
         // Raft's own batching is disabled: it adds entries to an empty message regardless of that message's log
         // position, so the follower acknowledges entries it never got (raft 0.7.0, `is_continuous_ents`).
         node.set_batch_append(bug!("append_batched_by_raft"));
+
         let mut replica = Replica {
             node,
             waiting: VecDeque::new(),
@@ -216,6 +218,7 @@ impl Replica {
             #[cfg(simulation)]
             timeouts: crate::simulation::SeededTimeouts::of(id),
         };
+
         // A sole voter need not wait for an election timeout.
         if replica.is_alone() {
             let _ = replica.node.campaign();
@@ -249,6 +252,7 @@ impl Replica {
         {
             return ReadAuthority::None;
         }
+
         // A learner that is about to vote does not count yet.
         if raft.prs().iter().len() == 1 || self.is_alone() {
             ReadAuthority::Sole
@@ -413,6 +417,7 @@ impl Replica {
         if self.no_vote_ticks > 0 && matches!(message.get_msg_type(), MsgRequestVote | MsgRequestPreVote) {
             return;
         }
+
         match message.get_msg_type() {
             MsgRequestPreVote if self.is_election_in_flight() => return,
             MessageType::MsgRequestVoteResponse => self.pace.record_response(message.term),
@@ -421,6 +426,7 @@ impl Replica {
         if bug!("follower_commits_what_it_has") && message.get_msg_type() == MessageType::MsgAppend {
             message.commit = message.index + message.entries.len() as u64;
         }
+
         // An error here means a message that does not concern this member (a stale term, an unknown sender).
         let _ = self.node.step(message);
         // A former leader may forward a transfer request to this member.
@@ -447,7 +453,9 @@ impl Replica {
             self.rejected.extend(commands);
             return;
         }
-        let (mut entry, mut bytes) = (Vec::new(), 0);
+
+        let mut entry = Vec::new();
+        let mut bytes = 0;
         for command in commands {
             let size = command.encoded.len() + 6;
             if bytes > 0 && bytes + size > ENTRY_BYTES {
@@ -457,6 +465,7 @@ impl Replica {
             bytes += size;
             entry.push(command);
         }
+
         self.propose(entry, bytes);
     }
 
@@ -467,7 +476,9 @@ impl Replica {
             self.rejected.extend(commands);
             return;
         }
-        let (index, term) = (self.node.raft.raft_log.last_index(), self.node.raft.term);
+
+        let index = self.node.raft.raft_log.last_index();
+        let term = self.node.raft.term;
         self.proposed.push_back((index, term, commands));
     }
 
@@ -492,15 +503,18 @@ impl Replica {
     pub fn drain(&mut self) -> Output {
         self.propose_queued();
         self.set_election_timeout();
+
         let mut output = Output { rejected: std::mem::take(&mut self.rejected), ..Default::default() };
         while self.waiting.front().is_some_and(|(number, _)| *number < self.persisted_next) {
             if let Some((_, messages)) = self.waiting.pop_front() {
                 output.send.extend(messages);
             }
         }
+
         if self.node.has_ready() {
             self.ready(&mut output);
         }
+
         output.snapshot_wanted = self.node.store().take_snapshot_wanted();
         let leadership = (self.node.raft.term, self.node.raft.leader_id, self.is_leader());
         if leadership != self.last_seen {
@@ -518,44 +532,52 @@ impl Replica {
     fn ready(&mut self, output: &mut Output) {
         let mut ready = self.node.ready();
         let number = ready.number();
+
         if let Some(hs) = ready.hs()
             && (hs.term, hs.vote) != self.term_and_vote
         {
-            (self.term_and_vote, self.term_and_vote_batch) = ((hs.term, hs.vote), number);
+            self.term_and_vote = (hs.term, hs.vote);
+            self.term_and_vote_batch = number;
         }
-        let mut now = ready.take_messages();
+
+        let mut send_now = ready.take_messages();
         output.reads.extend(ready.take_read_states().into_iter().filter_map(|state| {
             let number = state.request_ctx[..].try_into().ok()?;
             Some((u64::from_be_bytes(number), state.index))
         }));
+
         let committed = ready.take_committed_entries();
         let members_change = committed.iter().any(|e| e.get_entry_type() != EntryType::EntryNormal);
         let persist = self.stage_for_disk(&mut ready, members_change);
-        let mut after = ready.take_persisted_messages();
+
+        let mut send_after_write = ready.take_persisted_messages();
         if !self.is_vote_durable() && !bug!("speaks_before_its_term_is_written") {
             // A sole voter becomes leader immediately. Unless its term is on disk first, it could lead in the same term
             // after a restart, with different entries.
-            now.append(&mut after);
-            after = std::mem::take(&mut now);
+            send_now.append(&mut send_after_write);
+            send_after_write = std::mem::take(&mut send_now);
         } else if self.disk_busy_ticks < DISK_HUNG_TICKS {
-            now.extend(after.extract_if(.., |message| !depends_on_log(message)));
+            send_now.extend(send_after_write.extract_if(.., |message| !depends_on_log(message)));
         }
-        output.send.append(&mut now);
+        output.send.append(&mut send_now);
+
         let only_commit = persist.entries.is_empty() && persist.snapshot.is_none() && !ready.must_sync();
         let nothing_to_write = only_commit && !members_change;
         self.node.advance_append_async(ready);
         if let Some(snapshot) = &persist.snapshot {
             self.skip_to(snapshot);
         }
+
         if nothing_to_write && self.waiting.is_empty() && number == self.persisted_next.max(1) {
             // At most the commit index changed, which need not be on disk before messages are sent.
             self.node.on_persist_ready(number);
             self.persisted_next = number + 1;
-            output.send.extend(after);
+            output.send.extend(send_after_write);
         } else {
-            self.waiting.push_back((number, after));
+            self.waiting.push_back((number, send_after_write));
             output.persist = Some(persist);
         }
+
         for entry in committed {
             match self.commit(entry) {
                 Ok(committed) => output.committed.push(committed),
@@ -572,12 +594,15 @@ impl Replica {
             self.node.mut_store().install(snapshot.get_metadata().clone());
             persist.snapshot = Some(snapshot);
         }
+
         persist.entries = ready.take_entries();
         self.node.mut_store().append(&persist.entries);
+
         if let Some(hs) = ready.hs() {
             self.node.mut_store().set_hard_state(hs.clone());
             persist.hard_state = Some(hs.clone());
         }
+
         if members_change && !bug!("restart_forgets_agreed_changes") {
             // A restarted member uses the configuration that it knows to be committed. If one of two members was
             // removed, the other must not wait for its vote.
@@ -606,6 +631,7 @@ impl Replica {
             bytes: entry.data.len(),
             conf_state: None,
         };
+
         #[cfg_attr(not(simulation), allow(unused_mut, reason = "planted bugs change it"))]
         let mut change = match entry.get_entry_type() {
             EntryType::EntryNormal => {
@@ -621,6 +647,7 @@ impl Replica {
             EntryType::EntryConfChange => ConfChange::decode(entry.data.clone()).map_err(undecodable)?.into_v2(),
             EntryType::EntryConfChangeV2 => ConfChangeV2::decode(entry.data.clone()).map_err(undecodable)?,
         };
+
         if bug!("membership_not_applied_by_followers") && !self.is_leader() {
             committed.conf_state = Some(self.node.raft.prs().conf().to_conf_state());
             return Ok(committed);
@@ -630,9 +657,11 @@ impl Replica {
                 let _ = self.node.apply_conf_change(&conf_change(&[(step.node_id, step.get_change_type())]));
             }
         }
+
         // An invalid change leaves the configuration unchanged, on every member alike.
         committed.conf_state =
             Some(self.node.apply_conf_change(&change).unwrap_or_else(|_| self.node.raft.prs().conf().to_conf_state()));
+
         // A leader may find its own removal in earlier leaders' entries. Raft cannot count votes for a leader that is
         // not a member.
         let raft = &mut self.node.raft;

@@ -118,9 +118,11 @@ impl Shared {
 
     /// Records whether the log's disk is full, and logs changes.
     pub fn set_disk_full(&self, full: bool) {
-        if self.disk_full.swap(full, Ordering::AcqRel) == full {
+        let was_full = self.disk_full.swap(full, Ordering::AcqRel);
+        if was_full == full {
             return;
         }
+
         let member = format_args!("{:x}", self.id);
         match full {
             true => tracing::error!(

@@ -88,6 +88,7 @@ impl DiskWriter {
         let log = self.log.clone();
         let mut log = lock(&log);
         let mut next = first.or_else(|| queue.try_recv().ok());
+
         while let Some(work) = next {
             self.task_count += 1;
             match work {
@@ -99,6 +100,7 @@ impl DiskWriter {
             }
             next = queue.try_recv().ok();
         }
+
         while let Some(step) = self.remaining.front() {
             match self.execute(step, &mut log) {
                 Ok(()) => drop(self.remaining.pop_front()),
@@ -109,16 +111,19 @@ impl DiskWriter {
                 Err(e) => return Err(write_failed(e)),
             }
         }
+
         if log.is_out_of_space() {
             log.poll_preallocation();
         }
         self.shared.set_disk_full(log.is_out_of_space());
         drop(log);
+
         let number = std::mem::take(&mut self.number);
         if number > 0 {
             self.shared.input(Input::Persisted(number));
         }
-        self.busy.fetch_sub(std::mem::take(&mut self.task_count), Ordering::AcqRel);
+        let finished_tasks = std::mem::take(&mut self.task_count);
+        self.busy.fetch_sub(finished_tasks, Ordering::AcqRel);
         Ok(())
     }
 
@@ -130,6 +135,7 @@ impl DiskWriter {
             self.remaining.push_back(Step::RenameSnapshot(metadata.index, metadata.term));
             self.remaining.push_back(Step::Reset);
         }
+
         if persist.entries.is_empty() && persist.hard_state.is_none() {
             return;
         }

@@ -88,9 +88,11 @@ impl Index {
         if let Some(token) = sink.joined.get(range) {
             return Some(*token);
         }
+
         let token = sink.next_token;
         sink.next_token += 1;
         sink.joined.insert(range.clone(), token);
+
         let subscription = Subscription { feed, token };
         match range.is_single() {
             true => self.keys.entry(range.start.clone()).or_default().push(subscription),
@@ -100,23 +102,27 @@ impl Index {
     }
 
     fn leave(&mut self, feed: u64, range: &KeyRange) {
-        if self.feeds.get_mut(&feed).is_some_and(|sink| sink.joined.remove(range).is_some()) {
+        let was_joined = self.feeds.get_mut(&feed).is_some_and(|sink| sink.joined.remove(range).is_some());
+        if was_joined {
             self.forget(feed, range);
         }
     }
 
     fn forget(&mut self, feed: u64, range: &KeyRange) {
-        let without = |subscriptions: &mut Vec<Subscription>| {
+        let unsubscribe = |subscriptions: &mut Vec<Subscription>| {
             subscriptions.retain(|subscription| subscription.feed != feed);
             subscriptions.is_empty()
         };
+
         if range.is_single() {
-            if self.keys.get_mut(&range.start).is_some_and(without) {
+            let is_unwatched = self.keys.get_mut(&range.start).is_some_and(unsubscribe);
+            if is_unwatched {
                 self.keys.remove(&range.start);
             }
         } else {
             let key = (range.start.clone(), range.end.clone());
-            if self.ranges.get_mut(&key).is_some_and(without) {
+            let is_unwatched = self.ranges.get_mut(&key).is_some_and(unsubscribe);
+            if is_unwatched {
                 self.ranges.remove(&key);
             }
         }
@@ -153,37 +159,33 @@ impl Hub {
         let mut index = lock(&self.index);
         let Index { keys, ranges, feeds, .. } = &mut *index;
         let mut touched = Vec::new();
+
         for ((start, end), subscriptions) in ranges.iter() {
-            let range = |e: &&Arc<Event>| e.kv.key >= *start && (end[..] == [0] || e.kv.key < *end);
-            let events: Vec<_> = events.iter().filter(range).cloned().collect();
+            let is_in_range = |e: &&Arc<Event>| e.kv.key >= *start && (end[..] == [0] || e.kv.key < *end);
+            let events: Vec<_> = events.iter().filter(is_in_range).cloned().collect();
             if !events.is_empty() {
-                Index::gather(
-                    feeds,
-                    subscriptions,
-                    PublishedEvents { revision, events, ..Default::default() },
-                    &mut touched,
-                );
+                let published = PublishedEvents { revision, events, ..Default::default() };
+                Index::gather(feeds, subscriptions, published, &mut touched);
             }
         }
+
         if !keys.is_empty() {
-            let mut of_key: Vec<(&Bytes, Vec<Arc<Event>>)> = Vec::new();
+            let mut by_key: Vec<(&Bytes, Vec<Arc<Event>>)> = Vec::new();
             for event in events.iter().filter(|e| keys.contains_key(&e.kv.key)) {
-                match of_key.iter_mut().find(|(key, _)| **key == event.kv.key) {
-                    Some((_, of)) => of.push(event.clone()),
-                    None => of_key.push((&event.kv.key, vec![event.clone()])),
+                match by_key.iter_mut().find(|(key, _)| **key == event.kv.key) {
+                    Some((_, events_of_key)) => events_of_key.push(event.clone()),
+                    None => by_key.push((&event.kv.key, vec![event.clone()])),
                 }
             }
-            for (key, events) in of_key {
+
+            for (key, events) in by_key {
                 if let Some(subscriptions) = keys.get(key) {
-                    Index::gather(
-                        feeds,
-                        subscriptions,
-                        PublishedEvents { revision, events, ..Default::default() },
-                        &mut touched,
-                    );
+                    let published = PublishedEvents { revision, events, ..Default::default() };
+                    Index::gather(feeds, subscriptions, published, &mut touched);
                 }
             }
         }
+
         let published = index.published;
         for feed in touched {
             let Some(sink) = index.feeds.get_mut(&feed) else { continue };
@@ -225,6 +227,7 @@ impl Hub {
     pub fn feed(&self, published: watch::Receiver<(u64, Revision)>) -> Feed {
         let (queue, incoming) = mpsc::channel(QUEUE_MAX);
         let lagged = Arc::new(AtomicU64::new(0));
+
         let mut index = lock(&self.index);
         let id = index.next_feed;
         index.next_feed += 1;
@@ -246,6 +249,7 @@ impl Hub {
         let Some(past) = kv.changes_from(start + bug!("watch_skips_a_revision") as u64) else {
             return Err(WatchError::Compacted { requested: start, oldest: kv.compacted() + 1 });
         };
+
         let mut backlog: VecDeque<WatchBatch> = VecDeque::new();
         for change in past.filter(|change| request.range.contains(change.key())) {
             let revision = change.revision();
@@ -254,6 +258,7 @@ impl Hub {
                 None => backlog.push_back(WatchBatch { revision, events: vec![change.event()] }),
             }
         }
+
         let feed = self.feed(published);
         lock(&self.index).join(feed.id, &request.range);
         Ok(Watcher { backlog, feed, delivered: start - 1, start })
@@ -318,6 +323,7 @@ impl Feed {
         let Some(past) = kv.changes_from(from) else {
             return Err(WatchError::Compacted { requested: from, oldest: kv.compacted() + 1 });
         };
+
         let mut found = CatchUp { events: Vec::new(), next: from, joined: None };
         for (scanned, change) in past.enumerate() {
             let enough = scanned >= CHANGES_PER_SCAN || found.events.len() >= events_max;
@@ -329,6 +335,7 @@ impl Feed {
             }
             found.next = change.revision() + 1;
         }
+
         found.next = from.max(kv.revision() + 1);
         found.joined = lock(&self.index).join(self.id, range);
         match found.joined {
@@ -373,6 +380,7 @@ impl Watcher {
             self.delivered = batch.revision;
             return Ok(batch);
         }
+
         match tokio::time::timeout(PROGRESS_EVERY, self.receive()).await {
             Ok(result) => result,
             Err(_) => Ok(self.progress()),
@@ -385,6 +393,7 @@ impl Watcher {
             self.delivered = batch.revision;
             return Some(batch);
         }
+
         while let Some(batch) = self.feed.try_next() {
             let batch = to_watch_batch(batch);
             if batch.revision >= self.start {

@@ -22,7 +22,7 @@ impl Store {
             let lease = Lease { id: chosen, ttl_s };
             match self.submit(0, CommandKind::LeaseGrant(lease)).await {
                 Err(Error::LeaseExists(_)) if id == 0 => {}
-                done => return done.map(|_| lease),
+                result => return result.map(|_| lease),
             }
         }
     }
@@ -57,12 +57,13 @@ impl Store {
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         let mut leadership = self.leadership();
         loop {
-            let now = leadership.borrow_and_update().clone();
-            let response = match now.leader {
+            let current = leadership.borrow_and_update().clone();
+            let response = match current.leader {
                 None => Err(Error::NoLeader),
                 Some(leader) if leader == self.id() => self.lead_leases(&[id], renew).await,
                 Some(leader) => self.forward_leases(leader, id, renew).await,
             };
+
             match response {
                 Err(Error::NoLeader | Error::NotLeader) if tokio::time::Instant::now() < deadline => {
                     let _ = tokio::time::timeout(RETRY_DELAY, leadership.changed()).await;
@@ -84,6 +85,7 @@ impl Store {
         if response.refused {
             return Err(Error::NotLeader);
         }
+
         let time =
             |t: pb::LeaseTime| (t.left_ms >= 0).then_some(LeaseTime { left_ms: t.left_ms, granted_s: t.granted_s });
         Ok(response.times.into_iter().map(time).collect())

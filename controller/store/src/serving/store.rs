@@ -86,11 +86,13 @@ impl Store {
         let progress = self.progress().await;
         let leads = self.leadership().borrow().is_leader();
         let transferee = most_up_to_date(&progress, |m| m.votes && m.id != self.id());
+
         if let (true, Some(transferee)) = (leads, transferee) {
             self.shared().input(Input::TransferTo(transferee));
             let mut leadership = self.leadership();
             let _ = tokio::time::timeout(Duration::from_secs(2), leadership.wait_for(|l| !l.is_leader())).await;
         }
+
         self.inner.stop_token.cancel();
         let _ = self.shared().inbox.send(Wake::Stop);
         self.inner.stopped.send_replace(true);
@@ -200,6 +202,7 @@ impl Store {
     pub(crate) async fn linearizable<T>(&self, read: impl Fn(&Machine) -> T) -> Result<T, Error> {
         injected::check()?;
         let shared = self.shared();
+
         // Under a read lease, no other member can have acknowledged a write that this one has not seen committed.
         if shared.has_lease() {
             let committed = shared.committed_index.load(Ordering::Acquire);
@@ -210,6 +213,7 @@ impl Store {
                 return Ok(seen);
             }
         }
+
         let index = self.read_index().await?;
         self.wait_index(index).await?;
         Ok(read(&shared.read_machine()))
@@ -253,6 +257,7 @@ impl Store {
         if txn.fence.is_none() && txn.is_read_only() {
             return self.linearizable(|machine| machine.kv.read_txn(&txn)).await?;
         }
+
         let fence = txn.fence.take().unwrap_or(0);
         if txn.may_put() {
             self.check_disk()?;
@@ -291,13 +296,17 @@ impl Store {
             if revision > current {
                 return Err(Error::Future { requested: revision, current });
             }
-            let (compacted, at) = (machine.kv.compacted(), if revision == 0 { current } else { revision });
+
+            let compacted = machine.kv.compacted();
+            let at = if revision == 0 { current } else { revision };
             if at < compacted {
                 return Err(Error::Compacted { requested: at, oldest: compacted });
             }
+
             machine.kv.pin();
             (compacted, at)
         };
+
         let shared = self.shared().clone();
         let digest = tokio::task::spawn_blocking(move || {
             let mut hasher = Hasher::new(compacted, at);
@@ -312,6 +321,7 @@ impl Store {
             }
         });
         let digest = digest.await;
+
         self.shared().machine.write().unwrap_or_else(|e| e.into_inner()).kv.unpin();
         digest.map(|digest| (digest, compacted, at)).map_err(|e| Error::Failed(e.to_string()))
     }
@@ -361,6 +371,7 @@ impl Store {
         if shared.failed.load(Ordering::Acquire) {
             return Err(Error::Failed(shared.failure.borrow().clone().unwrap_or_default()));
         }
+
         let _slot = self.inner.writes.acquire().await.map_err(|_| Error::Stopped)?;
         let sequence = self.inner.sequence.fetch_add(1, Ordering::Relaxed) + 1;
         let proposal = Arc::new(Proposal::new(Command { origin: shared.origin, sequence, fence, kind }));
@@ -369,6 +380,7 @@ impl Store {
             return Err(Error::TooLarge { size, limit: REQUEST_BYTES_MAX });
         }
         shared.counters.proposals.fetch_add(1, Ordering::Relaxed);
+
         let (reply, outcome) = oneshot::channel();
         let now = shared.clock.now_ms();
         let deadline = now + REQUEST_TIMEOUT.as_millis() as u64;
@@ -379,12 +391,14 @@ impl Store {
             }
             leadership.is_leader()
         };
+
         lock(&shared.pending).add(proposal.clone(), reply, now, deadline, leads);
         if leads {
             let _ = shared.inbox.send(Wake::Propose(proposal));
         } else {
             shared.pending_changed.notify_one();
         }
+
         // A failing replica drains the pending commands once, so one added after that is failed here.
         if shared.failed.load(Ordering::Acquire) {
             return Err(Error::Failed(shared.failure.borrow().clone().unwrap_or_default()));
@@ -418,16 +432,19 @@ impl Store {
         if *self.inner.stopped.borrow() || self.shared().leadership.borrow().leader != Some(id) {
             return;
         }
+
         let members = self.members();
         let Some(addr) = self.transport().address_of(id) else { return };
         // Staggered to avoid split votes. If the first lacks entries, the next campaigns soon after.
         let slot = members.iter().filter(|m| m.id != id && !m.learner && m.id < self.id()).count() as u64;
         let shared = self.shared().clone();
+
         tokio::spawn(async move {
             if !is_refused(&addr).await {
                 return;
             }
             shared.input(Input::Closed(id));
+
             // Simultaneous candidates split the vote, so they retry with new jitter rather than wait for the election
             // timeout.
             for round in 0..CAMPAIGN_ATTEMPTS {
@@ -544,23 +561,27 @@ async fn serve_read_index(
         while let Ok(more) = queue.try_recv() {
             waiting.push(more);
         }
+
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         let mut leadership = shared.leadership.subscribe();
         let result = loop {
             if shared.failure.borrow().is_some() {
                 break Err(Error::Stopped);
             }
+
             let number = shared.next_read();
             let (reply, index) = oneshot::channel();
             lock(&shared.reads).insert(number, reply);
             leadership.borrow_and_update();
             shared.input(Input::ReadIndex(number));
+
             let attempt = tokio::select! {
                 index = index => index.ok(),
                 _ = leadership.changed() => None,
                 () = tokio::time::sleep(READ_ATTEMPT) => None,
             };
             lock(&shared.reads).remove(&number);
+
             match attempt {
                 Some(index) => break Ok(index),
                 None if tokio::time::Instant::now() >= deadline => break Err(Error::NoLeader),
@@ -570,6 +591,7 @@ async fn serve_read_index(
                 None => {}
             }
         };
+
         for waiter in waiting {
             let _ = waiter.send(result.clone());
         }

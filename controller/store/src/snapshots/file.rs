@@ -58,6 +58,7 @@ pub fn write(
         machine.kv.pin();
         machine.header(cluster_id)
     };
+
     let name = file_name(header.index);
     // An existing file is not rewritten, because other members may have received part of it.
     let exists = disk.list().map(|names| names.contains(&name));
@@ -68,6 +69,7 @@ pub fn write(
         Ok(true) => Ok(()),
         Err(e) => Err(e),
     };
+
     machine.write().unwrap_or_else(|e| e.into_inner()).kv.unpin();
     if written.is_err() {
         // On a full disk, a partial snapshot must not use up space that is being freed.
@@ -104,6 +106,7 @@ fn write_pinned(
     disk.remove(name)?;
     let mut buffer = Vec::with_capacity(FLUSH_BYTES * 2);
     record::push(&mut buffer, &header.encode_to_vec());
+
     for pairs in records(machine, header.revision, keys) {
         record::push(&mut buffer, &pairs.encode_to_vec());
         if buffer.len() >= FLUSH_BYTES && !pairs.last {
@@ -114,20 +117,24 @@ fn write_pinned(
             buffer.clear();
         }
     }
+
     disk.append(name, &buffer)?;
     disk.sync(name)
 }
 
 /// The records after the header, read `keys` keys at a time from a pinned revision.
 fn records(machine: &RwLock<Machine>, revision: Revision, keys: usize) -> impl Iterator<Item = pb::SnapshotPairs> {
-    let (mut next, mut total) = (Some(None::<Bytes>), 0);
+    let mut next = Some(None::<Bytes>);
+    let mut total = 0;
     let read = move || {
         let after = next.take()?;
         let (pairs, last) =
             machine.read().unwrap_or_else(|e| e.into_inner()).kv.chunk_after(after.as_ref(), keys, revision);
         total += pairs.len() as u64;
         next = last.map(Some);
-        let record = |some: &[_]| pb::SnapshotPairs { pairs: some.iter().map(stored).collect(), ..Default::default() };
+
+        let record =
+            |chunk: &[_]| pb::SnapshotPairs { pairs: chunk.iter().map(stored).collect(), ..Default::default() };
         let end = next.is_none().then(|| pb::SnapshotPairs { pairs: Vec::new(), total, last: true });
         Some(pairs.chunk_by(fits_in_record()).map(record).chain(end).collect::<Vec<_>>())
     };
@@ -172,12 +179,14 @@ pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String
     if header.format > crate::command::COMMAND_FORMAT {
         return Err(format!("its format {} is newer than this version of Skiff", header.format));
     }
+
     let mut pairs = Vec::new();
     loop {
         let ReadResult::Record(payload, after) = record::next(data, at) else {
             return Err(format!("bad record at byte {at}"));
         };
         at = after;
+
         let chunk = pb::SnapshotPairs::decode(data.slice_ref(payload)).map_err(|e| e.to_string())?;
         pairs.extend(chunk.pairs.into_iter().map(|p| KeyValue {
             key: p.key,
@@ -187,6 +196,7 @@ pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String
             version: p.version,
             lease: p.lease,
         }));
+
         if chunk.last {
             return match chunk.total == pairs.len() as u64 {
                 true => Ok((header, pairs)),

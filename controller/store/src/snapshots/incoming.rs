@@ -48,7 +48,10 @@ impl SnapshotId {
     fn parse(name: &str, kind: &str) -> Option<SnapshotId> {
         let mut fields = name.strip_prefix(kind)?.strip_prefix('-')?.split('-');
         let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
-        let (index, term, size, sum) = (next()?, next()?, next()?, next()?);
+        let index = next()?;
+        let term = next()?;
+        let size = next()?;
+        let sum = next()?;
         Some(SnapshotId { index, term, size, sum: sum.try_into().ok()? })
     }
 }
@@ -132,30 +135,34 @@ impl SnapshotReceiver {
         cluster_id: u64,
         applied: u64,
     ) -> Result<TransferStart, ReceiveError> {
-        let (offered_id, term) = (offer.identity, offer.message.term);
+        let offered_id = offer.identity;
+        let term = offer.message.term;
         if offer.cluster_id != cluster_id {
             return Err(ReceiveError::Cluster);
         }
         if self.current.as_ref().is_some_and(|c| c.term > term) {
             return Err(ReceiveError::Older);
         }
+
         self.current = None;
         let names = disk.list()?;
         if offered_id.index <= applied || names.contains(&offered_id.complete()) {
             return Ok(TransferStart::NotNeeded);
         }
+
         // A complete file newer than the state may be waiting for Raft, so it is retained.
         for name in &names {
-            let old = SnapshotId::parse(name, COMPLETE).is_some_and(|w| w.index <= applied);
-            let other = SnapshotId::parse(name, PART).is_some_and(|p| p != offered_id);
-            if other && bug!("part_of_another_snapshot_continued") && disk.size(name)? <= offered_id.size {
+            let is_applied = SnapshotId::parse(name, COMPLETE).is_some_and(|w| w.index <= applied);
+            let is_other_part = SnapshotId::parse(name, PART).is_some_and(|p| p != offered_id);
+            if is_other_part && bug!("part_of_another_snapshot_continued") && disk.size(name)? <= offered_id.size {
                 disk.rename(name, &offered_id.part())?;
                 self.trusted = Some(offered_id);
-            } else if old || other {
+            } else if is_applied || is_other_part {
                 disk.remove(name)?;
             }
         }
         let have = self.resumable_bytes(disk, &offered_id)?;
+
         self.tickets += 1;
         self.trusted = Some(offered_id);
         self.current = Some(Transfer { ticket: self.tickets, term, identity: offered_id, have, written_out: have });
@@ -172,10 +179,14 @@ impl SnapshotReceiver {
         if self.trusted == Some(*offered_id) || bug!("part_not_looked_at_after_a_crash") {
             return Ok(size.min(offered_id.size));
         }
-        let (mut file, mut record, mut complete) = (disk.open_read(&name)?, Vec::new(), 0);
+
+        let mut file = disk.open_read(&name)?;
+        let mut record = Vec::new();
+        let mut complete = 0;
         while record::read_next(&mut *file, &mut record)? {
             complete += record.len() as u64;
         }
+
         if complete > offered_id.size {
             disk.remove(&name)?;
             return Ok(0);
@@ -193,11 +204,13 @@ impl SnapshotReceiver {
     /// Appends a chunk and returns the total received.
     pub fn take(&mut self, disk: &dyn Disk, ticket: u64, data: &[u8]) -> Result<u64, ReceiveError> {
         let current = self.transfer(ticket)?;
-        let (have, offered) = (current.have + data.len() as u64, current.identity.size);
+        let have = current.have + data.len() as u64;
+        let offered = current.identity.size;
         if have > offered {
             self.discard(disk, ticket)?;
             return Err(ReceiveError::TooLarge { have, offered });
         }
+
         let name = current.identity.part();
         let mut written = disk.append(&name, data);
         if written.is_ok() && have - current.written_out >= WRITE_OUT_BYTES {
@@ -205,9 +218,11 @@ impl SnapshotReceiver {
             written = disk.write_out(&name);
         }
         current.have = have;
+
         if let Err(e) = written {
             // It is unknown how much was written.
-            (self.trusted, self.current) = (None, None);
+            self.trusted = None;
+            self.current = None;
             return Err(e.into());
         }
         Ok(have)
@@ -221,7 +236,8 @@ impl SnapshotReceiver {
     /// Deletes the partial file, so the next transfer starts from zero.
     fn discard(&mut self, disk: &dyn Disk, ticket: u64) -> Result<(), ReceiveError> {
         let name = self.transfer(ticket)?.identity.part();
-        (self.trusted, self.current) = (None, None);
+        self.trusted = None;
+        self.current = None;
         Ok(disk.remove(&name)?)
     }
 
@@ -237,7 +253,9 @@ impl SnapshotReceiver {
             self.discard(disk, ticket)?;
             return Err(problem);
         }
-        (self.trusted, self.current) = (None, None);
+
+        self.trusted = None;
+        self.current = None;
         Ok(disk.rename(&identity.part(), &identity.complete())?)
     }
 
@@ -263,6 +281,7 @@ pub fn sweep(disk: &dyn Disk, newest: Option<u64>) -> io::Result<()> {
     let mut all: Vec<_> = disk.list()?.into_iter().filter_map(|name| Some((received(&name)?, name))).collect();
     all.sort();
     let kept = all.pop_if(|(last, _)| newest.is_none_or(|newest| last.index > newest));
+
     for (_, name) in all {
         disk.remove(&name)?;
     }
@@ -301,9 +320,14 @@ pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Re
     if bug!("received_snapshot_not_checked") {
         return Ok(());
     }
+
     let mismatch = |problem: String| ReceiveError::Mismatch { index: identity.index, problem };
-    let (mut file, mut record) = (disk.open_read(&identity.part())?, Vec::new());
-    let (mut sum, mut at, mut header, mut last) = (crc32fast::Hasher::new(), 0, None, Vec::new());
+    let mut file = disk.open_read(&identity.part())?;
+    let mut record = Vec::new();
+    let mut sum = crc32fast::Hasher::new();
+    let mut at = 0;
+    let mut header = None;
+    let mut last = Vec::new();
     while record::read_next(&mut *file, &mut record)? {
         sum.update(&record);
         at += record.len() as u64;
@@ -313,6 +337,7 @@ pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Re
         }
         std::mem::swap(&mut last, &mut record);
     }
+
     if !record.is_empty() {
         return Err(mismatch(format!("bad record at byte {at}")));
     }
@@ -320,6 +345,7 @@ pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Re
     if header.cluster_id != cluster_id {
         return Err(ReceiveError::Cluster);
     }
+
     let end = pb::SnapshotPairs::decode(last.get(record::HEADER..).unwrap_or_default()).is_ok_and(|pairs| pairs.last);
     let found = SnapshotId { index: header.index, term: header.term, size: at, sum: sum.finalize() };
     match found == *identity && end {

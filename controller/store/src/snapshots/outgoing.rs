@@ -47,12 +47,14 @@ impl SnapshotSender {
     /// Builds the offer for Raft's message. Reads the file once, unless it was offered before.
     pub fn offer(&self, disk: &dyn Disk, message: Message, cluster_id: u64) -> io::Result<SnapshotOffer> {
         let metadata = message.get_snapshot().get_metadata();
-        let (index, term) = (metadata.index, metadata.term);
+        let index = metadata.index;
+        let term = metadata.term;
         let cached = (*lock(&self.cached)).filter(|cached| (cached.index, cached.term) == (index, term));
         let identity = match cached {
             Some(cached) => cached,
             None => identify(disk, index, term)?,
         };
+
         // Raft may not know yet that a newer snapshot has replaced it.
         disk.size(&snapshot::file_name(index))?;
         *lock(&self.cached) = Some(identity);
@@ -62,7 +64,9 @@ impl SnapshotSender {
 
 fn identify(disk: &dyn Disk, index: u64, term: u64) -> io::Result<SnapshotId> {
     let mut file = disk.open_read(&snapshot::file_name(index))?;
-    let (mut buffer, mut sum, mut size) = (vec![0; 64 << 10], crc32fast::Hasher::new(), 0);
+    let mut buffer = vec![0; 64 << 10];
+    let mut sum = crc32fast::Hasher::new();
+    let mut size = 0;
     loop {
         let count = file.read(&mut buffer)?;
         if count == 0 {
