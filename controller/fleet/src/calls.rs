@@ -77,10 +77,12 @@ impl Calls {
     /// Requests a stream from a node.
     pub async fn open(&self, node: &str, kind: pb::call::Kind) -> Result<CallStream, CallError> {
         let agent = lock(&self.agents).get(node).cloned().ok_or_else(|| CallError::NotConnected(node.into()))?;
+
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let id = format!("{node}/{:x}/{number}", self.incarnation);
         let (caller, opened) = oneshot::channel();
         lock(&self.waiting).insert(id.clone(), (node.to_owned(), caller));
+
         let call = pb::Call { id: id.clone(), kind: Some(kind), over: false };
         let result = match agent.send(Ok(call)).await {
             Err(_) => Err(CallError::NotConnected(node.into())),
@@ -101,6 +103,7 @@ impl Calls {
         if waiting.get(id).is_none_or(|(expected, _)| expected != node) {
             return None;
         }
+
         let (_, caller) = waiting.remove(id)?;
         let (to_agent, outgoing) = mpsc::channel(QUEUE);
         let (incoming, from_agent) = mpsc::channel(QUEUE);

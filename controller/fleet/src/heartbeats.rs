@@ -60,6 +60,7 @@ impl FailureDetector {
         if count < 8 {
             return self.silence_min * 2;
         }
+
         let mean = intervals.clone().map(|d| d.as_secs_f64()).sum::<f64>() / count as f64;
         let variance = intervals.map(|d| (d.as_secs_f64() - mean).powi(2)).sum::<f64>() / count as f64;
         let limit = Duration::from_secs_f64(mean * 2.0 + 6.0 * variance.sqrt());
@@ -126,9 +127,9 @@ impl Heartbeats {
     /// Records a heartbeat. Returns true if the node was not known before.
     pub fn record(&self, name: &str, applied: u64, stopping: bool, now: Instant) -> bool {
         let mut nodes = self.nodes();
-        let mut new = false;
+        let mut is_new = false;
         let node = nodes.entry(name.to_owned()).or_insert_with(|| {
-            new = true;
+            is_new = true;
             Node {
                 last: now,
                 intervals: VecDeque::new(),
@@ -138,20 +139,24 @@ impl Heartbeats {
                 trust_state: String::new(),
             }
         });
+
         let interval = now.duration_since(node.last);
         // An outage is not a sample of the normal interval.
-        if !new && interval < self.detector.silence_max {
+        if !is_new && interval < self.detector.silence_max {
             if node.intervals.len() == SAMPLES {
                 node.intervals.pop_front();
             }
             node.intervals.push_back(interval);
         }
-        (node.last, node.stopping) = (now, stopping);
+
+        node.last = now;
+        node.stopping = stopping;
+
         if applied != node.applied {
             node.applied = applied;
             self.applied.send_modify(|n| *n += 1);
         }
-        new
+        is_new
     }
 
     /// The current heartbeat interval.
@@ -215,7 +220,8 @@ impl Heartbeats {
             Some(node) => node.stopping && now.duration_since(node.last) < RESTART_GRACE,
             None => {
                 let mut awaited = self.awaited.lock().unwrap_or_else(|e| e.into_inner());
-                now.duration_since(*awaited.entry(name.to_owned()).or_insert(now)) < FIRST_BEAT_GRACE
+                let awaited_since = *awaited.entry(name.to_owned()).or_insert(now);
+                now.duration_since(awaited_since) < FIRST_BEAT_GRACE
             }
         };
         let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
@@ -268,11 +274,13 @@ impl Heartbeats {
         let family = |name: &str, help: &str, value: &dyn Fn(&Node) -> f64| {
             metrics::family(name, help, nodes.iter().map(|(node, known)| (labels(&[("node", node)]), value(known))))
         };
+
         let help = "Latest revision that a node's Service rules and DNS reflect.";
-        family("skiff_node_applied_revision", help, &|node| node.applied as f64)
-            + &family("skiff_node_silence_seconds", "Time since a node's last heartbeat.", &|node| {
-                now.duration_since(node.last).as_millis() as f64 / 1e3
-            })
+        let applied = family("skiff_node_applied_revision", help, &|node| node.applied as f64);
+        let silence = family("skiff_node_silence_seconds", "Time since a node's last heartbeat.", &|node| {
+            now.duration_since(node.last).as_millis() as f64 / 1e3
+        });
+        applied + &silence
     }
 
     /// Forgets a node that left the cluster.

@@ -8,10 +8,12 @@ use skiff_types::keys::{NETWORK_CONDITION, PEERS_REACHABLE};
 pub(crate) const WIREGUARD_KEY_BYTES: usize = 128;
 /// Whether a node is healthy, so that failing to reach it points to a problem on the prober.
 pub(crate) fn is_witness(node: &Node) -> bool {
-    let all = || node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    all().any(|one| one.type_ == "Ready" && one.status == "True")
+    let conditions = || node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions().any(|condition| condition.type_ == "Ready" && condition.status == "True")
         && !skiff_types::suspicion::is_silent(node)
-        && all().any(|one| one.type_ == NETWORK_CONDITION && one.reason.as_deref() == Some(PEERS_REACHABLE))
+        && conditions().any(|condition| {
+            condition.type_ == NETWORK_CONDITION && condition.reason.as_deref() == Some(PEERS_REACHABLE)
+        })
 }
 
 #[cfg(test)]

@@ -54,9 +54,10 @@ async fn moment(
     pending: &mut PendingChanges,
 ) -> Option<Arc<View>> {
     loop {
-        let now = view.read();
+        let snapshot = view.read();
         // The view is published first, then its changes, then its revision.
-        revision.wait_for(|reached| *reached >= now.revision).await.ok()?;
+        revision.wait_for(|reached| *reached >= snapshot.revision).await.ok()?;
+
         loop {
             match changed.try_recv() {
                 Ok(Changes::These(changes)) => pending.batches.push(changes),
@@ -65,8 +66,9 @@ async fn moment(
                 Err(TryRecvError::Closed) => return None,
             }
         }
-        if Arc::ptr_eq(&view.read(), &now) {
-            return Some(now);
+
+        if Arc::ptr_eq(&view.read(), &snapshot) {
+            return Some(snapshot);
         }
     }
 }
@@ -92,7 +94,8 @@ impl BroadcastLimiter {
         self.waits |= changed;
         let should_broadcast = self.waits && self.due(now) <= now;
         if should_broadcast {
-            (self.last_broadcast, self.waits) = (Some(now), false);
+            self.last_broadcast = Some(now);
+            self.waits = false;
         }
         should_broadcast
     }
@@ -135,7 +138,8 @@ impl Subscription {
 impl Publisher {
     /// `load_object` returns full objects.
     pub fn new(load_object: Arc<ObjectLoader>) -> Publisher {
-        let (everyone, revision) = (watch::Sender::new(0), watch::Sender::new(0));
+        let everyone = watch::Sender::new(0);
+        let revision = watch::Sender::new(0);
         let inner = Inner { interest: RwLock::default(), load_object, everyone, nodes: Mutex::default(), revision };
         Publisher { inner: Arc::new(inner) }
     }
@@ -168,10 +172,12 @@ impl Publisher {
         view: SharedView,
         heartbeats: Arc<Heartbeats>,
     ) -> impl Fn(&str) -> bool + Send + Sync + use<> {
-        let (inner, counted) = (self.inner.clone(), Mutex::new((0, Instant::now())));
+        let inner = self.inner.clone();
+        let counted = Mutex::new((0, Instant::now()));
         move |uid| {
             let offered_at = inner.interest.read().unwrap_or_else(PoisonError::into_inner).offered_at(uid);
             let Some(offered_at) = offered_at else { return false };
+
             let (acknowledged, at) = &mut *counted.lock().unwrap_or_else(PoisonError::into_inner);
             if *acknowledged < offered_at && at.elapsed() >= ACK_SCAN_INTERVAL {
                 *at = Instant::now();
@@ -184,20 +190,22 @@ impl Publisher {
     }
 
     /// Keeps the interest in sync with the view until the view ends.
-    pub async fn run(self, view: SharedView, mut news: broadcast::Receiver<Changes>, heartbeats: Arc<Heartbeats>) {
+    pub async fn run(self, view: SharedView, mut changes: broadcast::Receiver<Changes>, heartbeats: Arc<Heartbeats>) {
         let mut revision = view.revision.clone();
         let mut acknowledgements = heartbeats.acknowledgements();
         if revision.wait_for(|reached| *reached > 0).await.is_err() {
             return;
         }
+
         let mut pending = PendingChanges { everything: true, batches: Vec::new() };
         let mut limiter = BroadcastLimiter::default();
         loop {
             acknowledgements.borrow_and_update();
-            let Some(now) = moment(&view, &mut revision, &mut news, &mut pending).await else { return };
-            let (woken, waits) = self.apply_changes(&now, &heartbeats, std::mem::take(&mut pending));
+            let Some(snapshot) = moment(&view, &mut revision, &mut changes, &mut pending).await else { return };
+            let (woken, waits) = self.apply_changes(&snapshot, &heartbeats, std::mem::take(&mut pending));
             self.wake(&woken, &mut limiter);
-            self.inner.revision.send_replace(now.revision);
+            self.inner.revision.send_replace(snapshot.revision);
+
             tokio::select! {
                 changed = revision.changed() => if changed.is_err() { return },
                 _ = acknowledgements.changed(), if waits => {}
@@ -215,34 +223,36 @@ impl Publisher {
         let known = || view.nodes.iter().map(|(key, _)| key.name.as_str());
         let acknowledged = |revision| *least.get_or_init(|| heartbeats.least_applied(known(), now)) >= revision;
         let reached = view.revision;
-        let moment = UpdateContext { view, full: &*self.inner.load_object, now, acknowledged: &acknowledged };
+        let context = UpdateContext { view, full: &*self.inner.load_object, now, acknowledged: &acknowledged };
+
         let mut interest = self.inner.interest.write().unwrap_or_else(PoisonError::into_inner);
         let mut woken = Vec::new();
         if pending.everything {
-            woken.push(interest.reset(&moment, reached));
+            woken.push(interest.reset(&context, reached));
         } else {
             for change in pending.batches.iter().flat_map(|batch| batch.iter()) {
                 // A panic on one object must not block the others.
-                let one = AssertUnwindSafe(|| interest.apply(&moment, [change], reached));
-                match std::panic::catch_unwind(one) {
-                    Ok(one) => woken.push(one),
+                let apply = AssertUnwindSafe(|| interest.apply(&context, [change], reached));
+                match std::panic::catch_unwind(apply) {
+                    Ok(wake_set) => woken.push(wake_set),
                     Err(_) => {
                         tracing::error!(key = %change.key, "panic while publishing an object to nodes; this is a bug in Skiff, please report it")
                     }
                 }
             }
             interest.reached(reached);
-            woken.push(interest.recheck_drains(&moment));
+            woken.push(interest.recheck_drains(&context));
         }
+
         (woken, interest.is_waiting())
     }
 
     fn wake(&self, woken: &[WakeSet], limiter: &mut BroadcastLimiter) {
         let nodes = self.nodes();
-        if limiter.should_broadcast(woken.iter().any(|one| one.everyone), nodes.len(), Instant::now()) {
+        if limiter.should_broadcast(woken.iter().any(|set| set.everyone), nodes.len(), Instant::now()) {
             self.inner.everyone.send_modify(|n| *n += 1);
         }
-        for node in woken.iter().flat_map(|one| &one.nodes) {
+        for node in woken.iter().flat_map(|set| &set.nodes) {
             if let Some(open) = nodes.get(node) {
                 open.send_modify(|n| *n += 1);
             }

@@ -59,6 +59,7 @@ impl Renewals {
         let mut term = self.term();
         let term = term.as_mut().filter(|term| term.number == number)?;
         let Some(known) = term.nodes.get_mut(node) else { return Some(term.from_revision) };
+
         if matches!(known, Returning::Reachable) && (!is_marked || bug!("leave_while_marked")) {
             *known = Returning::Back(revision);
         }

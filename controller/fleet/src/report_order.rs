@@ -9,7 +9,8 @@ type Stage = Vec<Vec<Message>>;
 /// Splits reports into stages, which must be applied in order. One pod's reports keep their order, and a report about
 /// the node or a volume neither overtakes any other nor is overtaken.
 pub fn stages(reports: Vec<Message>) -> Vec<Stage> {
-    let (mut stages, mut by_pod) = (Vec::new(), BTreeMap::<String, Vec<Message>>::new());
+    let mut stages = Vec::new();
+    let mut by_pod = BTreeMap::<String, Vec<Message>>::new();
     for report in reports {
         let uid = match &report {
             Message::PodStatus(status) => &status.uid,
@@ -17,12 +18,14 @@ pub fn stages(reports: Vec<Message>) -> Vec<Stage> {
             Message::Token(request) => &request.pod_uid,
             Message::Event(_) => "",
             Message::Register(_) | Message::NodeStatus(_) | Message::VolumeGone(_) => {
-                stages.extend([std::mem::take(&mut by_pod).into_values().collect(), vec![vec![report]]]);
+                let pod_stage = std::mem::take(&mut by_pod).into_values().collect();
+                stages.extend([pod_stage, vec![vec![report]]]);
                 continue;
             }
         };
         by_pod.entry(uid.to_owned()).or_default().push(report);
     }
+
     stages.push(by_pod.into_values().collect());
     stages
 }

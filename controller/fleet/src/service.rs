@@ -95,6 +95,7 @@ impl Fleet for FleetService {
         let (send, receive) = mpsc::channel(QUEUE);
         let service = self.clone();
         let from_agent = request.into_inner();
+
         tokio::spawn(async move {
             if let Err(status) =
                 session::run(service.sessions, &service.beats, node.clone(), from_agent, send.clone()).await
@@ -111,26 +112,33 @@ impl Fleet for FleetService {
         request: Request<Streaming<pb::Beat>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let node = node_of(&request)?;
-        let (beats, usage_reports, mut stream) = (self.beats.clone(), self.usage_reports.clone(), request.into_inner());
-        let (traffic, mut cursor) = (self.traffic.clone(), Cursor::default());
+        let beats = self.beats.clone();
+        let usage_reports = self.usage_reports.clone();
+        let mut stream = request.into_inner();
+        let traffic = self.traffic.clone();
+        let mut cursor = Cursor::default();
         let (send, receive) = mpsc::channel(4);
         let api = self.sessions.api.clone();
+
         // Renewals run in a separate task, so that they never delay heartbeats.
         let (renewal_requests, requested) = watch::channel(0);
         let renewing = renew(self.clone(), node.clone(), requested, send.clone());
+
         tokio::spawn(async move {
             let mut renewing = Some(renewing);
-            let mut every = INTERVAL;
+            let mut interval = INTERVAL;
             let mut is_prober = false;
             while let Ok(Some(beat)) = stream.message().await {
                 beats.record(&node, beat.applied, beat.shutting_down, Instant::now());
-                if beat.can_probe && !std::mem::replace(&mut is_prober, true) {
+                if beat.can_probe && !is_prober {
+                    is_prober = true;
                     beats.probes.add_prober(&node, &send);
                 }
                 beat.reached.iter().for_each(|target| beats.probes.record(target, Instant::now()));
                 beats.set_trust_state(&node, beat.stance);
                 beats.set_needs_lease(&node, beat.holds);
                 api.record_instance(&node, &beat.instance);
+
                 if let Some(usage) = beat.usage {
                     usage_reports.record(&node, usage, Timestamp::now());
                 }
@@ -140,14 +148,18 @@ impl Fleet for FleetService {
                 if let Some(responses) = beat.responses {
                     traffic.record(&mut cursor, responses, Timestamp::now().as_millisecond());
                 }
+
                 if beat.holds {
-                    renewing.take().map(tokio::spawn);
+                    if let Some(renewing) = renewing.take() {
+                        tokio::spawn(renewing);
+                    }
                     renewal_requests.send_replace(beat.sequence);
                 }
+
                 let wanted = beats.interval();
                 // A slow reader gets the new interval later, and never delays heartbeats.
-                if wanted != every && send.try_send(Ok(heartbeat_response(&beats, 0, 0))).is_ok() {
-                    every = wanted;
+                if wanted != interval && send.try_send(Ok(heartbeat_response(&beats, 0, 0))).is_ok() {
+                    interval = wanted;
                 }
                 if send.is_closed() {
                     return;
@@ -159,7 +171,8 @@ impl Fleet for FleetService {
 
     async fn witnesses(&self, request: Request<pb::NodeNames>) -> Result<Response<pb::NodeNames>, Status> {
         node_of(&request)?;
-        let (mut requested, view) = (request.into_inner(), self.sessions.view.read());
+        let mut requested = request.into_inner();
+        let view = self.sessions.view.read();
         requested.names.truncate(skiff_types::keys::PEER_SAMPLE);
         requested
             .names
@@ -179,8 +192,10 @@ impl Fleet for FleetService {
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("the stream closed before its first frame"))?;
+
         let (mut outgoing, incoming) =
             self.calls.opened(&node, &first.id).ok_or_else(|| Status::not_found("no pending call with this ID"))?;
+
         tokio::spawn(async move {
             if !first.data.is_empty() && incoming.send(first).await.is_err() {
                 return;
@@ -196,6 +211,7 @@ impl Fleet for FleetService {
             };
             tokio::select! { () = copy => {}, () = gone.closed() => {} }
         });
+
         let out = async_stream(move |cx| outgoing.poll_recv(cx).map(|frame| frame.map(Ok)));
         Ok(Response::new(Box::pin(out)))
     }
@@ -214,6 +230,7 @@ impl Fleet for FleetService {
         let mut stream = request.into_inner();
         let (send, receive) = mpsc::channel(8);
         let work = self.sessions.api.put_image(receive);
+
         let read = async move {
             while let Some(chunk) = stream.message().await? {
                 if send.send(chunk).await.is_err() {
@@ -222,6 +239,7 @@ impl Fleet for FleetService {
             }
             Ok::<_, Status>(())
         };
+
         let (read, images) = futures_util::future::join(read, work).await;
         read?;
         Ok(Response::new(pb::ImageList { images: images? }))
@@ -237,9 +255,10 @@ impl Fleet for FleetService {
 
     async fn pull_image(&self, request: Request<pb::PullRequest>) -> Result<Response<Self::PullImageStream>, Status> {
         require_admin(&request)?;
-        let ((progress_sender, progress), (send, receive)) =
-            (watch::channel(pb::PullProgress::default()), mpsc::channel(1));
+        let (progress_sender, progress) = watch::channel(pb::PullProgress::default());
+        let (send, receive) = mpsc::channel(1);
         let mut pull = self.sessions.api.pull_image(request.into_inner(), progress_sender);
+
         tokio::spawn(async move {
             let pulled = loop {
                 tokio::select! {

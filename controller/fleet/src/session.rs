@@ -67,11 +67,13 @@ pub async fn run(
         let why = format!("the certificate belongs to node {node}, not {}", register.node);
         return Err(Status::permission_denied(why));
     }
+
     sessions.api.register(node.clone(), register.node_json.to_vec()).await?;
     let (pod_cidr, seen_at) = subnet(&sessions.view, &node).await?;
     catch_up(&sessions.fleet_publisher, register.revision.max(seen_at)).await?;
+
     let chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
-    let down = send_updates(
+    let updates = send_updates(
         &sessions.fleet_publisher,
         heartbeats,
         sessions.welcome.clone(),
@@ -80,8 +82,8 @@ pub async fn run(
         chunked,
         &to_agent,
     );
-    let up = receive_reports(&*sessions.api, &node, from_agent, &to_agent);
-    tokio::select! { result = down => result, result = up => result }
+    let reports = receive_reports(&*sessions.api, &node, from_agent, &to_agent);
+    tokio::select! { result = updates => result, result = reports => result }
 }
 
 /// Waits until the leader assigns the node's pod CIDRs. Returns them comma-separated, with the revision at which they
@@ -89,17 +91,18 @@ pub async fn run(
 async fn subnet(view: &SharedView, node: &str) -> Result<(String, u64), Status> {
     let mut revision = view.revision.clone();
     let key = Key::new("", node);
-    let given = || {
+    let assigned = || {
         let view = view.read();
         let spec = view.nodes.get(&key)?.spec.as_ref()?;
         let cidr = spec.pod_cidrs.as_ref().map(|all| all.join(",")).or(spec.pod_cidr.clone());
         cidr.map(|cidr| (cidr, view.revision))
     };
+
     let wait = async {
         loop {
             revision.borrow_and_update();
-            if let Some(given) = given() {
-                return Ok(given);
+            if let Some(assigned) = assigned() {
+                return Ok(assigned);
             }
             revision.changed().await.map_err(stopping)?;
         }
@@ -141,14 +144,18 @@ async fn send_updates(
     let mut subscription = fleet_publisher.subscribe(node);
     let mut mark = None;
     let mut welcomed = false;
-    let (mut sent_revision, mut sent_at) = (0, Instant::now());
+    let mut sent_revision = 0;
+    let mut sent_at = Instant::now();
     let mut reached = fleet_publisher.revision();
+
     loop {
         subscription.mark_seen();
-        if !std::mem::replace(&mut welcomed, true) || welcomes.has_changed().map_err(stopping)? {
-            let now = welcome(pod_cidr, &welcomes.borrow_and_update());
-            send(to_agent, pb::to_agent::Message::Welcome(now)).await?;
+        if !welcomed || welcomes.has_changed().map_err(stopping)? {
+            welcomed = true;
+            let message = welcome(pod_cidr, &welcomes.borrow_and_update());
+            send(to_agent, pb::to_agent::Message::Welcome(message)).await?;
         }
+
         let update = match fleet_publisher.since(node, mark) {
             Ok(update) => update,
             Err(NoUpdate::Removed) => return Err(Status::unauthenticated(removed(node))),
@@ -159,11 +166,13 @@ async fn send_updates(
             },
         };
         mark = Some(update.mark);
+
         if update.full
             || !update.objects.is_empty()
             || update.revision > sent_revision && sent_at.elapsed() >= PROGRESS_INTERVAL
         {
-            (sent_revision, sent_at) = (update.revision, Instant::now());
+            sent_revision = update.revision;
+            sent_at = Instant::now();
             for message in object_updates::messages(update.revision, &update.objects, update.full, chunked) {
                 send(to_agent, pb::to_agent::Message::Objects(message)).await?;
             }

@@ -41,28 +41,36 @@ impl Traffic {
 
     /// Spreads the responses since the stream's previous sample evenly over the interval between the two.
     pub fn record(&self, cursor: &mut Cursor, sample: pb::Responses, now_ms: i64) {
-        let Some((before, before_ms)) = cursor.0 else { return cursor.0 = Some((sample, now_ms)) };
+        let Some((before, before_ms)) = cursor.0 else {
+            cursor.0 = Some((sample, now_ms));
+            return;
+        };
         let interval_ms = i64::try_from(sample.at_ms.saturating_sub(before.at_ms)).unwrap_or(i64::MAX);
         if interval_ms == 0 {
             return;
         }
+
         // Intervals follow each other without gaps or overlaps, although heartbeats carry them with varying delays.
         let to_ms =
             Some(before_ms.saturating_add(interval_ms)).filter(|ms| (now_ms - DELAY_MAX_MS..now_ms).contains(ms));
         let to_ms = to_ms.unwrap_or(now_ms);
         cursor.0 = Some((sample, to_ms));
+
         // A new data plane process counts from zero.
         let before = if sample.total < before.total { pb::Responses::default() } else { before };
         let counts = [sample.total - before.total, sample.errors.saturating_sub(before.errors)];
         if counts[0] == 0 || interval_ms > INTERVAL_MAX_MS {
             return;
         }
-        let (from_ms, mut buckets) = (to_ms - interval_ms, self.buckets());
+
+        let from_ms = to_ms - interval_ms;
+        let mut buckets = self.buckets();
         for start in (from_ms - from_ms.rem_euclid(BUCKET_MS)..to_ms).step_by(BUCKET_MS as usize) {
             let share = (to_ms.min(start + BUCKET_MS) - from_ms.max(start)) as f64 / interval_ms as f64;
             let bucket = buckets.entry(start).or_default();
             bucket.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as f64 * share);
         }
+
         while buckets.first_key_value().is_some_and(|(start, _)| *start < now_ms - RETAINED_MS) {
             buckets.pop_first();
         }
@@ -71,7 +79,9 @@ impl Traffic {
     /// Requests and errors of the buckets that start in `from_ms..to_ms`.
     pub fn sum(&self, from_ms: i64, to_ms: i64) -> [f64; 2] {
         let buckets = self.buckets();
-        buckets.range(from_ms..to_ms.max(from_ms)).fold([0.0; 2], |sum, (_, one)| [sum[0] + one[0], sum[1] + one[1]])
+        buckets
+            .range(from_ms..to_ms.max(from_ms))
+            .fold([0.0; 2], |sum, (_, bucket)| [sum[0] + bucket[0], sum[1] + bucket[1]])
     }
 }
 

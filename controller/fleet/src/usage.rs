@@ -16,7 +16,7 @@ fn used(report: Option<pb::Used>) -> ResourceUsage {
 }
 
 fn pod(report: pb::PodUsage) -> PodReport {
-    let containers = report.containers.into_iter().map(|one| (one.name, used(one.used))).collect();
+    let containers = report.containers.into_iter().map(|container| (container.name, used(container.used))).collect();
     PodReport { key: Key::new(report.namespace, report.name), uid: report.uid, containers }
 }
 

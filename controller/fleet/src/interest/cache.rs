@@ -69,6 +69,7 @@ impl ObjectCache {
         if same {
             return false;
         }
+
         let old = self.marks.remove(&key).and_then(|mark| self.objects.remove(&mark));
         match (object, old) {
             (Some(object), _) => {

@@ -52,23 +52,25 @@ struct Waiting {
 impl Drains {
     /// Applies a slice at a revision. `None` is a deletion.
     pub fn slice(&mut self, key: &Key, slice: Option<&EndpointSlice>, revision: u64) {
-        let mut now: BTreeMap<String, bool> = BTreeMap::new();
+        let mut offers: BTreeMap<String, bool> = BTreeMap::new();
         for endpoint in slice.into_iter().flat_map(|slice| slice.endpoints.iter().flatten()) {
             let Some(uid) = endpoint.target_ref.as_ref().and_then(|target| target.uid.clone()) else { continue };
             // With `publishNotReadyAddresses`, a terminating pod stays `ready`.
             let offered = endpoint.conditions.as_ref();
             let offered = offered.is_none_or(|c| c.ready != Some(false) && c.terminating != Some(true));
-            *now.entry(uid).or_default() |= offered;
+            *offers.entry(uid).or_default() |= offered;
         }
+
         let before = self.slices.remove(key).unwrap_or_default();
-        for uid in before.into_iter().filter(|uid| !now.contains_key(uid)) {
+        for uid in before.into_iter().filter(|uid| !offers.contains_key(uid)) {
             self.change(&uid, key, None, revision);
         }
-        for (uid, offered) in &now {
+        for (uid, offered) in &offers {
             self.change(uid, key, Some(*offered), revision);
         }
+
         if slice.is_some() {
-            self.slices.insert(key.clone(), now.into_keys().collect());
+            self.slices.insert(key.clone(), offers.into_keys().collect());
         }
     }
 
@@ -81,6 +83,7 @@ impl Drains {
             Some(offered) => served.slices.insert(slice.clone(), offered),
             None => served.slices.remove(slice),
         };
+
         if was_offered && !served.is_offered() {
             served.withdrawn_at = revision;
         }
@@ -110,6 +113,7 @@ impl Drains {
             self.waiting.remove(uid);
             return false;
         }
+
         let fresh = || Waiting { key: key.clone(), since: now, timed_out: false };
         let waiting = self.waiting.entry(uid.to_owned()).or_insert_with(fresh);
         if !waiting.timed_out && now.duration_since(waiting.since) > WAIT_MAX {

@@ -79,6 +79,7 @@ pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
         "spec": {"podCIDR": node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref())},
         "status": {"addresses": addresses},
     });
+
     if let Some(both) = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).filter(|all| all.len() > 1) {
         part["spec"]["podCIDRs"] = json!(both);
     }
@@ -97,11 +98,16 @@ pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
 
 /// The parts of an Ingress that are needed to serve it. Its status is omitted, because it changes with the nodes.
 pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> Arc<Encoded> {
-    let (meta, mut spec) = (&ingress.metadata, ingress.spec.clone());
+    let meta = &ingress.metadata;
+    let mut spec = ingress.spec.clone();
     let annotations = meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
     let is_restricted = Restriction::find(annotations).is_some() || settings.denial.is_some();
+
     let mut annotations = meta.annotations.clone();
-    annotations.as_mut().and_then(|all| all.remove(FULL_SPEC));
+    if let Some(annotations) = &mut annotations {
+        annotations.remove(FULL_SPEC);
+    }
+
     if let Some(spec) = spec.as_mut().filter(|_| is_restricted || settings.canary.is_some()) {
         if settings.denial.is_none() {
             annotations.get_or_insert_default().insert(FULL_SPEC.into(), json!(spec).to_string());
@@ -116,6 +122,7 @@ pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> A
         let backends = paths.map(|path| &mut path.backend).chain(&mut spec.default_backend);
         backends.flat_map(|backend| &mut backend.service).for_each(|service| service.name.clear());
     }
+
     let part = json!({
         "metadata": {
             "name": identity.key.name, "namespace": identity.key.namespace,

@@ -62,8 +62,10 @@ impl Groups {
             need.policies += 1;
             return false;
         }
+
         *mark += 1;
         needs.insert(at.clone(), Need { policies: 1, since: *mark });
+
         let group = self.all.entry(at.clone()).or_insert_with(|| {
             let mut group =
                 Group { selection: selection.clone(), parts: ObjectCache::starting_at(*mark), nodes: BTreeSet::new() };
@@ -71,13 +73,14 @@ impl Groups {
                 Namespaces::One(namespace) => &mut view.pods.namespace(namespace),
                 Namespaces::Labelled(_) => &mut view.pods.iter(),
             };
-            let of = pods.filter(|(_, pod)| matches(&selection.pods, &pod.labels));
-            let nodes: BTreeSet<_> = of.filter_map(|(_, pod)| pod.node.clone()).collect();
+            let selected = pods.filter(|(_, pod)| matches(&selection.pods, &pod.labels));
+            let nodes: BTreeSet<_> = selected.filter_map(|(_, pod)| pod.node.clone()).collect();
             for node in &nodes {
                 group.sync_part(view, at, node, mark);
             }
             group
         });
+
         group.nodes.insert(node.to_owned());
         true
     }
@@ -90,10 +93,12 @@ impl Groups {
         if need.policies > 0 {
             return false;
         }
+
         needs.remove(at);
         if needs.is_empty() {
             self.needs.remove(node);
         }
+
         if let Some(group) = self.all.get_mut(at) {
             group.nodes.remove(node);
             if group.nodes.is_empty() {
@@ -106,6 +111,7 @@ impl Groups {
     /// Updates the groups after a pod change.
     pub fn sync_pod(&mut self, view: &View, key: &Key, versions: &[&Pod], mark: &mut Mark, woken: &mut WakeSet) {
         let nodes: BTreeSet<&str> = versions.iter().filter_map(|pod| pod.node.as_deref()).collect();
+
         for scope in [key.namespace.as_str(), ""] {
             let own = self.all.range_mut(Key::new(scope, "")..).take_while(|(at, _)| at.namespace == scope);
             for (at, group) in own {
@@ -123,6 +129,7 @@ impl Groups {
         if labelled.peek().is_none() {
             return;
         }
+
         let nodes: BTreeSet<_> = view.pods.namespace(namespace).filter_map(|(_, pod)| pod.node.clone()).collect();
         for (at, group) in labelled {
             nodes.iter().for_each(|node| group.publish(view, at, node, mark, woken));
@@ -170,9 +177,16 @@ impl Group {
         let addresses: BTreeSet<String> = own.flat_map(|(_, pod)| addresses(&self.selection, pod)).collect();
         let part = (!addresses.is_empty()).then(|| {
             let json = skiff_json::json!(addresses).to_string().into();
-            let (resource, namespace, name) = (PEERS.to_owned(), at.name.clone(), node.to_owned());
-            Arc::new(Object { resource, namespace, name, json, ..Object::default() }.into())
+            let object = Object {
+                resource: PEERS.to_owned(),
+                namespace: at.name.clone(),
+                name: node.to_owned(),
+                json,
+                ..Object::default()
+            };
+            Arc::new(object.into())
         });
+
         let changed = self.parts.set(*mark + 1, (PEERS, at.name.clone(), node.to_owned()), part);
         *mark += Mark::from(changed);
         changed
@@ -194,11 +208,14 @@ fn selects(view: &View, selection: &Selection, key: &Key, pod: &Pod) -> bool {
 fn addresses(selection: &Selection, pod: &Pod) -> Vec<String> {
     let ips = pod.ips().filter(|_| !pod.spec.host_network && !pod.is_finished());
     let Some((protocol, name)) = &selection.port else { return ips.map(str::to_owned).collect() };
+
     let sidecars = pod.spec.init_containers.iter().filter(|c| c.restart_policy.as_deref() == Some("Always"));
     let ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
-    let called = ports.filter(|port| {
+    let named = ports.filter(|port| {
         port.name.as_ref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol.as_str()
     });
-    let at = |ip: &str, port: i32| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
-    called.flat_map(|port| ips.clone().map(move |ip| at(ip, port.container_port))).collect()
+
+    let endpoint =
+        |ip: &str, port: i32| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
+    named.flat_map(|port| ips.clone().map(move |ip| endpoint(ip, port.container_port))).collect()
 }

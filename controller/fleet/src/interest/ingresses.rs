@@ -32,20 +32,24 @@ pub struct Readers {
 impl Ingresses {
     /// Handles a change to an Ingress or its class. Returns the object for agents, and the changed Secret reads.
     pub fn sync_ingress(&mut self, view: &View, key: &Key) -> (Option<Arc<Encoded>>, Vec<Readers>) {
-        let now = view.ingresses.get(key).filter(|now| view.is_served(now));
-        let now = now.map(|now| without_harmless_annotations(view, key, now));
-        let now = now.as_ref();
-        let settings = Settings::of(&key.namespace, now.and_then(|now| now.metadata.annotations.as_ref()));
+        let served = view.ingresses.get(key).filter(|ingress| view.is_served(ingress));
+        let served = served.map(|ingress| without_harmless_annotations(view, key, ingress));
+        let served = served.as_ref();
+
+        let settings = Settings::of(&key.namespace, served.and_then(|served| served.metadata.annotations.as_ref()));
         let passwords = settings.behavior.access.basic.as_ref().map(|basic| basic.secret.as_str());
-        let secrets = now.map(|now| ingress::secrets(now).chain(passwords));
+        let secrets = served.map(|served| ingress::secrets(served).chain(passwords));
         let has = secrets.map(|all| all.map(|name| ("secrets", name.to_owned())).collect::<PodReferences>());
+
         let had = match &has {
             Some(has) => self.served.insert(key.clone(), has.clone()),
             None => self.served.remove(key),
         };
-        let (had, has) = (had.unwrap_or_default(), has.unwrap_or_default());
+        let had = had.unwrap_or_default();
+        let has = has.unwrap_or_default();
+
         let identity = view.identity_at(&Resource::new("networking.k8s.io", "v1", "ingresses"), key);
-        let encoded = now.zip(identity).map(|(now, identity)| encode::ingress(identity, now, &settings));
+        let encoded = served.zip(identity).map(|(served, identity)| encode::ingress(identity, served, &settings));
         let differs = had != has;
         let readers = Readers { nodes: self.nodes.iter().cloned().collect(), ingress: key.clone(), had, has };
         (encoded, differs.then_some(readers).into_iter().collect())
@@ -54,16 +58,16 @@ impl Ingresses {
     /// Sets the Secrets that Gateways read.
     pub fn sync_gateways<'s>(&mut self, secrets: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<Readers> {
         let mut all = BTreeMap::<Key, [PodReferences; 2]>::new();
-        all.extend(
-            self.served
-                .extract_if(.., |key, _| key.name.is_empty())
-                .map(|(key, had)| (key, [had, PodReferences::new()])),
-        );
+        let previous = self.served.extract_if(.., |key, _| key.name.is_empty());
+        all.extend(previous.map(|(key, had)| (key, [had, PodReferences::new()])));
+
         for (namespace, name) in secrets {
-            let (key, secret) = (Key::new(namespace, ""), ("secrets", name.to_owned()));
+            let key = Key::new(namespace, "");
+            let secret = ("secrets", name.to_owned());
             self.served.entry(key.clone()).or_default().insert(secret.clone());
             all.entry(key).or_default()[1].insert(secret);
         }
+
         let changed = all.into_iter().filter(|(_, [had, has])| had != has);
         changed
             .map(|(ingress, [had, has])| Readers { nodes: self.nodes.iter().cloned().collect(), ingress, had, has })
@@ -76,8 +80,8 @@ impl Ingresses {
         let changed = if serves { self.nodes.insert(name.to_owned()) } else { self.nodes.remove(name) };
         let all = changed.then_some(&self.served).into_iter().flatten();
         all.map(|(ingress, reads)| {
-            let (had, has) =
-                if serves { (PodReferences::new(), reads.clone()) } else { (reads.clone(), PodReferences::new()) };
+            let had = if serves { PodReferences::new() } else { reads.clone() };
+            let has = if serves { reads.clone() } else { PodReferences::new() };
             Readers { nodes: vec![name.to_owned()], ingress: ingress.clone(), had, has }
         })
         .collect()

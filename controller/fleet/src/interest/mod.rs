@@ -159,6 +159,7 @@ impl Interest {
     pub fn reset(&mut self, context: &UpdateContext<'_>, revision: u64) -> WakeSet {
         let mark = self.mark + 1;
         *self = Interest { mark, everyone: ObjectCache::starting_at(mark), ..Interest::default() };
+
         let view = context.view;
         let resources: [(&'static str, Vec<&Key>); 7] = [
             ("services", view.services.iter().map(|(key, _)| key).collect()),
@@ -169,12 +170,14 @@ impl Interest {
             (POLICIES, view.network_policies.iter().map(|(key, _)| key).collect()),
             (INGRESSES, view.ingresses.iter().map(|(key, _)| key).collect()),
         ];
+
         let mut woken = WakeSet::default();
         for (resource, keys) in resources {
             for key in keys {
                 self.sync_object(context, resource, key, revision, &mut woken);
             }
         }
+
         self.sync_routing(context, revision, &mut woken);
         self.revision = revision;
         WakeSet { everyone: true, nodes: self.own.keys().cloned().collect() }
@@ -195,7 +198,9 @@ impl Interest {
                 self.sync_object(context, resource, &change.key, revision, &mut woken);
             }
         }
-        if is_rerouted && std::mem::replace(&mut self.routed_at, revision) != revision {
+
+        if is_rerouted && self.routed_at != revision {
+            self.routed_at = revision;
             self.sync_routing(context, revision, &mut woken);
         }
         woken
@@ -203,7 +208,8 @@ impl Interest {
 
     /// Records that all changes up to `revision` are applied.
     pub fn reached(&mut self, revision: u64) {
-        (self.revision, self.routed_at) = (revision, 0);
+        self.revision = revision;
+        self.routed_at = 0;
     }
 
     /// Re-evaluates the withheld deletions after an acknowledgement or a timeout.
@@ -365,6 +371,7 @@ impl Interest {
         let pod = context.view.pods.get(key);
         let node = pod.and_then(|pod| pod.node.as_deref()).map(str::to_owned);
         let uid = pod.map(|pod| pod.identity.uid.clone()).unwrap_or_default();
+
         // A pod's references only change with its generation.
         let is_same = |known: &BoundPod, pod: &Pod| {
             known.uid == uid
@@ -378,6 +385,7 @@ impl Interest {
             Some(None) => return,
             found => found.flatten().unwrap_or_default(),
         };
+
         let before = self.pods.remove(key);
         if let Some(before) = &before
             && (before.uid != uid || Some(&before.node) != node.as_ref())
@@ -388,10 +396,12 @@ impl Interest {
                 self.drains.gone(&before.uid);
             }
         }
+
         let (Some(pod), Some(node)) = (pod, node) else { return };
         let known = before.filter(|before| before.uid == uid && before.node == node);
         let was_deleting = known.as_ref().is_some_and(|known| known.row.is_deleting());
         let is_echo = known.as_ref().is_some_and(|known| has_only_become_ready(&known.row, pod));
+
         let reads = match known {
             Some(known) if is_same(&known, pod) => known.reads,
             known => {
@@ -404,12 +414,14 @@ impl Interest {
                 self.last_reads.clone()
             }
         };
+
         self.drains.existing(&uid);
         let deleted = pod.is_deleting() && !pod.is_finished();
         if !deleted {
             self.drains.ended(&uid);
         }
         let is_held = deleted && self.drains.holds(key, pod, context.now, context.acknowledged);
+
         let is_placeholder =
             self.own(&node).cache.get(&cache_key("pods", key)).map(|sent| encode::is_placeholder(sent));
         if is_echo && self.own.len() > SMALL_CLUSTER_NODES {
@@ -423,6 +435,7 @@ impl Interest {
             let deletion = ["deletionTimestamp"];
             self.publish(&node, "pods", key, Some(encode::full_object("pods", &pod.identity, &json, &deletion)), woken);
         }
+
         self.pods.insert(key.clone(), BoundPod { node, uid, reads, row: pod.clone() });
     }
 
@@ -442,11 +455,12 @@ impl Interest {
             *count += 1;
             if *count == 1 {
                 self.readers.entry(object.clone()).or_default().insert(node.to_owned());
-                if let Ok(now) = context.object(resource, &object.1) {
-                    self.publish(node, resource, &object.1, now, woken);
+                if let Ok(current) = context.object(resource, &object.1) {
+                    self.publish(node, resource, &object.1, current, woken);
                 }
             }
         }
+
         for (resource, name) in had.difference(has) {
             let object = (*resource, Key::new(&by.namespace, name.clone()));
             let Some(count) = self.own(node).reads.get_mut(&object) else { continue };
@@ -454,6 +468,7 @@ impl Interest {
             if *count > 0 {
                 continue;
             }
+
             self.own(node).reads.remove(&object);
             if let Some(readers) = self.readers.get_mut(&object) {
                 readers.remove(node);
@@ -483,10 +498,12 @@ impl Interest {
         woken: &mut WakeSet,
     ) {
         let mark = self.mark + 1;
-        if self.own(node).cache.set(mark, cache_key(resource, key), object) {
+        let is_changed = self.own(node).cache.set(mark, cache_key(resource, key), object);
+        if is_changed {
             self.mark = mark;
             woken.nodes.insert(node.to_owned());
         }
+
         let own = self.own(node);
         if own.reads.is_empty() && own.cache.all().next().is_none() {
             self.own.remove(node);
@@ -511,7 +528,8 @@ impl Interest {
 
     fn publish_to_all(&mut self, resource: &'static str, key: &Key, object: Option<Arc<Encoded>>, woken: &mut WakeSet) {
         let mark = self.mark + 1;
-        if self.everyone.set(mark, cache_key(resource, key), object) {
+        let is_changed = self.everyone.set(mark, cache_key(resource, key), object);
+        if is_changed {
             self.mark = mark;
             woken.everyone = true;
         }

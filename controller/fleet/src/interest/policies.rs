@@ -41,25 +41,27 @@ impl Policies {
     /// Handles a policy change.
     pub fn sync_policy(&mut self, view: &View, key: &Key, mark: &mut Mark) -> Vec<ForNode> {
         let before = self.known.remove(key);
-        let now = view.network_policies.get(key).map(|row| {
+        let current = view.network_policies.get(key).map(|row| {
             let selected = view.pods.namespace(&key.namespace).filter(|(_, pod)| isolates(&row.compiled, pod));
             let groups = row.compiled.selections().into_iter().map(|pods| (groups::group_key(&pods), pods)).collect();
             let encoded = encode::encoded(POLICIES, &row.packed.identity, row.packed.json());
             let nodes = selected.filter_map(|(_, pod)| pod.node.as_deref().map(str::to_owned)).collect();
             TrackedPolicy { rules: row.compiled.clone(), encoded, groups, nodes }
         });
+
         let mut own = Vec::new();
         // Add before removing, so that shared groups never drop to zero uses.
-        if let Some(known) = &now {
+        if let Some(known) = &current {
             known.nodes.iter().for_each(|node| own.extend(self.groups.add_policy(view, key, known, node, mark)));
         }
         if let Some(known) = &before {
-            let stays = |node: &String| now.as_ref().is_some_and(|now| now.nodes.contains(node));
+            let stays = |node: &String| current.as_ref().is_some_and(|current| current.nodes.contains(node));
             for node in &known.nodes {
                 own.extend(self.groups.remove_policy(key, known, node).into_iter().skip(usize::from(stays(node))));
             }
         }
-        self.known.extend(now.map(|now| (key.clone(), now)));
+
+        self.known.extend(current.map(|current| (key.clone(), current)));
         own
     }
 
@@ -75,6 +77,7 @@ impl Policies {
         if self.known.is_empty() || before.zip(now).is_some_and(|(before, now)| is_same(before, now)) {
             return Vec::new();
         }
+
         let versions: Vec<&Pod> = [before, now].into_iter().flatten().collect();
         let nodes: BTreeSet<&str> = versions.iter().filter_map(|pod| pod.node.as_deref()).collect();
         let mut own = Vec::new();
@@ -83,15 +86,22 @@ impl Policies {
             self.known.range_mut(Key::new(&**namespace, "")..).take_while(|(at, _)| at.namespace == *namespace);
         for (policy, known) in policies.filter(|(_, known)| versions.iter().any(|pod| isolates(&known.rules, pod))) {
             for node in &nodes {
-                let of = view.pods_on(node).filter(|(pod, _)| pod.namespace == *namespace);
-                let concerned = of.into_iter().any(|(_, pod)| isolates(&known.rules, pod));
-                if concerned && known.nodes.insert((*node).to_owned()) {
-                    own.extend(self.groups.add_policy(view, policy, known, node, mark));
-                } else if !concerned && known.nodes.remove(*node) {
-                    own.extend(self.groups.remove_policy(policy, known, node));
+                let mut pods = view.pods_on(node).filter(|(pod, _)| pod.namespace == *namespace);
+                let is_needed = pods.any(|(_, pod)| isolates(&known.rules, pod));
+                if is_needed {
+                    let is_new = known.nodes.insert((*node).to_owned());
+                    if is_new {
+                        own.extend(self.groups.add_policy(view, policy, known, node, mark));
+                    }
+                } else {
+                    let was_needed = known.nodes.remove(*node);
+                    if was_needed {
+                        own.extend(self.groups.remove_policy(policy, known, node));
+                    }
                 }
             }
         }
+
         self.groups.sync_pod(view, key, &versions, mark, woken);
         own
     }
@@ -120,7 +130,8 @@ impl Groups {
     ) -> Vec<ForNode> {
         let mut own = vec![ForNode::new(node, POLICIES, key.clone(), Some(policy.encoded.clone()))];
         for (at, pods) in &policy.groups {
-            if self.join(view, node, at, pods, mark) {
+            let is_new = self.join(view, node, at, pods, mark);
+            if is_new {
                 let group = Object {
                     resource: PEERS.into(),
                     namespace: at.name.clone(),
@@ -136,8 +147,12 @@ impl Groups {
     /// Removes a policy from a node, with the groups that it no longer needs.
     fn remove_policy(&mut self, key: &Key, policy: &TrackedPolicy, node: &str) -> Vec<ForNode> {
         let mut own = vec![ForNode::new(node, POLICIES, key.clone(), None)];
-        let left = policy.groups.keys().filter(|at| self.leave(node, at));
-        own.extend(left.map(|at| ForNode::new(node, PEERS, Key::new(&*at.name, ""), None)));
+        for at in policy.groups.keys() {
+            let has_left = self.leave(node, at);
+            if has_left {
+                own.push(ForNode::new(node, PEERS, Key::new(&*at.name, ""), None));
+            }
+        }
         own
     }
 }

@@ -29,9 +29,11 @@ impl Routing {
         if let Some(Purpose::Challenges(lines)) = view.secrets.get(&acme::challenges()).map(|secret| &secret.purpose) {
             self.0.insert(acme::challenges(), Part::Challenges(lines.lines().map(str::to_owned).collect()));
         }
+
         let gone = before.keys().filter(|key| !self.0.contains_key(key)).map(|key| (key.clone(), None));
         let new = self.0.iter().filter(|(key, part)| before.get(key) != Some(part)).map(|(key, part)| {
-            let (Key { namespace, name }, json) = (key.clone(), skiff_json::to_vec(part).unwrap_or_default().into());
+            let Key { namespace, name } = key.clone();
+            let json = skiff_json::to_vec(part).unwrap_or_default().into();
             let object = Object { resource: RESOURCE.into(), namespace, name, uid: String::new(), revision, json };
             (key.clone(), Some(Arc::new(object.into())))
         });
