@@ -35,12 +35,14 @@ impl Controller for Accounts {
         if !active {
             return plan;
         }
+
         let accounts = Resource::new("", "v1", "serviceaccounts");
         if c.view.identity_at(&accounts, &Key::new(&key.name, "default")).is_none() {
             let object = json!({"apiVersion": "v1", "kind": "ServiceAccount",
             "metadata": {"name": "default", "namespace": key.name}});
             plan.push(Action::Create { resource: accounts, object, announce: None });
         }
+
         let maps = Resource::new("", "v1", "configmaps");
         let map_key = Key::new(&key.name, CA_MAP);
         let data = json!({"ca.crt": c.settings.ca});
@@ -56,6 +58,7 @@ impl Controller for Accounts {
             }
             Some(_) => {}
         }
+
         plan
     }
 }

@@ -86,8 +86,15 @@ pub struct EventNote {
 impl EventNote {
     /// A warning about an object.
     pub(crate) fn warning(object: &Identity, kind: &'static str, reason: &'static str, message: String) -> EventNote {
-        let (resource, key, uid) = ((*object.resource).clone(), (*object.key).clone(), object.uid.clone());
-        EventNote { resource, kind: kind.into(), key, uid, warning: true, reason, message }
+        EventNote {
+            resource: (*object.resource).clone(),
+            kind: kind.into(),
+            key: (*object.key).clone(),
+            uid: object.uid.clone(),
+            warning: true,
+            reason,
+            message,
+        }
     }
 
     /// A stable event name derived from the object, reason and message.

@@ -40,6 +40,7 @@ impl Controller for Credentials {
         let mut plan = Plan::default();
         let Some(secret) = c.view.secrets.get(key) else { return plan };
         let Some(written) = credential(secret).filter(|_| !secret.identity.deleting) else { return plan };
+
         let accounts = Resource::new("", "v1", "serviceaccounts");
         let account = c.view.identity_at(&accounts, &Key::new(&key.namespace, &written.account));
         let uid = account.map(|a| a.uid.clone()).unwrap_or_default();
@@ -56,6 +57,7 @@ impl Controller for Credentials {
             });
             return plan;
         }
+
         let ca = if c.settings.ca.is_empty() { &written.ca } else { &c.settings.ca };
         let wanted = Credential {
             account_uid: uid.clone(),
@@ -63,12 +65,14 @@ impl Controller for Credentials {
             ca: ca.clone(),
             ..written.clone()
         };
+
         let text = |text: &str| json!(ByteString(text.into()));
         let data = json!({"namespace": text(&wanted.namespace)});
         let mut patch = json!({"metadata": {"annotations": {ACCOUNT_UID: uid}}, "data": data});
         if !c.settings.ca.is_empty() {
             patch["data"]["ca.crt"] = text(ca);
         }
+
         let object = secret.identity.clone();
         if !written.has_token {
             plan.push(Action::Sign { object, patch, account: wanted.account, account_uid: uid });

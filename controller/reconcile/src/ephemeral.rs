@@ -36,6 +36,7 @@ impl Controller for Ephemeral {
         let Some(pod) = c.view.pods.get(key).filter(|pod| !pod.is_deleting() && !pod.is_finished()) else {
             return plan;
         };
+
         let resource = Resource::new("", "v1", "persistentvolumeclaims");
         for (name, template) in &pod.ephemeral {
             match c.view.identity_at(&resource, &Key::new(&key.namespace, &**name)) {

@@ -35,6 +35,7 @@ impl Controller for Events {
             plan.requeue_at(expires_at);
             return plan;
         }
+
         plan.push(Action::Delete {
             resource: Resource::new("", "v1", "events"),
             key: key.clone(),

@@ -67,6 +67,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
         Some("DaemonSet" | "Node") => return Policy::Wait(Wait::BelongsToNode),
         Some(kind) => kind,
     };
+
     let is_replica = matches!(kind, "ReplicaSet" | "ReplicationController");
     let is_stateful = kind == "StatefulSet" || has_exclusive_claim(view, pod) || is_recreated(view, pod);
     let default = match (view.uses_replicated(pod), is_stateful) {
@@ -74,6 +75,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
         (_, true) => cluster,
         (_, false) => Failover::Wait,
     };
+
     let chosen = match pod.failover.as_deref().and_then(|text| text.parse().ok()) {
         Some(own) => own,
         None if is_replica && !is_stateful && tolerates_forever(pod, "NoSchedule") => {
@@ -83,9 +85,11 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
         None if is_replica && !is_stateful => return Policy::Spare,
         None => namespace_annotation(view, pod).and_then(|text| text.parse().ok()).unwrap_or(default),
     };
+
     if let Some(volume) = view.pinning_volume(pod) {
         return Policy::Wait(Wait::LocalVolume(volume.metadata.name.clone().unwrap_or_default()));
     }
+
     match chosen {
         Failover::Wait => Policy::Wait(Wait::NotOptedIn),
         Failover::Fence if tolerates_forever(pod, "NoExecute") => Policy::Wait(Wait::Stays),
@@ -144,15 +148,18 @@ fn tolerates_forever(pod: &Pod, effect: &str) -> bool {
 /// Whether a node other than the pod's own matches its selectors and tolerations. Capacity and node condition taints
 /// are ignored, because they change too often to drive fencing leases.
 fn could_move_to(pod: &Pod, node: &Node) -> bool {
-    let (name, none) = (node.metadata.name.as_deref().unwrap_or_default(), Labels::new());
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let none = Labels::new();
     let labels = node.metadata.labels.as_ref().unwrap_or(&none);
     let affinity = pod.spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
+
     let repels = |taint: &Taint| {
         taint.effect != "PreferNoSchedule"
             && !taint.key.starts_with("node.kubernetes.io/")
             && !pod.spec.tolerations.iter().any(|toleration| tolerates(toleration, taint))
     };
+
     pod.node.as_deref() != Some(name)
         && pod.spec.node_selector.iter().all(|(label, value)| labels.get(label) == Some(value))
         && required

@@ -94,6 +94,7 @@ impl Liveness {
             };
             (name, state)
         };
+
         let mut next = Liveness(observed.into_iter().map(state).collect());
         if self.is_partitioned() && !next.is_partitioned() {
             let has_returned = |name: &String| self.stage(name).is_some() && next.stage(name).is_none();

@@ -45,6 +45,7 @@ impl Controller for Namespaces {
         if namespace.metadata.deletion_timestamp.is_none() {
             return plan;
         }
+
         let content: Vec<_> = c.view.identities_in(&key.name).collect();
         let is_pod = |object: &Identity| *object.resource == pods::resource();
         let has_pods = content.iter().any(|o| is_pod(o));
@@ -60,6 +61,7 @@ impl Controller for Namespaces {
                 });
             }
         }
+
         if !content.is_empty() && !bug!("namespace_ends_early") {
             // Report remaining content only once every deletion has been issued, or when deletion is slow.
             let deleted_at = namespace.metadata.deletion_timestamp.as_ref().map_or(c.now, |time| time.0);
@@ -69,6 +71,7 @@ impl Controller for Namespaces {
             plan.requeue_at(after(c.now, SignedDuration::from_secs(2)));
             return plan;
         }
+
         let mut finalized = (**namespace).clone();
         let spec = finalized.spec.get_or_insert_default();
         let ours = spec.finalizers.as_ref().is_some_and(|f| f.iter().any(|f| f == "kubernetes"));
@@ -81,8 +84,8 @@ impl Controller for Namespaces {
         plan
     }
 
-    fn reports_rejection(&self, refused: &Action) -> bool {
-        matches!(refused, Action::Delete { .. })
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Delete { .. })
     }
 
     /// Either a deletion was denied or, if no local content remains, an aggregated API server still has content or does
@@ -119,6 +122,7 @@ fn report_remaining(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc
         *kinds.entry(name).or_default() += 1;
         object.finalizers.iter().for_each(|f| *holders.entry(f).or_default() += 1);
     }
+
     let list = |all: Vec<String>| all.join(", ");
     let remaining = list(kinds.iter().map(|(kind, n)| format!("{kind}. has {n} resource instances")).collect());
     let held = list(holders.iter().map(|(name, n)| format!("{name} in {n} resource instances")).collect());
@@ -129,6 +133,7 @@ fn report_remaining(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc
             ("True", "SomeFinalizersRemain", message)
         }
     };
+
     let updates = [
         (
             "NamespaceDeletionDiscoveryFailure",
@@ -148,6 +153,7 @@ fn report_remaining(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc
         ),
         ("NamespaceFinalizersRemaining", held),
     ];
+
     // While deletions are still being issued, only their results can set the deletion failure condition.
     let has_pending_deletes = !plan.actions.is_empty();
     let updates = updates.into_iter().filter(|(kind, _)| !has_pending_deletes || *kind != CONTENT_FAILURE);
@@ -177,6 +183,7 @@ fn set_conditions(
             None => conditions.push(new),
         }
     }
+
     let resource = Resource::new("", "v1", "namespaces");
     let write = || Action::Update { resource, object: value(&changed), subresource: Some("status") };
     (changed.status != namespace.status).then(write)

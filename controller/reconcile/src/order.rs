@@ -36,13 +36,16 @@ fn is_barrier(action: &Action) -> bool {
 /// the first failure. An event joins the chain of the preceding write.
 pub fn chains(actions: &[Action]) -> Vec<Vec<&Action>> {
     let mut chains: Vec<Vec<&Action>> = Vec::new();
-    let (mut known, mut last, mut rest) = (BTreeMap::new(), None, None);
+    let mut known = BTreeMap::new();
+    let mut last = None;
+    let mut rest = None;
     for action in actions {
         let own = || match action {
             Action::Event(_) => last,
             _ => object(action).map(|object| *known.entry(object).or_insert(chains.len())),
         };
         let chain = rest.or_else(own).unwrap_or(chains.len());
+
         match chains.get_mut(chain) {
             Some(chain) => chain.push(action),
             None => chains.push(vec![action]),

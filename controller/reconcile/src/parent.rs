@@ -137,7 +137,10 @@ impl<'a> Parent<'a> {
     pub fn pod(self, template: &PodTemplateSpec) -> Value {
         let mut meta = template.metadata.clone().unwrap_or_default();
         // A template copied from a replacement pod must not make all its pods count as one replica.
-        meta.annotations.iter_mut().for_each(|annotations| drop(annotations.remove(SPARE_FOR)));
+        if let Some(annotations) = &mut meta.annotations {
+            annotations.remove(SPARE_FOR);
+        }
+
         let mut pod = json!({
             "apiVersion": "v1",
             "kind": "Pod",
@@ -148,6 +151,7 @@ impl<'a> Parent<'a> {
             },
             "spec": value(&template.spec),
         });
+
         for (field, present) in [
             ("labels", value(&meta.labels)),
             ("annotations", value(&meta.annotations)),

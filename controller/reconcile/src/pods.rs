@@ -50,7 +50,8 @@ pub fn toleration<'a>(pod: &'a Pod, taint: &Taint) -> Option<&'a Toleration> {
 
 /// An event about a pod.
 pub fn event(pod: &Pod, warning: bool, reason: &'static str, message: String) -> EventNote {
-    let (key, uid) = (Key::clone(&pod.identity.key), pod.identity.uid.clone());
+    let key = Key::clone(&pod.identity.key);
+    let uid = pod.identity.uid.clone();
     EventNote { resource: resource(), kind: "Pod".into(), key, uid, warning, reason, message }
 }
 
@@ -72,15 +73,17 @@ pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), 
     if min_seconds > 0 && at > c.now && !crate::clock::is_from_future(since, c.now) {
         return Err(Some(at));
     }
+
     // A Service created later does not make the pod unavailable again. Times have one-second resolution, so revisions
     // break ties.
     let revision = |version: &str| version.parse::<u64>().ok();
     let awaits = |service: &Service| {
-        let (made, version) = (&service.metadata.creation_timestamp, service.metadata.resource_version.as_deref());
+        let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        let version = service.metadata.resource_version.as_deref();
         selects(service, Some(&pod.labels))
-            && (made.as_ref().map(|made| made.0), version.and_then(revision))
-                < (Some(since), revision(&pod.identity.resource_version))
+            && (created, version.and_then(revision)) < (Some(since), revision(&pod.identity.resource_version))
     };
+
     let is_awaited = c.now.duration_since(since).abs() < ENDPOINT_ACK_TIMEOUT
         && c.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| awaits(service))
         && !(c.reached)(&pod.identity.uid);

@@ -45,7 +45,7 @@ impl Controller for Protection {
             if key.namespace.is_empty() { ("persistentvolumes", VOLUME) } else { ("persistentvolumeclaims", CLAIM) };
         let mut plan = Plan::default();
         let Some(object) = c.view.identity_at(&Resource::new("", "v1", plural), key) else { return plan };
-        let is_protected = object.finalizers.iter().any(|one| one == finalizer);
+        let is_protected = object.finalizers.iter().any(|name| name == finalizer);
         let is_used = || if key.namespace.is_empty() { is_bound(c.view, key) } else { has_pod(c.view, object) };
 
         if object.deleting && is_protected && !is_used() {
@@ -87,7 +87,7 @@ fn has_shut_down(pod: &Pod) -> bool {
 }
 
 fn release(object: &Arc<Identity>, finalizer: &str) -> Action {
-    let others: Vec<_> = object.finalizers.iter().filter(|one| *one != finalizer).collect();
+    let others: Vec<_> = object.finalizers.iter().filter(|name| *name != finalizer).collect();
     Action::Change { object: object.clone(), patch: json!({"metadata": {"finalizers": others}}) }
 }
 

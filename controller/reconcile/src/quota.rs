@@ -35,6 +35,7 @@ impl Controller for Quota {
         if change.key.namespace.is_empty() || view.resource_quotas.is_empty() || forgotten {
             return Vec::new();
         }
+
         let Some(kind) = kind_of(view, &change.resource) else { return Vec::new() };
         let comes_or_goes = change.before.is_none() || change.after.is_none();
         let concerns = |key: &Key, quota: &ResourceQuota| {
@@ -42,6 +43,7 @@ impl Controller for Quota {
                 || has_amounts(&kind)
                 || comes_or_goes && limits(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()), &kind)
         };
+
         let quotas = view.resource_quotas.namespace(&change.key.namespace);
         quotas.filter(|(key, quota)| concerns(key, quota)).map(|(key, _)| key.clone()).collect()
     }
@@ -56,6 +58,7 @@ impl Controller for Quota {
         else {
             return plan;
         };
+
         let mut object = value(&**stored_quota);
         let hard = object.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({}));
         let used = count(c.view, stored_quota, &object, c.now);
@@ -124,7 +127,10 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timesta
         used.retain(|name, _| is_limited(name));
         used
     };
-    let (mut sum, mut kinds, mut templates) = (Usage::new(), BTreeMap::new(), BTreeMap::new());
+
+    let mut sum = Usage::new();
+    let mut kinds = BTreeMap::new();
+    let mut templates = BTreeMap::new();
     for identity in view.identities_in(stored_quota.metadata.namespace.as_deref().unwrap_or_default()) {
         let kind = kinds.entry(&*identity.resource).or_insert_with(|| {
             kind_of(view, &identity.resource).filter(|kind| has_amounts(kind) || limits(hard, kind))
@@ -143,6 +149,7 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timesta
                 .or_insert_with(|| amounts(kind, &counted(view, identity))),
             None => &amounts(kind, &counted(view, identity)),
         };
+
         for (name, amount) in used {
             match sum.get_mut(name) {
                 Some(sum) => *sum = *sum + *amount,

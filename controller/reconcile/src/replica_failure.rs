@@ -14,15 +14,18 @@ pub const FAILURE: &str = "ReplicaFailure";
 pub fn report(parent: Parent<'_>, object: &impl Serialize, now: Timestamp, error: &str) -> Vec<Action> {
     let mut object = value(object);
     let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    let (existing, mut others): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|one| one["type"] == FAILURE);
+    let (existing, mut others): (Vec<_>, Vec<_>) =
+        conditions.into_iter().partition(|condition| condition["type"] == FAILURE);
     let existing = existing.first();
     if existing.is_some_and(|existing| same_error(existing["message"].as_str().unwrap_or_default(), error)) {
         return Vec::new();
     }
+
     let since =
         existing.and_then(|existing| existing.get("lastTransitionTime").cloned()).unwrap_or_else(|| json!(time(now)));
     others.push(json!({"type": FAILURE, "status": "True", "reason": "FailedCreate", "message": error, "lastTransitionTime": since}));
     object["status"]["conditions"] = others.into();
+
     vec![
         Action::Update { resource: parent.workload.resource(), object, subresource: Some("status") },
         parent.warning("FailedCreate", format!("Error creating: {error}")),
@@ -30,12 +33,12 @@ pub fn report(parent: Parent<'_>, object: &impl Serialize, now: Timestamp, error
 }
 
 /// Whether two errors are equal apart from the first quoted word, which is the generated pod name.
-fn same_error(one: &str, other: &str) -> bool {
-    let but_name = |text: &str| {
+fn same_error(error: &str, other: &str) -> bool {
+    let without_name = |text: &str| {
         let parts: Vec<_> = text.splitn(3, '"').map(str::to_owned).collect();
         (parts.first().cloned(), parts.get(2).cloned())
     };
-    but_name(one) == but_name(other)
+    without_name(error) == without_name(other)
 }
 
 #[cfg(test)]

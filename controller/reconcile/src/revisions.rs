@@ -54,9 +54,11 @@ impl<'a> Revisions<'a> {
             template.as_object_mut()?.shift_remove("$patch");
             Some(Revision { name: key.name.clone(), number: revision.revision, template })
         };
+
         let controlled =
             view.dependents(parent.uid()).filter(|i| i.controller().is_some_and(|o| o.uid == parent.uid()));
         let mut all: Vec<_> = controlled.filter_map(|identity| ours(&identity.key)).collect();
+
         if all.is_empty() && !parent.is_deleting() {
             let prefix = format!("{}-", parent.name());
             let orphans = view.controller_revisions.namespace(parent.namespace()).filter(|(key, revision)| {
@@ -68,12 +70,13 @@ impl<'a> Revisions<'a> {
                 all.extend(ours(key));
             }
         }
+
         all.sort_by(|a, b| (a.number, &a.name).cmp(&(b.number, &b.name)));
         Revisions { parent, all }
     }
 
     pub fn named(&self, name: &str) -> Option<&Revision> {
-        self.all.iter().find(|one| one.name == name)
+        self.all.iter().find(|revision| revision.name == name)
     }
 
     /// Returns the revision of the current template, creating it or making it the newest. `label` is the label key for
@@ -86,8 +89,8 @@ impl<'a> Revisions<'a> {
         plan: &mut Plan,
     ) -> Revision {
         let written = value(template);
-        let newest = self.all.last().map_or(0, |one| one.number);
-        if let Some(index) = self.all.iter().rposition(|one| one.template == written) {
+        let newest = self.all.last().map_or(0, |revision| revision.number);
+        if let Some(index) = self.all.iter().rposition(|revision| revision.template == written) {
             let mut known = self.all.remove(index);
             if index < self.all.len() {
                 known.number = newest.saturating_add(1);
@@ -98,6 +101,7 @@ impl<'a> Revisions<'a> {
             self.all.push(known.clone());
             return known;
         }
+
         let name = |hash: &str| format!("{}-{hash}", self.parent.name());
         let is_free =
             |hash: &String| view.controller_revisions.get(&Key::new(self.parent.namespace(), name(hash))).is_none();
@@ -113,10 +117,12 @@ impl<'a> Revisions<'a> {
         labels.insert(label.into(), new.hash().into());
         let mut annotations = self.parent.meta.annotations.clone().unwrap_or_default();
         annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+
         let mut data = json!({"$patch": "replace"});
         if let (Some(data), Some(template)) = (data.as_object_mut(), new.template.as_object()) {
             data.extend(template.clone());
         }
+
         let mut object = json!({
             "apiVersion": "apps/v1",
             "kind": "ControllerRevision",
@@ -137,10 +143,10 @@ impl<'a> Revisions<'a> {
 
     /// Deletes unused revisions beyond `keep`, oldest first.
     pub fn prune(&self, view: &View, in_use: &BTreeSet<&str>, keep: Option<i32>, plan: &mut Plan) {
-        let unused: Vec<_> = self.all.iter().filter(|one| !in_use.contains(&*one.name)).collect();
+        let unused: Vec<_> = self.all.iter().filter(|revision| !in_use.contains(&*revision.name)).collect();
         let excess = unused.len().saturating_sub(keep.unwrap_or(10).max(0) as usize);
-        for one in unused.into_iter().take(excess) {
-            let key = Key::new(self.parent.namespace(), &one.name);
+        for revision in unused.into_iter().take(excess) {
+            let key = Key::new(self.parent.namespace(), &revision.name);
             let Some(known) = view.controller_revisions.get(&key) else { continue };
             plan.push(Action::Delete {
                 resource: resource(),

@@ -31,10 +31,11 @@ impl Controller for Roles {
         let Some(selectors) = role.aggregation_rule.as_ref().and_then(|a| a.cluster_role_selectors.as_ref()) else {
             return plan;
         };
+
         let mut rules = Vec::new();
-        for one in selectors.iter().map(selector) {
+        for role_selector in selectors.iter().map(selector) {
             for (other, part) in c.view.cluster_roles.iter() {
-                if other == key || !matches(&one, part.metadata.labels.as_ref()) {
+                if other == key || !matches(&role_selector, part.metadata.labels.as_ref()) {
                     continue;
                 }
                 for rule in part.rules.iter().flatten() {
@@ -44,6 +45,7 @@ impl Controller for Roles {
                 }
             }
         }
+
         if role.rules.clone().unwrap_or_default() != rules {
             plan.push(Action::Patch {
                 resource: Resource::new("rbac.authorization.k8s.io", "v1", "clusterroles"),

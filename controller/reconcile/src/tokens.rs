@@ -40,11 +40,13 @@ impl Controller for Tokens {
         // A token without an expiry stays. One with an invalid expiry is unusable, but is left for an operator to
         // inspect.
         let Purpose::Join { expires: Some(end) } = secret.purpose else { return plan };
+
         let delete_at = after(end, RETENTION);
         if c.now < delete_at {
             plan.requeue_at(delete_at);
             return plan;
         }
+
         plan.push(Action::Delete {
             resource: Resource::new("", "v1", "secrets"),
             key: key.clone(),

@@ -23,7 +23,7 @@ fn amount(milli: f64) -> Typed {
 fn failure_reason(metric: &MetricSpec) -> (&'static str, String) {
     match (&metric.object, &metric.external) {
         (Some(_), _) => ("FailedGetObjectMetric", "object metric value".into()),
-        (_, Some(of)) => ("FailedGetExternalMetric", format!("{} external metric value", of.metric.name)),
+        (_, Some(source)) => ("FailedGetExternalMetric", format!("{} external metric value", source.metric.name)),
         _ => ("FailedGetPodsMetric", "pods metric value".into()),
     }
 }
@@ -39,6 +39,7 @@ impl Measure<'_> {
         let Some(about) = queries::about(metric, &self.target.selector) else {
             return Err(unknown(format!("unknown metric type {:?}", metric.type_)));
         };
+
         let query = HpaQuery { namespace: self.target.namespace().to_owned(), target: about };
         let samples = match self.c.usage.query_result(&query) {
             Some(Ok(QueryResponse::Metrics(samples))) if !samples.is_empty() => samples,
@@ -46,27 +47,30 @@ impl Measure<'_> {
             Some(Err(why)) => return Err(unknown(why.to_owned())),
             None => return Err(unknown("the metric has not been fetched yet".into())),
         };
+
         let sum = samples.iter().map(|sample| sample.milli as f64).sum();
-        if let Some(of) = &metric.pods {
-            return self.replicas_for_pod_values(&of.metric, &of.target, samples).map_err(unknown);
+        if let Some(source) = &metric.pods {
+            return self.replicas_for_pod_values(&source.metric, &source.target, samples).map_err(unknown);
         }
+
         let (replicas, current, name) = match (&metric.object, &metric.external) {
-            (Some(of), _) => {
-                let (replicas, current) = self.replicas_for_single_value(&of.target, sum).map_err(unknown)?;
-                (replicas, current, format!("{} metric {}", of.described_object.kind, of.metric.name))
+            (Some(source), _) => {
+                let (replicas, current) = self.replicas_for_single_value(&source.target, sum).map_err(unknown)?;
+                (replicas, current, format!("{} metric {}", source.described_object.kind, source.metric.name))
             }
-            (_, Some(of)) => {
-                let (replicas, current) = self.replicas_for_single_value(&of.target, sum).map_err(unknown)?;
-                (replicas, current, format!("external metric {}", of.metric.name))
+            (_, Some(source)) => {
+                let (replicas, current) = self.replicas_for_single_value(&source.target, sum).map_err(unknown)?;
+                (replicas, current, format!("external metric {}", source.metric.name))
             }
             _ => return Err(unknown("the metric has no source".into())),
         };
-        let object = metric.object.clone().map(|of| ObjectMetricStatus {
+
+        let object = metric.object.clone().map(|source| ObjectMetricStatus {
             current: current.clone(),
-            described_object: of.described_object,
-            metric: of.metric,
+            described_object: source.described_object,
+            metric: source.metric,
         });
-        let external = metric.external.clone().map(|of| ExternalMetricStatus { current, metric: of.metric });
+        let external = metric.external.clone().map(|source| ExternalMetricStatus { current, metric: source.metric });
         let status = MetricStatus { type_: metric.type_.clone(), object, external, ..Default::default() };
         Ok(MetricResult { replicas, name, status })
     }
@@ -85,6 +89,7 @@ impl Measure<'_> {
         if groups.ready.is_empty() {
             return Err("did not receive metrics for targeted pods (pods might be unready)".into());
         }
+
         let (replicas, average) = self.by_average(&groups, each);
         let current = MetricValueStatus { average_value: Some(amount(average)), ..Default::default() };
         let pods = Some(PodsMetricStatus { current, metric: metric.clone() });
@@ -108,7 +113,8 @@ impl Measure<'_> {
                 Ok((replicas, MetricValueStatus { value: Some(amount(value)), ..Default::default() }))
             }
             (None, Some(each)) => {
-                let (each, shared) = (milli(each), value / f64::from(pods.max(1)));
+                let each = milli(each);
+                let shared = value / f64::from(pods.max(1));
                 let replicas =
                     if pods > 0 && self.is_within_tolerance(shared / each) { pods } else { ceil(value / each) };
                 Ok((replicas, MetricValueStatus { average_value: Some(amount(shared)), ..Default::default() }))

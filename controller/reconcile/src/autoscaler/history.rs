@@ -49,11 +49,13 @@ impl ScaleHistory {
             directions.iter().map(|direction| i64::from(behavior::window(spec, *direction))).max().unwrap_or(0);
         let policies = directions.iter().flat_map(|direction| behavior::policies(spec, *direction));
         let period = policies.map(|policy| i64::from(policy.period_seconds)).max().unwrap_or(0);
+
         self.scaled.retain(|(at, _)| *at > now.as_second() - period);
         self.recommended.retain(|(at, _)| *at > now.as_second() - window);
         let is_from_future = |at: i64| Timestamp::from_second(at).is_ok_and(|at| crate::clock::is_from_future(at, now));
         self.scaled.retain(|(at, _)| !is_from_future(*at));
         self.recommended.retain(|(at, _)| !is_from_future(*at));
+
         let all = std::mem::take(&mut self.recommended);
         // An entry is redundant if later entries bound it from above and below.
         let is_redundant = |n: usize| {
@@ -61,6 +63,7 @@ impl ScaleHistory {
             later().any(|r| r >= all[n].1) && later().any(|r| r <= all[n].1)
         };
         self.recommended = (0..all.len()).filter(|n| !is_redundant(*n)).map(|n| all[n]).collect();
+
         let allowed = |r: i32| r.min(spec.max_replicas).max(spec.min_replicas.unwrap_or(1));
         if self.recommended.iter().all(|(_, r)| allowed(*r) == replicas) {
             self.recommended.clear();

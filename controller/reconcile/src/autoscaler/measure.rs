@@ -91,10 +91,11 @@ impl ResourceRef<'_> {
     }
 
     fn requested(self, pod: &Pod) -> Result<f64, String> {
-        let is_sidecar = |one: &&Container| one.restart_policy.as_deref() == Some("Always");
+        let is_sidecar = |candidate: &&Container| candidate.restart_policy.as_deref() == Some("Always");
         let all = pod.spec.containers.iter().chain(pod.spec.init_containers.iter().filter(is_sidecar));
+
         let mut sum = 0.0;
-        for container in all.filter(|one| self.container.is_none_or(|wanted| wanted == one.name)) {
+        for container in all.filter(|candidate| self.container.is_none_or(|wanted| wanted == candidate.name)) {
             let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
             let amount = requests.and_then(|requests| Quantity::parse(&requests.get(self.resource)?.0).ok());
             let pod = &pod.identity.key.name;
@@ -111,27 +112,31 @@ impl Measure<'_> {
     /// The metric is unavailable.
     pub fn metric(&self, metric: &MetricSpec) -> Result<MetricResult, MetricError> {
         let (part, goal) = match (&metric.resource, &metric.container_resource) {
-            (Some(of), _) => (ResourceRef { resource: &of.name, container: None }, &of.target),
-            (_, Some(of)) => (ResourceRef { resource: &of.name, container: Some(&of.container) }, &of.target),
+            (Some(source), _) => (ResourceRef { resource: &source.name, container: None }, &source.target),
+            (_, Some(source)) => {
+                (ResourceRef { resource: &source.name, container: Some(&source.container) }, &source.target)
+            }
             _ => return self.custom_metric(metric),
         };
         self.resource(part, goal)
     }
 
     fn resource(&self, part: ResourceRef<'_>, goal: &MetricTarget) -> Result<MetricResult, MetricError> {
-        let (resource, of) = (part.resource, if part.container.is_some() { "container resource" } else { "resource" });
+        let resource = part.resource;
+        let kind = if part.container.is_some() { "container resource" } else { "resource" };
         let unknown = |why: String| MetricError {
             reason: if part.container.is_some() {
                 "FailedGetContainerResourceMetric"
             } else {
                 "FailedGetResourceMetric"
             },
-            what: format!("{resource} {of} metric value"),
+            what: format!("{resource} {kind} metric value"),
             why: match goal.average_utilization {
                 Some(_) => format!("failed to get {resource} utilization: {why}"),
                 None => format!("failed to get {resource} usage: {why}"),
             },
         };
+
         let groups = self.by_use(part).map_err(unknown)?;
         let used = average(&groups.ready);
         let amount = match resource {
@@ -139,6 +144,7 @@ impl Measure<'_> {
             _ => format!("{used:.0}m"),
         };
         let mut current = MetricValueStatus { average_value: Some(Typed(amount)), ..Default::default() };
+
         let (replicas, name) = match (goal.average_utilization, &goal.average_value) {
             (Some(percent), _) => {
                 let requested = self.target.pods.iter().map(|pod| part.requested(pod)).collect::<Result<Vec<_>, _>>();
@@ -146,19 +152,21 @@ impl Measure<'_> {
                 if groups.ready.keys().all(|at| requested[*at] == 0.0) {
                     return Err(unknown("no metrics returned matched known pods".into()));
                 }
+
                 let share = |used: &BTreeMap<usize, f64>| {
-                    let of: f64 = used.keys().map(|at| requested[*at]).sum();
-                    used.values().sum::<f64>() * 100.0 / of.max(1.0)
+                    let total_requested: f64 = used.keys().map(|at| requested[*at]).sum();
+                    used.values().sum::<f64>() * 100.0 / total_requested.max(1.0)
                 };
+
                 let percent = f64::from(percent.max(1));
                 current.average_utilization = Some(share(&groups.ready) as i32);
                 let full = |at: usize| requested[at] * percent.max(100.0) / 100.0;
                 let replicas = self.replicas(&groups, |used| share(used).trunc() / percent, full);
-                (replicas, format!("{resource} {of} utilization (percentage of request)"))
+                (replicas, format!("{resource} {kind} utilization (percentage of request)"))
             }
             (None, Some(each)) => {
                 let each = Quantity::parse(&each.0).map_or(1.0, |each| each.milli_value() as f64).max(1.0);
-                (self.by_average(&groups, each).0, format!("{resource} {of}"))
+                (self.by_average(&groups, each).0, format!("{resource} {kind}"))
             }
             (None, None) => return Err(unknown("the target has neither averageUtilization nor averageValue".into())),
         };
@@ -190,11 +198,12 @@ impl Measure<'_> {
     fn by_use(&self, part: ResourceRef<'_>) -> Result<PodGroups, String> {
         let mut measured = false;
         let groups = self.groups(|pod| {
-            let (node, of) = self.c.usage.pod(&pod.identity.key, &pod.identity.uid, self.c.now)?;
-            let used = part.used(of)?;
+            let (node, report) = self.c.usage.pod(&pod.identity.key, &pod.identity.uid, self.c.now)?;
+            let used = part.used(report)?;
             measured = true;
             Some((used, part.resource != "cpu" || self.is_cpu_representative(pod, node)))
         });
+
         if !measured {
             let what = part.resource;
             return Err(format!(
@@ -231,26 +240,40 @@ impl Measure<'_> {
     ) -> i32 {
         let current = self.target.replicas;
         let ceil = |load: f64, pods: usize| (load * pods as f64).ceil().min(f64::from(i32::MAX)) as i32;
-        let first = load(&groups.ready);
-        let with_unready = !groups.unready.is_empty() && first > 1.0;
+        let measured_load = load(&groups.ready);
+        let with_unready = !groups.unready.is_empty() && measured_load > 1.0;
         if !with_unready && groups.missing.is_empty() {
-            return if self.is_within_tolerance(first) { current } else { ceil(first, groups.ready.len()) };
+            return if self.is_within_tolerance(measured_load) {
+                current
+            } else {
+                ceil(measured_load, groups.ready.len())
+            };
         }
+
         let mut all = groups.ready.clone();
-        if first < 1.0 {
+        if measured_load < 1.0 {
             all.extend(groups.missing.iter().map(|at| (*at, full(*at))));
-        } else if first > 1.0 {
+        } else if measured_load > 1.0 {
             all.extend(groups.missing.iter().map(|at| (*at, 0.0)));
         }
         if with_unready {
             all.extend(groups.unready.iter().map(|at| (*at, 0.0)));
         }
-        let then = load(&all);
-        if self.is_within_tolerance(then) || first < 1.0 && then > 1.0 || first > 1.0 && then < 1.0 {
+
+        let adjusted_load = load(&all);
+        if self.is_within_tolerance(adjusted_load)
+            || measured_load < 1.0 && adjusted_load > 1.0
+            || measured_load > 1.0 && adjusted_load < 1.0
+        {
             return current;
         }
-        let wanted = ceil(then, all.len());
+
+        let wanted = ceil(adjusted_load, all.len());
         // Missing metrics must not reverse the direction.
-        if then < 1.0 && wanted > current || then > 1.0 && wanted < current { current } else { wanted }
+        if adjusted_load < 1.0 && wanted > current || adjusted_load > 1.0 && wanted < current {
+            current
+        } else {
+            wanted
+        }
     }
 }

@@ -68,6 +68,7 @@ impl Controller for Autoscalers {
         if autoscaler.metadata.deletion_timestamp.is_some() {
             return plan;
         }
+
         // Metrics from before the last scaling do not reflect its effect. The scale time has one-second resolution.
         let scaled = autoscaler.status.as_ref().and_then(|status| status.last_scale_time.as_ref());
         let since = scaled.map(|time| after(time.0, SignedDuration::from_secs(1)));
@@ -76,11 +77,13 @@ impl Controller for Autoscalers {
             plan.requeue_at(after(c.now, QUERY_POLL));
             return plan;
         }
+
         let mut report = Report::new(autoscaler, c.now);
         match Target::find(c.view, c.usage, &key.namespace, &autoscaler.spec.scale_target_ref) {
             Ok(target) => scale(c, autoscaler, &target, &mut report, &mut plan),
             Err(cause) => report.no_target(&cause),
         }
+
         plan.actions.extend(report.into_actions());
         plan.requeue_at(after(c.now, SYNC_PERIOD));
         plan
@@ -108,20 +111,24 @@ fn scale(
     plan: &mut Plan,
 ) {
     let spec = &autoscaler.spec;
-    let (current, least, most) = (target.replicas, spec.min_replicas.unwrap_or(1), spec.max_replicas);
+    let current = target.replicas;
+    let least = spec.min_replicas.unwrap_or(1);
+    let most = spec.max_replicas;
+
     report.found_target(current);
     if current == 0 && least != 0 {
         return report.set_disabled();
     }
-    let mut memory = ScaleHistory::of(&autoscaler.metadata);
+
+    let mut history = ScaleHistory::of(&autoscaler.metadata);
     let wanted = if current > most {
         Some((most, "Current number of replicas above Spec.MaxReplicas".to_owned()))
     } else if current < least {
         Some((least, "Current number of replicas below Spec.MinReplicas".to_owned()))
     } else {
         replicas_from_metrics(c, autoscaler, target, report).map(|(proposed, metric)| {
-            let pace = Stabilizer { spec, now: c.now, current, least, most };
-            let Recommendation { steady, wanted, limit } = pace.settle(proposed, &mut memory);
+            let stabilizer = Stabilizer { spec, now: c.now, current, least, most };
+            let Recommendation { steady, wanted, limit } = stabilizer.settle(proposed, &mut history);
             report.set_stabilized(proposed, steady, current);
             report.set_limited(limit);
             let cause =
@@ -129,16 +136,18 @@ fn scale(
             (wanted, cause)
         })
     };
+
     if let Some((wanted, cause)) = wanted {
         if wanted != current {
-            memory.scaled(c.now, wanted - current);
+            history.scaled(c.now, wanted - current);
             plan.push(target.resize(wanted));
             report.resized(wanted, &cause);
         }
         report.set_desired(wanted);
     }
-    memory.prune(spec, c.now, report.desired());
-    report.save_history(&memory);
+
+    history.prune(spec, c.now, report.desired());
+    report.save_history(&history);
 }
 
 /// The highest replica count that any metric proposes, and that metric's name. None if it is unknown: incomplete
@@ -156,21 +165,28 @@ fn replicas_from_metrics(
         report.set_ambiguous(&target.selector, &all);
         return None;
     }
+
     let specs: &[MetricSpec] = autoscaler.spec.metrics.as_deref().unwrap_or_default();
     let tolerance = [Direction::Down, Direction::Up].map(|direction| behavior::tolerance(&autoscaler.spec, direction));
     let measure = Measure { c, target, tolerance };
     let found: Vec<_> = specs.iter().map(|metric| measure.metric(metric)).collect();
-    let failed = found.iter().filter(|one| one.is_err()).count();
-    let first = found.iter().find_map(|one| one.as_ref().err());
-    let most = found.iter().flatten().max_by_key(|one| one.replicas).map(|one| (one.replicas, one.name.clone()));
+    let failed = found.iter().filter(|result| result.is_err()).count();
+    let first = found.iter().find_map(|result| result.as_ref().err());
+    let most = found
+        .iter()
+        .flatten()
+        .max_by_key(|result| result.replicas)
+        .map(|result| (result.replicas, result.name.clone()));
+
     if failed < found.len() {
         // Statuses are in the same order as the metric specs.
         let unknown = |metric: &MetricSpec| MetricStatus { type_: metric.type_.clone(), ..Default::default() };
-        let status = |(one, metric): (&Result<MetricResult, _>, _)| {
-            one.as_ref().map_or_else(|_| unknown(metric), |found| found.status.clone())
+        let status = |(result, metric): (&Result<MetricResult, _>, _)| {
+            result.as_ref().map_or_else(|_| unknown(metric), |found| found.status.clone())
         };
         report.measured(found.iter().zip(specs).map(status).collect());
     }
+
     match (first, most) {
         (Some(cause), most) if most.as_ref().is_none_or(|(replicas, _)| *replicas < target.replicas) => {
             report.cannot_measure(cause, failed, specs.len());

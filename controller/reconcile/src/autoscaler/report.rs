@@ -35,24 +35,25 @@ impl<'a> Report<'a> {
     fn condition(&mut self, kind: &str, holds: bool, reason: &str, message: String) -> bool {
         let conditions = self.status.conditions.get_or_insert_default();
         let status = if holds { "True" } else { "False" };
-        let since = conditions.iter().find(|one| one.type_ == kind && one.status == status);
-        let now = HorizontalPodAutoscalerCondition {
+        let since = conditions.iter().find(|existing| existing.type_ == kind && existing.status == status);
+        let updated = HorizontalPodAutoscalerCondition {
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message),
             last_transition_time: since
-                .and_then(|one| one.last_transition_time.clone())
+                .and_then(|existing| existing.last_transition_time.clone())
                 .or_else(|| Some(time(self.at))),
         };
-        match conditions.iter_mut().find(|one| one.type_ == kind) {
-            Some(one) if *one == now => false,
-            Some(one) => {
-                *one = now;
+
+        match conditions.iter_mut().find(|existing| existing.type_ == kind) {
+            Some(existing) if *existing == updated => false,
+            Some(existing) => {
+                *existing = updated;
                 true
             }
             None => {
-                conditions.push(now);
+                conditions.push(updated);
                 true
             }
         }
@@ -74,7 +75,8 @@ impl<'a> Report<'a> {
 
     pub fn no_target(&mut self, why: &str) {
         let message = format!("the HPA controller was unable to get the target's current scale: {why}");
-        if self.condition("AbleToScale", false, "FailedGetScale", message) {
+        let is_changed = self.condition("AbleToScale", false, "FailedGetScale", message);
+        if is_changed {
             self.event(true, "FailedGetScale", why.to_owned());
         }
     }
@@ -105,7 +107,8 @@ impl<'a> Report<'a> {
         self.condition("AbleToScale", true, "SucceededGetScale", GOT_SCALE.into());
         let MetricError { reason, what, why } = first;
         let message = format!("the HPA was unable to compute the replica count: {why}");
-        if self.condition("ScalingActive", false, reason, message) {
+        let is_changed = self.condition("ScalingActive", false, reason, message);
+        if is_changed {
             self.event(true, reason, why.clone());
             let all =
                 format!("invalid metrics ({failed} invalid out of {of}), first error is: failed to get {what}: {why}");
@@ -116,7 +119,8 @@ impl<'a> Report<'a> {
     pub fn set_ambiguous(&mut self, selector: &LabelSelector, autoscalers: &[&str]) {
         let all = autoscalers.join(", ");
         let message = format!("pods by selector {selector} are controlled by multiple HPAs: {all}");
-        if self.condition("ScalingActive", false, "AmbiguousSelector", message.clone()) {
+        let is_changed = self.condition("ScalingActive", false, "AmbiguousSelector", message.clone());
+        if is_changed {
             self.event(true, "AmbiguousSelector", message);
         }
     }
@@ -164,7 +168,8 @@ impl<'a> Report<'a> {
 
     pub fn cannot_resize(&mut self, why: &str) {
         let message = format!("the HPA controller was unable to update the target scale: {why}");
-        if self.condition("AbleToScale", false, "FailedUpdateScale", message) {
+        let is_changed = self.condition("AbleToScale", false, "FailedUpdateScale", message);
+        if is_changed {
             self.event(true, "FailedRescale", why.to_owned());
         }
     }
@@ -177,10 +182,10 @@ impl<'a> Report<'a> {
         self.status.desired_replicas
     }
 
-    pub fn save_history(&mut self, memory: &ScaleHistory) {
+    pub fn save_history(&mut self, history: &ScaleHistory) {
         let annotations = self.now.metadata.annotations.get_or_insert_default();
         annotations.remove(SCALE_HISTORY.legacy_key);
-        match memory.text() {
+        match history.text() {
             Some(text) => drop(annotations.insert(SCALE_HISTORY.key.into(), text)),
             None => drop(annotations.remove(SCALE_HISTORY.key)),
         }

@@ -46,12 +46,14 @@ impl Stabilizer<'_> {
             // The current count was the recommendation until now.
             history.recommended.push((now, self.current));
         }
+
         let recent = |direction| {
             let since = now - i64::from(behavior::window(self.spec, direction));
             history.recommended.iter().filter(move |(at, _)| *at > since).map(|(_, replicas)| *replicas)
         };
-        let (up, down) =
-            (recent(Direction::Up).fold(proposed, i32::min), recent(Direction::Down).fold(proposed, i32::max));
+        let up = recent(Direction::Up).fold(proposed, i32::min);
+        let down = recent(Direction::Down).fold(proposed, i32::max);
+
         history.recommended.push((now, proposed));
         self.current.max(up).min(down)
     }
@@ -75,7 +77,7 @@ impl Stabilizer<'_> {
     /// The furthest replica count that the policies allow now.
     fn furthest(&self, direction: Direction, history: &ScaleHistory) -> i32 {
         let policies = behavior::policies(self.spec, direction);
-        let to = policies.iter().map(|policy| {
+        let limits = policies.iter().map(|policy| {
             let period_start =
                 f64::from(self.current.saturating_sub(history.change_within(policy.period_seconds, self.now)));
             let by = match policy.type_.as_str() {
@@ -87,11 +89,12 @@ impl Stabilizer<'_> {
                 Direction::Down => (period_start - by).trunc().max(0.0) as i32,
             }
         });
+
         // When scaling down, the largest change is the lowest count.
         let furthest = match (behavior::select(self.spec, direction), direction) {
             ("Disabled", _) => None,
-            ("Min", Direction::Up) | ("Max", Direction::Down) => to.min(),
-            _ => to.max(),
+            ("Min", Direction::Up) | ("Max", Direction::Down) => limits.min(),
+            _ => limits.max(),
         };
         furthest.unwrap_or(self.current)
     }

@@ -48,6 +48,7 @@ fn locate(
     let key = Key::new(namespace, &of.name);
     let (group, _) = split_api_version(of.api_version.as_deref().unwrap_or_default());
     let selector = |typed: &Value| LabelSelector::from_json(typed).unwrap_or_else(|_| LabelSelector::nothing());
+
     let (plural, found) = match (group, of.kind.as_str()) {
         ("apps", "Deployment") => {
             let spec = view.deployments.get(&key).and_then(|it| it.spec.as_ref());
@@ -69,6 +70,7 @@ fn locate(
         }
         _ => return locate_custom(view, usage, namespace, of),
     };
+
     let resource = Resource::new(group, "v1", plural);
     let identity = view.identity_at(&resource, &key).cloned();
     let Some(((replicas, selector), identity)) = found.zip(identity) else {
@@ -92,8 +94,10 @@ fn locate_custom(
             usage.query_result(&scale_of(namespace, of)).and_then(Result::err).unwrap_or("it has no scale subresource");
         return Err(format!("failed to get the scale of {}: {why}", what()));
     };
+
     let identity = view.identity_at(resource, &Key::new(namespace, &of.name)).cloned();
     let identity = identity.ok_or_else(|| format!("{} not found", what()))?;
+
     if selector.is_empty() {
         return Err(format!("the HPA target's scale is missing a selector: {}", what()));
     }

@@ -39,7 +39,7 @@ fn job_result(status: &JobStatus) -> Option<(Timestamp, JobResult)> {
         .conditions
         .iter()
         .flatten()
-        .find(|one| one.status == "True" && matches!(&*one.type_, "Complete" | "Failed"))?;
+        .find(|condition| condition.status == "True" && matches!(&*condition.type_, "Complete" | "Failed"))?;
     let at =
         status.completion_time.as_ref().or(last.last_transition_time.as_ref()).map_or(Timestamp::UNIX_EPOCH, |t| t.0);
     Some((at, if last.type_ == "Complete" { JobResult::Complete } else { JobResult::Failed }))
@@ -57,6 +57,7 @@ pub fn children(view: &View, parent: Parent<'_>, now: Timestamp) -> Vec<ChildJob
         let [started, scheduled] = [started, scheduled].map(|at| at.filter(|at| !is_from_future(*at, now)));
         Some(ChildJob { identity: identity.clone(), started, scheduled, ended: job_result(&status) })
     };
+
     let mut all: Vec<_> = controlled.filter_map(read).collect();
     all.sort_by(|a, b| (a.started, &a.identity.key).cmp(&(b.started, &b.identity.key)));
     all
@@ -71,9 +72,9 @@ pub fn update_status(
 ) -> Vec<Action> {
     let mut events = Vec::new();
     let listed = status.active.take().unwrap_or_default();
-    for one in &listed {
-        let child = children.iter().find(|child| one.uid.as_deref() == Some(&child.identity.uid));
-        let name = one.name.as_deref().unwrap_or_default();
+    for entry in &listed {
+        let child = children.iter().find(|child| entry.uid.as_deref() == Some(&child.identity.uid));
+        let name = entry.name.as_deref().unwrap_or_default();
         match child.map(|child| child.ended) {
             Some(Some((_, how))) => {
                 events.push(parent.event("SawCompletedJob", format!("Saw completed job: {name}, condition: {how:?}")));
@@ -82,13 +83,16 @@ pub fn update_status(
             None => events.push(parent.event("MissingJob", format!("Active job went missing: {name}"))),
         }
     }
+
     let running = children.iter().filter(|child| child.ended.is_none() && !child.identity.deleting);
     let active: Vec<_> = running.map(|child| reference(&child.identity, &listed)).collect();
     status.active = Some(active).filter(|active| !active.is_empty());
+
     let scheduled = children.iter().filter_map(|child| child.scheduled).max();
     if scheduled > status.last_schedule_time.as_ref().map(|time| time.0) {
         status.last_schedule_time = scheduled.map(crate::action::time);
     }
+
     let successes = children.iter().filter_map(|child| child.ended.filter(|(_, how)| *how == JobResult::Complete));
     let last = successes.map(|(at, _)| at).filter(|at| !is_from_future(*at, now)).max();
     status.last_successful_time.take_if(|time| is_from_future(time.0, now));
@@ -100,7 +104,7 @@ pub fn update_status(
 
 /// Reuses an existing reference, which has the resourceVersion from when the Job was first seen.
 fn reference(job: &Identity, listed: &[ObjectReference]) -> ObjectReference {
-    let known = listed.iter().find(|one| one.uid.as_deref() == Some(&job.uid));
+    let known = listed.iter().find(|entry| entry.uid.as_deref() == Some(&job.uid));
     known.cloned().unwrap_or_else(|| ObjectReference {
         api_version: Some("batch/v1".into()),
         kind: Some("Job".into()),

@@ -59,15 +59,16 @@ impl Controller for CronJobs {
         if parent.is_deleting() {
             return plan;
         }
+
         let children = history::children(c.view, parent, c.now);
         let mut status = cron.status.clone().unwrap_or_default();
-        let mut seen = history::update_status(parent, &children, &mut status, c.now);
+        let mut events = history::update_status(parent, &children, &mut status, c.now);
 
         let last = status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
         if let Some(last) = last.map(|time| time.0).filter(|last| is_from_future(*last, c.now)) {
             let message =
                 format!("the schedule had advanced to {last:.0}, which is in the future; continuing from now");
-            seen.extend(parent.warning_once(c.view, "ClockSetBack", message));
+            events.extend(parent.warning_once(c.view, "ClockSetBack", message));
             status.last_schedule_time = Some(crate::action::time(c.now));
         }
 
@@ -75,6 +76,7 @@ impl Controller for CronJobs {
         if cron.spec.suspend != Some(true) {
             Scheduler { c, parent, cron }.run(&children, &status, &mut plan);
         }
+
         if status != cron.status.clone().unwrap_or_default() {
             let object = CronJob { status: Some(status), ..(**cron).clone() };
             plan.push(Action::Update {
@@ -83,7 +85,7 @@ impl Controller for CronJobs {
                 subresource: Some("status"),
             });
         }
-        plan.actions.extend(seen);
+        plan.actions.extend(events);
         plan
     }
 
@@ -108,7 +110,8 @@ struct Scheduler<'a> {
 impl Scheduler<'_> {
     /// Starts the run that is due, and requeues for the next one.
     fn run(&self, children: &[ChildJob], status: &CronJobStatus, plan: &mut Plan) {
-        let (spec, now) = (&self.cron.spec, self.c.now);
+        let spec = &self.cron.spec;
+        let now = self.c.now;
         let schedule = match Schedule::read(&spec.schedule) {
             Ok(schedule) => schedule,
             Err(why) => {
@@ -119,6 +122,7 @@ impl Scheduler<'_> {
             let message = format!("invalid timeZone: {}", spec.time_zone.as_deref().unwrap_or_default());
             return self.warn("UnknownTimeZone", message, plan);
         };
+
         let created = self.cron.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
         let last = status.last_schedule_time.as_ref().map_or(created, |time| time.0);
         let due = schedule.last(last, now, &zone);
@@ -126,7 +130,13 @@ impl Scheduler<'_> {
         if let Some(next) = schedule.next(due.unwrap_or(last), &zone) {
             plan.requeue_at(next);
         }
-        let Some(due) = due.filter(|due| self.may_start(&schedule, &zone, last, *due, plan)) else { return };
+
+        let Some(due) = due else { return };
+        let may_start = self.may_start(&schedule, &zone, last, due, plan);
+        if !may_start {
+            return;
+        }
+
         let is_running = children.iter().any(|job| job.ended.is_none());
         match spec.concurrency_policy.as_deref() {
             // The run starts when the active Job finishes.
@@ -145,6 +155,7 @@ impl Scheduler<'_> {
             }
             _ => {}
         }
+
         let announce = Some(self.parent.note("SuccessfulCreate", "Created job *".into()));
         // The status is updated once the Job exists.
         plan.push(Action::Create { resource: jobs(), object: self.job(due, &zone), announce });
@@ -169,6 +180,7 @@ impl Scheduler<'_> {
             self.warn("MissSchedule", format!("Missed scheduled time to start a job: {at}"), plan);
             return false;
         }
+
         let missed = std::iter::successors(schedule.next(last, zone), |run| schedule.next(*run, zone));
         if missed.take_while(|run| *run < due).nth(MISSED_MAX).is_some() {
             let why = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
@@ -187,6 +199,7 @@ impl Scheduler<'_> {
             None => format_time(due),
         };
         annotations.insert(SCHEDULED.into(), at);
+
         let mut object = json!({
             "apiVersion": "batch/v1",
             "kind": "Job",
@@ -198,6 +211,7 @@ impl Scheduler<'_> {
             },
             "spec": value(&template.spec),
         });
+
         if let Some(labels) = meta.labels {
             object["metadata"]["labels"] = json!(labels);
         }

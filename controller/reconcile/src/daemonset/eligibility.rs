@@ -41,7 +41,8 @@ impl NodeConstraints {
     }
 
     pub fn eligibility(&self, node: &Node) -> Eligibility {
-        let (name, none) = (node.metadata.name.as_deref().unwrap_or_default(), Labels::new());
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let none = Labels::new();
         let labels = node.metadata.labels.as_ref().unwrap_or(&none);
         let is_selected = self.node.as_deref().is_none_or(|wanted| wanted == name)
             && self.labels.iter().all(|(label, value)| labels.get(label) == Some(value))
@@ -49,6 +50,7 @@ impl NodeConstraints {
         if !is_selected {
             return Eligibility::Ineligible;
         }
+
         let taints = node.spec.as_ref().and_then(|s| s.taints.as_ref());
         let is_tolerated =
             |taint: &Taint| self.tolerations.iter().any(|t| tolerates(t, taint)) || bug!("daemons_on_any_node");

@@ -61,17 +61,20 @@ impl Controller for DaemonSets {
         let Some(set) = c.view.daemon_sets.get(key) else { return plan };
         let Some(spec) = &set.spec else { return plan };
         let parent = Parent { workload: &DAEMONS, meta: &set.metadata };
+
         let selector = owned::selector(&spec.selector);
         let pods = parent.claim(c.view, |pod| matches(&selector, Some(&pod.labels)), &mut plan);
         if parent.is_deleting() {
             return plan;
         }
+
         let mut revisions = Revisions::read(c.view, parent, &selector, &mut plan);
         let wanted = revisions.ensure_current(c.view, &spec.template, HASH, &mut plan);
         let in_use: BTreeSet<_> =
             pods.iter().filter_map(|pod| pod.labels.get(HASH)).map(|h| format!("{}-{h}", parent.name())).collect();
         let in_use = in_use.iter().map(String::as_str).chain([&*wanted.name]).collect();
         revisions.prune(c.view, &in_use, spec.revision_history_limit, &mut plan);
+
         let state = DaemonState::gather(c, parent, set, spec, wanted.hash(), &pods);
         state.sync_nodes(c, &mut plan);
         state.roll(c, &mut plan);
@@ -110,13 +113,14 @@ impl<'a> DaemonState<'a> {
         hash: &str,
         pods: &[Arc<Pod>],
     ) -> Self {
-        let demand = NodeConstraints::of(&spec.template);
+        let constraints = NodeConstraints::of(&spec.template);
         let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
         for pod in pods {
             by_node.entry(eligibility::node_of(pod).unwrap_or_default()).or_default().push(pod.clone());
         }
+
         let slots = c.view.nodes.iter().map(|(key, node)| {
-            NodeSlot::new(&key.name, demand.eligibility(node), by_node.remove(&key.name).unwrap_or_default(), hash)
+            NodeSlot::new(&key.name, constraints.eligibility(node), by_node.remove(&key.name).unwrap_or_default(), hash)
         });
         let slots = slots.collect();
         let lost = by_node.into_values().flatten().collect();
@@ -126,12 +130,14 @@ impl<'a> DaemonState<'a> {
     /// Creates missing pods on eligible nodes and deletes pods from ineligible ones.
     fn sync_nodes(&self, c: &Context<'_>, plan: &mut Plan) {
         let mut budget = create_burst(&self.spec.template);
-        for post in &self.slots {
+        for slot in &self.slots {
             if budget == 0 {
                 return;
             }
-            budget -= usize::from(self.sync_node(c, post, plan));
+            let has_created = self.sync_node(c, slot, plan);
+            budget -= usize::from(has_created);
         }
+
         // Pods bound to a missing node are left to pod GC, because the node may be about to register.
         for pod in self.lost.iter().filter(|pod| pod.node.is_none() && !pod.is_deleting()) {
             self.parent.delete(pod, plan);

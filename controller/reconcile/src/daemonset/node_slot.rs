@@ -25,7 +25,8 @@ impl<'a> NodeSlot<'a> {
         pods.sort_by_key(|pod| (pod.created, pod.identity.key.name.clone()));
         let mut running = pods.iter().filter(|pod| pods::is_active(pod));
         let is_new = |pod: &&Arc<Pod>| pod.labels.get(super::HASH).is_some_and(|of| of == hash);
-        let (new, old) = (running.clone().find(is_new).cloned(), running.find(|pod| !is_new(pod)).cloned());
+        let new = running.clone().find(is_new).cloned();
+        let old = running.find(|pod| !is_new(pod)).cloned();
         NodeSlot { node, eligibility, pods, new, old }
     }
 }
@@ -38,6 +39,7 @@ impl DaemonState<'_> {
             return false;
         }
         self.delete_surplus(c, slot, plan);
+
         let ended: Vec<_> = slot.pods.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).collect();
         let Some(last) = ended.last() else {
             // A terminating predecessor may still hold the node's ports and files.
@@ -48,10 +50,12 @@ impl DaemonState<'_> {
             }
             return creates;
         };
+
         if let Some(next) = backoff::waits_until(last, c.now) {
             plan.requeue_at(next);
             return false;
         }
+
         for pod in &ended {
             plan.push(delete(pod));
             let (word, reason) = match &*pod.phase {
@@ -62,6 +66,7 @@ impl DaemonState<'_> {
                 format!("Found {word} daemon pod {} on node {}, will try to delete it", pod.identity.key, slot.node);
             plan.push(self.parent.warning(reason, message));
         }
+
         let creates = slot.eligibility == Eligibility::Eligible && ended.len() == slot.pods.len();
         if creates {
             self.create(slot.node, backoff::failures(last, c.now), plan);
@@ -90,6 +95,7 @@ impl DaemonState<'_> {
                 _ => is(&slot.new) || is(&slot.old),
             }
         };
+
         let running = slot.pods.iter().filter(|pod| pods::is_active(pod));
         running.filter(|pod| !stays(pod)).for_each(|pod| self.parent.delete(pod, plan));
     }

@@ -20,6 +20,7 @@ pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
         // Only for `hostNetwork` pods.
         ("network-unavailable", "NoSchedule"),
     ];
+
     let count = DEFAULT_TOLERATIONS.len() - usize::from(spec.host_network != Some(true));
     let mut all = spec.tolerations.clone().unwrap_or_default();
     for (condition, effect) in &DEFAULT_TOLERATIONS[..count] {
@@ -46,13 +47,16 @@ impl DaemonState<'_> {
         if let Some(generation) = generation {
             pod["metadata"]["labels"]["pod-template-generation"] = json!(generation);
         }
+
         backoff::annotate(&mut pod, failures);
         let spec = self.spec.template.spec.clone().unwrap_or_default();
         pod["spec"]["tolerations"] = json!(tolerations(&spec));
+
         // This replaces the template's required node affinity, which the node already satisfies.
         pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = json!({
             "nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}],
         });
+
         self.parent.create(pod, plan);
     }
 }

@@ -16,9 +16,9 @@ impl DaemonState<'_> {
         let amount = |a: Option<&IntOrString>| resolve(a, i32::try_from(nodes).unwrap_or(i32::MAX), true);
         let surge = amount(rolling.and_then(|r| r.max_surge.as_ref()));
         let unavailable = rolling.and_then(|r| r.max_unavailable.as_ref());
-        let away = unavailable.map_or(1, |away| amount(Some(away)));
+        let max_unavailable = unavailable.map_or(1, |max_unavailable| amount(Some(max_unavailable)));
         // If both were zero, the rollout could never progress.
-        if surge == 0 { (0, away.max(1)) } else { (surge, away) }
+        if surge == 0 { (0, max_unavailable.max(1)) } else { (surge, max_unavailable) }
     }
 
     pub fn roll(&self, c: &Context<'_>, plan: &mut Plan) {
@@ -26,20 +26,22 @@ impl DaemonState<'_> {
             return;
         }
         match self.bounds() {
-            (0, away) => self.replace(c, away, plan),
+            (0, max_unavailable) => self.replace(c, max_unavailable, plan),
             (surge, _) => self.surge(c, surge, plan),
         }
     }
 
     /// Deletes old pods so that new ones replace them.
-    fn replace(&self, c: &Context<'_>, away: i32, plan: &mut Plan) {
+    fn replace(&self, c: &Context<'_>, max_unavailable: i32, plan: &mut Plan) {
         let serves = |slot: &NodeSlot<'_>| {
             slot.new.iter().chain(&slot.old).any(|pod| self.is_available(c, pod) && !pod.is_suspected)
         };
+
         // A node that would get no replacement retains its pod.
         let wanted = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
         let missing = wanted().filter(|slot| !serves(slot)).count();
-        let mut deletions_left = away.saturating_sub(i32::try_from(missing).unwrap_or(i32::MAX));
+        let mut deletions_left = max_unavailable.saturating_sub(i32::try_from(missing).unwrap_or(i32::MAX));
+
         for slot in wanted().filter(|slot| slot.new.is_none()) {
             let Some(old) = &slot.old else { continue };
             // Deleting an unavailable pod costs no availability.
@@ -58,8 +60,9 @@ impl DaemonState<'_> {
         let waits = |slot: &&NodeSlot<'_>| {
             slot.old.is_some() && slot.new.as_ref().is_some_and(|new| !self.is_available(c, new))
         };
-        let mut creations_left =
-            surge.saturating_sub(i32::try_from(wanted().filter(waits).count()).unwrap_or(i32::MAX));
+        let surging = wanted().filter(waits).count();
+        let mut creations_left = surge.saturating_sub(i32::try_from(surging).unwrap_or(i32::MAX));
+
         for slot in wanted().filter(|slot| slot.new.is_none()) {
             let Some(old) = &slot.old else { continue };
             if !self.is_available(c, old) {

@@ -9,32 +9,39 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
 pub fn status(c: &Context<'_>, daemons: &DaemonState<'_>, plan: &mut Plan) {
     let mut new = DaemonSetStatus { observed_generation: daemons.set.metadata.generation, ..Default::default() };
-    let (mut available, mut updated) = (0, 0);
+    let mut available = 0;
+    let mut updated = 0;
+
     for slot in &daemons.slots {
         let first = slot.pods.first();
         if slot.eligibility != Eligibility::Eligible {
             new.number_misscheduled += i32::from(first.is_some());
             continue;
         }
+
         new.desired_number_scheduled += 1;
         new.current_number_scheduled += i32::from(first.is_some());
         new.number_ready += i32::from(slot.pods.iter().any(|pod| pod.is_ready() && !pod.is_deleting()));
         updated += i32::from(first.is_some_and(|pod| pod.labels.get(HASH) == Some(&daemons.hash)));
-        let waits = slot.pods.iter().filter(|pod| pods::is_active(pod));
+
+        let active = slot.pods.iter().filter(|pod| pods::is_active(pod));
         let states: Vec<_> =
-            waits.map(|pod| pods::availability(c, pod, daemons.spec.min_ready_seconds.unwrap_or(0))).collect();
+            active.map(|pod| pods::availability(c, pod, daemons.spec.min_ready_seconds.unwrap_or(0))).collect();
         available += i32::from(states.iter().any(Result::is_ok));
         states.into_iter().filter_map(|state| state.err().flatten()).for_each(|at| plan.requeue_at(at));
     }
+
     let some = |n: i32| Some(n).filter(|n| *n != 0);
     new.number_available = some(available);
     new.updated_number_scheduled = some(updated);
     new.number_unavailable = some(new.desired_number_scheduled - available);
+
     let old = daemons.set.status.clone().unwrap_or_default();
     let is_missing = new.current_number_scheduled < new.desired_number_scheduled;
-    let kept = old.conditions.iter().flatten().filter(|one| one.type_ != FAILURE || is_missing).cloned();
+    let kept = old.conditions.iter().flatten().filter(|condition| condition.type_ != FAILURE || is_missing).cloned();
     new.conditions = Some(kept.collect::<Vec<_>>()).filter(|list| !list.is_empty());
     new.collision_count = old.collision_count;
+
     if new != old {
         let object = DaemonSet { status: Some(new), ..daemons.set.clone() };
         plan.push(Action::Update { resource: DAEMONS.resource(), object: value(&object), subresource: Some("status") });

@@ -138,6 +138,7 @@ pub fn adopt(document: &Value, live: &Value, manager: &str) -> Option<Value> {
         |entry: &Value| entry["manager"] == manager && entry["operation"] == "Apply" && entry["subresource"].is_null();
     let mut entries = meta::list_at(live, &["metadata", "managedFields"]).to_vec();
     let root = Pair { wanted: document, live, path: Path::new() };
+
     let paths: Vec<Path> = if is_secret(document) {
         // Earlier releases applied `stringData` as it was.
         let applied = entries.iter().find(|entry| is_own(entry))?["fieldsV1"]["f:stringData"].as_object()?;
@@ -155,11 +156,13 @@ pub fn adopt(document: &Value, live: &Value, manager: &str) -> Option<Value> {
         entries
             .push(json!({"manager": manager, "operation": "Apply", "apiVersion": version, "fieldsType": "FieldsV1"}));
     }
+
     for entry in &mut entries {
         for path in &paths {
             ownership::remove(&mut entry["fieldsV1"], path);
             if is_own(entry) {
-                *path.iter().fold(&mut entry["fieldsV1"], |set, key| &mut set[key.as_str()]) = json!({});
+                let field = path.iter().fold(&mut entry["fieldsV1"], |set, key| &mut set[key.as_str()]);
+                *field = json!({});
             }
         }
     }

@@ -30,6 +30,7 @@ pub fn sources(workload: &Value) -> BTreeSet<Source> {
             found.extend(name.filter(|name| !name.is_empty()).map(|name| (kind, name.to_owned())));
         }
     };
+
     let spec = &workload["spec"]["template"]["spec"];
     for volume in meta::list_at(spec, &["volumes"]) {
         add(volume, "configMap", "secret");
@@ -74,6 +75,7 @@ pub fn plan(workload: &Value, sources: &[(Source, Option<String>)]) -> Option<Va
         }
         hashes.insert(key, current);
     }
+
     if hashes == recorded {
         return None;
     }

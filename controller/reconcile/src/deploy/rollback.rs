@@ -36,6 +36,7 @@ pub fn accept(rollout: Rollout<'_>) -> Option<Value> {
 pub fn plan(rollout: Rollout<'_>, problem: &Problem, now: Timestamp) -> Option<Value> {
     let history = rollout.history();
     let (current, older) = history.split_first()?;
+
     let accepted = ACCEPTED_REVISION.get(rollout.workload);
     let is_recent = meta::creation_timestamp(current).is_some_and(|at| now < meta::seconds_after(at, RECENT_SECONDS));
 
@@ -62,6 +63,7 @@ pub fn return_fields(workload: &Value) -> Option<Value> {
     let mut entries = meta::list_at(workload, &["metadata", "managedFields"]).to_vec();
     let own = entries.iter_mut().find(|entry| entry["manager"] == FIELD_MANAGER)?;
     let mut fields = own["fieldsV1"].as_object_mut()?.shift_remove("f:spec")?;
+
     let stamp = ["template", "metadata", "annotations", reload::STAMP].map(|name| format!("f:{name}"));
     ownership::remove(&mut fields, &stamp);
 

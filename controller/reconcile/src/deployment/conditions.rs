@@ -19,6 +19,7 @@ fn set(conditions: &mut Vec<DeploymentCondition>, c: &Context<'_>, new: (&str, &
     {
         return;
     }
+
     let since = old.filter(|o| o.status == status).and_then(|o| o.last_transition_time);
     conditions.retain(|o| o.type_ != type_);
     conditions.push(DeploymentCondition {
@@ -54,6 +55,7 @@ pub fn status(c: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Plan) {
     let available = sum(state, st(|s| s.available_replicas));
     let total_spec = state.all().map(|s| replicas(s)).fold(0, i32::saturating_add);
     let updated = state.new.as_ref().and_then(|n| n.status.as_ref()).map_or(0, |s| s.replicas);
+
     let mut new = DeploymentStatus {
         observed_generation: state.deployment.metadata.generation,
         replicas: some(sum(state, st(|s| Some(s.replicas)))),
@@ -65,28 +67,30 @@ pub fn status(c: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Plan) {
         collision_count: old.collision_count,
         conditions: old.conditions.clone(),
     };
+
     let conditions = new.conditions.get_or_insert_default();
     progress(c, state, &old, (updated, available), conditions, plan);
+
     let wanted = state.desired_replicas();
     if available >= wanted.saturating_sub(max_unavailable(state)) {
-        set(
-            conditions,
-            c,
-            ("Available", "True", "MinimumReplicasAvailable", "Deployment has minimum availability.".into()),
-        );
+        let message = "Deployment has minimum availability.".into();
+        set(conditions, c, ("Available", "True", "MinimumReplicasAvailable", message));
     } else {
         let message = "Deployment does not have minimum availability.".into();
         set(conditions, c, ("Available", "False", "MinimumReplicasUnavailable", message));
     }
+
     match state.all().filter_map(|s| failure(s)).next() {
         Some((reason, message)) => set(conditions, c, (FAILURE, "True", &reason, message)),
         None => conditions.retain(|o| o.type_ != FAILURE),
     }
+
     // The revision is written with the status, so it does not bump the generation.
     let mut metadata = state.deployment.metadata.clone();
     if let Some(shown) = state.revision {
         metadata.annotations.get_or_insert_default().insert(REVISION.into(), shown.to_string());
     }
+
     if new != old || metadata != state.deployment.metadata {
         let object = Deployment { status: Some(new), metadata, ..state.deployment.clone() };
         plan.push(Action::Update { resource: super::resource(), object: value(&object), subresource: Some("status") });
@@ -109,6 +113,7 @@ fn progress(
         }
         Some(seconds) => SignedDuration::from_secs(i64::from(seconds)),
     };
+
     let last = conditions.iter().find(|o| o.type_ == "Progressing").cloned();
     let last_reason = last.as_ref().and_then(|l| l.reason.as_deref()).unwrap_or_default();
     if state.spec.paused == Some(true) {
@@ -117,30 +122,31 @@ fn progress(
     if last_reason == "DeploymentPaused" {
         set(conditions, c, ("Progressing", "Unknown", "DeploymentResumed", "Deployment is resumed".into()));
     }
+
     let Some(new) = &state.new else { return };
     let name = new.metadata.name.as_deref().unwrap_or_default();
     let wanted = state.desired_replicas();
-    let counts = |s: &DeploymentStatus| {
-        (s.updated_replicas.unwrap_or(0), s.ready_replicas.unwrap_or(0), s.available_replicas.unwrap_or(0))
-    };
     let total = sum(state, |s| s.status.as_ref().map(|st| st.replicas));
     let ready = sum(state, |s| s.status.as_ref().and_then(|st| st.ready_replicas));
+
     let complete = updated == wanted && total == wanted && available == wanted && replicas(new) == wanted;
     if complete {
         let message = format!("ReplicaSet \"{name}\" has successfully progressed.");
         return set(conditions, c, ("Progressing", "True", "NewReplicaSetAvailable", message));
     }
-    let was = counts(old);
+
+    let old_updated = old.updated_replicas.unwrap_or(0);
     let old_total = old.replicas.unwrap_or(0);
-    let progressing = updated > was.0
-        || ready > was.1
-        || available > was.2
-        || old_total.saturating_sub(was.0) > total.saturating_sub(updated);
+    let progressing = updated > old_updated
+        || ready > old.ready_replicas.unwrap_or(0)
+        || available > old.available_replicas.unwrap_or(0)
+        || old_total.saturating_sub(old_updated) > total.saturating_sub(updated);
     if progressing || last_reason == "NewReplicaSetAvailable" || last.is_none() {
         let message = format!("ReplicaSet \"{name}\" is progressing.");
         conditions.retain(|o| o.type_ != "Progressing" || !progressing);
         return set(conditions, c, ("Progressing", "True", "ReplicaSetUpdated", message));
     }
+
     let since = last.as_ref().and_then(|l| l.last_update_time.as_ref()).map_or(c.now, |t| t.0);
     if c.now >= after(since, deadline) {
         if last_reason != "ProgressDeadlineExceeded" {

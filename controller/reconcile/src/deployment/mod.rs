@@ -65,6 +65,7 @@ impl Controller for Deployments {
         let mut plan = Plan::default();
         let Some(deployment) = c.view.deployments.get(key) else { return plan };
         let Some(spec) = &deployment.spec else { return plan };
+
         let mut state = gather(c.view, deployment, spec, &mut plan);
         if deployment.metadata.deletion_timestamp.is_none() {
             if spec.paused == Some(true) || replica_sets::is_scaling(&state) {
@@ -78,6 +79,7 @@ impl Controller for Deployments {
             }
             replica_sets::clean_up(&state, &mut plan);
         }
+
         conditions::status(c, &state, &mut plan);
         plan
     }
@@ -90,10 +92,15 @@ fn gather<'a>(
     plan: &mut Plan,
 ) -> DeploymentState<'a> {
     let meta = &deployment.metadata;
-    let (uid, selector) = (meta.uid.as_deref().unwrap_or_default(), owned::selector(&spec.selector));
-    let (mut sets, mut taken) = (Vec::new(), BTreeSet::new());
+    let uid = meta.uid.as_deref().unwrap_or_default();
+    let selector = owned::selector(&spec.selector);
+
+    let mut sets = Vec::new();
+    let mut taken = BTreeSet::new();
+
     for (_, set) in view.replica_sets.namespace(meta.namespace.as_deref().unwrap_or_default()) {
-        let (set, identity) = (&set.packed, &set.packed.identity);
+        let set = &set.packed;
+        let identity = &set.identity;
         let fits = matches(&selector, Some(&set.labels));
         match claim(uid, meta.deletion_timestamp.is_some(), identity, fits) {
             Claim::Ours => sets.push(Arc::new(set.read())),
@@ -106,6 +113,7 @@ fn gather<'a>(
             Claim::NotOurs => drop(taken.insert(identity.key.name.clone())),
         }
     }
+
     sets.sort_by_key(|s| (s.metadata.creation_timestamp.as_ref().map(|t| t.0), s.metadata.name.clone()));
     // If several match, after a race between controllers, use the oldest. That is deterministic, and it has the pods.
     let new = sets.iter().find(|s| replica_sets::same_template(spec, s)).cloned();
@@ -116,6 +124,7 @@ fn gather<'a>(
 /// The Recreate strategy: all old pods terminate before new ones are created.
 fn recreate(c: &Context<'_>, state: &mut DeploymentState<'_>, plan: &mut Plan) {
     replica_sets::sync_revision(state, false, plan);
+
     let mut scaled = false;
     for set in state.old.clone() {
         if replicas(&set) > 0 {
@@ -123,11 +132,13 @@ fn recreate(c: &Context<'_>, state: &mut DeploymentState<'_>, plan: &mut Plan) {
             scaled = true;
         }
     }
+
     let old_pods = state.old.iter().filter_map(|s| s.metadata.uid.as_deref()).flat_map(|uid| c.view.dependents(uid));
     let running = old_pods.filter_map(|i| c.view.pods.get(&i.key)).any(|p| !p.is_finished());
     if scaled || running && !skiff_api::bug!("recreate_does_not_wait") {
         return;
     }
+
     replica_sets::sync_revision(state, true, plan);
     if let Some(new) = state.new.clone()
         && replicas(&new) != state.desired_replicas()

@@ -22,18 +22,17 @@ pub(crate) fn scale_to(state: &DeploymentState<'_>, set: &Arc<ReplicaSet>, to: i
     if let Some(spec) = &mut changed.spec {
         spec.replicas = Some(to);
     }
+
     if !resized && !annotated {
         return;
     }
+
     plan.push(Action::Update { resource: replicaset::resource(), object: value(&changed), subresource: None });
     if resized {
         let direction = if to > from { "up" } else { "down" };
         let name = set.metadata.name.as_deref().unwrap_or_default();
-        plan.push(event(
-            state.deployment,
-            "ScalingReplicaSet",
-            format!("Scaled {direction} replica set {name} from {from} to {to}"),
-        ));
+        let message = format!("Scaled {direction} replica set {name} from {from} to {to}");
+        plan.push(event(state.deployment, "ScalingReplicaSet", message));
     }
 }
 
@@ -98,11 +97,13 @@ fn copied(meta: &ObjectMeta) -> BTreeMap<String, String> {
 pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &mut Plan) {
     let newest_old = state.old.iter().map(|s| revision(&s.metadata)).max().unwrap_or(0);
     let next = newest_old.saturating_add(1);
+
     if let Some(set) = &state.new {
         let mut changed = (**set).clone();
         let annotations = changed.metadata.annotations.get_or_insert_default();
         let before = annotations.clone();
         annotations.extend(copied(&state.deployment.metadata));
+
         let old_revision = revision(&set.metadata);
         if old_revision < next && !skiff_api::bug!("revision_not_raised") {
             if old_revision > 0 {
@@ -115,6 +116,7 @@ pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &m
             }
             annotations.insert(REVISION.into(), next.to_string());
         }
+
         let differs = *annotations != before;
         let shown = revision(&changed.metadata);
         if differs {
@@ -124,27 +126,33 @@ pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &m
         state.revision = Some(shown);
         return;
     }
+
     if may_create {
         create(state, next, plan);
     }
 }
 
 fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
-    let (deployment, spec) = (state.deployment, state.spec);
+    let deployment = state.deployment;
+    let spec = state.spec;
     let name = deployment.metadata.name.as_deref().unwrap_or_default();
     let collisions = deployment.status.as_ref().and_then(|s| s.collision_count).unwrap_or(0);
+
     // Skip names that are taken, for example by a set that was orphaned and adopted elsewhere.
     let hashes = (collisions..=i32::MAX).map(|n| template_hash(&spec.template, n));
     let free = |hash: &String| !state.taken.contains(&format!("{name}-{hash}"));
     let hash = hashes.into_iter().find(free).unwrap_or_default();
+
     let mut template = spec.template.clone();
     let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
     labels.insert(HASH_LABEL.into(), hash.clone());
     let labels = labels.clone();
+
     let mut selector = spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.into(), hash.clone());
     let mut annotations = copied(&deployment.metadata);
     annotations.insert(REVISION.into(), next.to_string());
+
     let mut set = ReplicaSet {
         metadata: ObjectMeta {
             name: Some(format!("{name}-{hash}")),
@@ -163,13 +171,17 @@ fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
         status: None,
     };
     annotate_size(&mut set, state);
+
     // Start with as many replicas as the surge allows.
     let initial = super::rolling::new_size(state, 0);
     if let Some(spec) = &mut set.spec {
         spec.replicas = Some(initial);
     }
+
     let mut object = value(&set);
-    object.as_object_mut().map(|o| o.remove("status"));
+    if let Some(fields) = object.as_object_mut() {
+        fields.remove("status");
+    }
     plan.push(Action::Create { resource: replicaset::resource(), object, announce: None });
     if initial > 0 {
         let message = format!("Scaled up replica set {name}-{hash} from 0 to {initial}");
@@ -188,6 +200,7 @@ pub fn clean_up(state: &DeploymentState<'_>, plan: &mut Plan) {
     if !complete || skiff_api::bug!("history_kept_for_ever") {
         return;
     }
+
     let is_empty = |s: &&Arc<ReplicaSet>| {
         replicas(s) == 0
             && s.status.as_ref().is_none_or(|st| st.replicas == 0)
@@ -195,6 +208,7 @@ pub fn clean_up(state: &DeploymentState<'_>, plan: &mut Plan) {
     };
     let mut empty: Vec<_> = state.old.iter().filter(is_empty).collect();
     empty.sort_by_key(|s| revision(&s.metadata));
+
     let excess = state.old.len().saturating_sub(keep);
     for set in empty.into_iter().take(excess) {
         let meta = &set.metadata;

@@ -14,6 +14,7 @@ fn bounds(state: &DeploymentState<'_>) -> (i32, i32) {
     if state.is_recreate() {
         return (0, 0);
     }
+
     let rolling = state.spec.strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
     let quarter = IntOrString::String("25%".into());
     let amount = |a: Option<&IntOrString>| a.cloned().unwrap_or_else(|| quarter.clone());
@@ -57,14 +58,17 @@ pub fn new_size(state: &DeploymentState<'_>, current: i32) -> i32 {
 /// Performs one rollout step. The next follows once the ReplicaSets' status reflects this one.
 pub fn step(state: &mut DeploymentState<'_>, plan: &mut Plan) {
     let Some(new) = state.new.clone() else { return };
-    let (wanted, current) = (state.desired_replicas(), replicas(&new));
+    let wanted = state.desired_replicas();
+    let current = replicas(&new);
     if current > wanted {
         return scale_to(state, &new, wanted, plan);
     }
+
     let size = new_size(state, current);
     if size != current {
         return scale_to(state, &new, size, plan);
     }
+
     let before = plan.actions.len();
     scale_to(state, &new, size, plan);
     if plan.actions.len() == before {
@@ -77,6 +81,7 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
     if old.is_empty() {
         return;
     }
+
     let missing = if bug!("unavailable_ignored") { state.desired_replicas() } else { max_unavailable(state) };
     let minimum = state.desired_replicas().saturating_sub(missing);
     let new_unavailable = replicas(new).saturating_sub(available(new));
@@ -84,6 +89,7 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
     if removable <= 0 {
         return;
     }
+
     let mut sizes: Vec<i32> = old.iter().map(|s| replicas(s)).collect();
     // Unavailable pods go first, because that costs no availability.
     for (set, size) in old.iter().zip(&mut sizes) {
@@ -91,12 +97,14 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
         *size -= unhealthy;
         removable -= unhealthy;
     }
+
     let mut surplus = state.all().map(|s| available(s)).fold(0, i32::saturating_add).saturating_sub(minimum);
     for (set, size) in old.iter().zip(&mut sizes) {
-        let go = surplus.min(*size).min(available(set)).max(0);
-        *size -= go;
-        surplus -= go;
+        let removed = surplus.min(*size).min(available(set)).max(0);
+        *size -= removed;
+        surplus -= removed;
     }
+
     for (set, size) in old.iter().zip(sizes) {
         if size != replicas(set) {
             scale_to(state, set, size, plan);
@@ -110,12 +118,13 @@ pub fn scale(state: &mut DeploymentState<'_>, plan: &mut Plan) {
     let active: Vec<_> = state.all().filter(|s| replicas(s) > 0).cloned().collect();
     let wanted = state.desired_replicas();
     if active.len() <= 1 {
-        if let Some(only) = active.first().cloned().or_else(|| state.new.clone()).or_else(|| state.old.last().cloned())
-        {
+        let only = active.first().cloned().or_else(|| state.new.clone()).or_else(|| state.old.last().cloned());
+        if let Some(only) = only {
             scale_to(state, &only, wanted, plan);
         }
         return;
     }
+
     let new_is_complete = state.new.as_ref().is_some_and(|n| replicas(n) == wanted && available(n) == wanted);
     if new_is_complete {
         for set in state.old.clone().iter().filter(|s| replicas(s) > 0) {
@@ -130,23 +139,25 @@ fn proportionally(state: &DeploymentState<'_>, mut active: Vec<Arc<ReplicaSet>>,
     let allowed =
         if state.desired_replicas() > 0 { state.desired_replicas().saturating_add(max_surge(state)) } else { 0 };
     let sum = active.iter().map(|s| replicas(s)).fold(0, i32::saturating_add);
-    let mut left = allowed.saturating_sub(sum);
+    let mut remaining = allowed.saturating_sub(sum);
+
     // Among equal sizes, scale up the newest first and scale down the oldest first.
     active.sort_by_key(|s| {
         let created = s.metadata.creation_timestamp.as_ref().map_or(0, |t| t.0.as_second());
-        (std::cmp::Reverse(replicas(s)), if left > 0 { -created } else { created })
+        (std::cmp::Reverse(replicas(s)), if remaining > 0 { -created } else { created })
     });
-    let change = left;
+
+    let change = remaining;
     for (i, set) in active.iter().enumerate() {
         let size = replicas(set);
         let share = if i + 1 == active.len() && change > 0 {
-            left
+            remaining
         } else {
             let exact = f64::from(change) * f64::from(size) / f64::from(sum.max(1));
             let rounded = exact.round() as i32;
-            if change > 0 { rounded.min(left) } else { rounded.max(left) }
+            if change > 0 { rounded.min(remaining) } else { rounded.max(remaining) }
         };
-        left = left.saturating_sub(share);
+        remaining = remaining.saturating_sub(share);
         scale_to(state, set, size.saturating_add(share).max(0), plan);
     }
 }

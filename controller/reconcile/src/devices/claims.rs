@@ -27,6 +27,7 @@ impl Controller for Claims {
         if view.resource_claims.is_empty() {
             return Vec::new();
         }
+
         if let Some(gone) = change.before.as_ref().filter(|_| change.gone) {
             // A deleted pod no longer lists the claims that it held or waited for.
             let may_be_affected = |claim: &Document| {
@@ -39,6 +40,7 @@ impl Controller for Claims {
                 .map(|(key, _)| key.clone())
                 .collect();
         }
+
         let entries = view.pods.get(&change.key).into_iter().flat_map(|pod| &pod.devices);
         entries.filter_map(|entry| Some(Key::new(namespace, entry.claim.as_ref()?))).collect()
     }
@@ -57,7 +59,7 @@ impl Controller for Claims {
 }
 
 fn is_protected(claim: &Document) -> bool {
-    claim.identity.finalizers.iter().any(|one| one == PROTECTION)
+    claim.identity.finalizers.iter().any(|finalizer| finalizer == PROTECTION)
 }
 
 /// Whether the pod is running or may still start.
@@ -70,10 +72,12 @@ fn pod_of<'a>(view: &'a View, uid: &str) -> Option<&'a Pod> {
 }
 
 fn sync_allocated(view: &View, claim: &Document) -> Option<Action> {
-    let (object, key) = (&claim.json, &*claim.identity.key);
+    let object = &claim.json;
+    let key = &*claim.identity.key;
     let stays =
         |user: &&Value| user["resource"] != "pods" || pod_of(view, meta::str_at(user, &["uid"])).is_some_and(may_run);
-    let mut all: Vec<_> = users(object).iter().filter(stays).cloned().collect();
+    let mut reserved_for: Vec<_> = users(object).iter().filter(stays).cloned().collect();
+
     // Pods with a preset `nodeName` bypass the scheduler.
     let joins = |pod: &Pod| {
         let Some(name) = pod.node.as_deref().filter(|_| may_run(pod) && !is_reserved(object, &pod.identity.uid)) else {
@@ -83,16 +87,17 @@ fn sync_allocated(view: &View, claim: &Document) -> Option<Action> {
         !claim.identity.deleting
             && matches_node(&object["status"]["allocation"], name, labels.unwrap_or(&Labels::new()))
     };
-    all.extend(
-        view.pods_with_devices(key).filter(|(_, pod)| joins(pod)).map(|(key, pod)| user(&key.name, &pod.identity.uid)),
-    );
-    all.truncate(USERS_MAX);
+    let joining = view.pods_with_devices(key).filter(|(_, pod)| joins(pod));
+    reserved_for.extend(joining.map(|(key, pod)| user(&key.name, &pod.identity.uid)));
+    reserved_for.truncate(USERS_MAX);
+
     // A manually allocated claim has no finalizer and stays allocated.
-    let status = match all.is_empty() && is_protected(claim) {
+    let status = match reserved_for.is_empty() && is_protected(claim) {
         true => json!({"allocation": null, "devices": null, "reservedFor": null}),
-        false if all == users(object) => return None,
-        false => json!({"reservedFor": all}),
+        false if reserved_for == users(object) => return None,
+        false => json!({"reservedFor": reserved_for}),
     };
+
     let patch = json!({"metadata": {"resourceVersion": claim.identity.resource_version}, "status": status});
     Some(Action::Patch {
         resource: Resource::clone(&claim.identity.resource),
@@ -107,11 +112,13 @@ fn sync_unallocated(view: &View, claim: &Document) -> Option<Action> {
     let owner = id.controller().and_then(|owner| pod_of(view, &owner.uid));
     let is_wanted =
         !id.deleting && (owner.is_some_and(may_run) || view.pods_with_devices(&id.key).any(|(_, pod)| may_run(pod)));
+
     if is_wanted != is_protected(claim) {
-        let others = id.finalizers.iter().map(String::as_str).filter(|one| *one != PROTECTION);
-        let all: Vec<_> = others.chain(is_wanted.then_some(PROTECTION)).collect();
-        return Some(Action::Change { object: id.clone(), patch: json!({"metadata": {"finalizers": all}}) });
+        let others = id.finalizers.iter().map(String::as_str).filter(|finalizer| *finalizer != PROTECTION);
+        let finalizers: Vec<_> = others.chain(is_wanted.then_some(PROTECTION)).collect();
+        return Some(Action::Change { object: id.clone(), patch: json!({"metadata": {"finalizers": finalizers}}) });
     }
+
     // A terminated pod may remain for a long time.
     (owner.is_some() && !is_wanted && !id.deleting).then(|| Action::Delete {
         resource: Resource::clone(&id.resource),

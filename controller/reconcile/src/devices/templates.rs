@@ -44,7 +44,9 @@ impl Controller for Templates {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(pod) = c.view.pods.get(key).filter(|pod| key_if_relevant(pod).is_some()) else { return plan };
-        let (mut statuses, mut changed) = (Vec::new(), false);
+
+        let mut statuses = Vec::new();
+        let mut changed = false;
         for entry in &pod.devices {
             let Some(template) = &entry.template else { continue };
             if let Some(claim) = existing_claim(c.view, pod, entry) {
@@ -57,6 +59,7 @@ impl Controller for Templates {
                 plan.actions.extend(self.on_rejected(c, key, &why));
             }
         }
+
         if changed {
             let patch = json!({"metadata": {"uid": pod.identity.uid}, "status": {"resourceClaimStatuses": statuses}});
             plan.push(Action::Patch {
@@ -95,9 +98,9 @@ fn key_if_relevant(pod: &Pod) -> Option<Key> {
 /// The existing claim for an entry, preferring the one named in the pod's status.
 fn existing_claim<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Option<&'a str> {
     let own = || {
-        let all = view.dependents(&pod.identity.uid).filter(|one| one.resource.plural == "resourceclaims");
-        all.filter(|one| one.key.namespace == pod.identity.key.namespace)
-            .filter_map(|one| view.resource_claims.get(&one.key))
+        let all = view.dependents(&pod.identity.uid).filter(|dependent| dependent.resource.plural == "resourceclaims");
+        all.filter(|dependent| dependent.key.namespace == pod.identity.key.namespace)
+            .filter_map(|dependent| view.resource_claims.get(&dependent.key))
     };
     let named = own().find(|claim| entry.claim.as_ref() == Some(&claim.identity.key.name));
     let found = named.or_else(|| own().find(|claim| meta::annotation(&claim.json, ENTRY) == Some(&entry.name)))?;
@@ -105,10 +108,12 @@ fn existing_claim<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Opti
 }
 
 fn create_claim(pod: &Pod, entry: &str, template: &Value) -> Action {
-    let (key, template_meta) = (&pod.identity.key, &template["metadata"]);
+    let key = &pod.identity.key;
+    let template_meta = &template["metadata"];
     let owner =
         json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": pod.identity.uid, "controller": true});
     let stem = format!("{:.36}-{entry:.20}", key.name).replace(".-", "-");
+
     let mut annotations = template_meta["annotations"].as_object().cloned().unwrap_or_default();
     annotations.insert(ENTRY.into(), entry.into());
     let metadata = json!({"generateName": stem + "-", "namespace": key.namespace, "labels": template_meta["labels"],

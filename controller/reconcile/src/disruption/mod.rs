@@ -52,15 +52,18 @@ impl Controller for Disruption {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(budget) = c.view.disruption_budgets.get(key) else { return plan };
+
         let pods = selected(c.view, budget);
         let old = budget.status.clone().unwrap_or_default();
         let granted = still_granted(c, &old, &pods, &mut plan);
         let pods = pods::one_per_replica(pods);
+
         let is_healthy = |p: &Pod| {
             !p.is_deleting() && !p.is_suspected && (p.is_ready() || skiff_api::bug!("unready_pods_are_healthy"))
         };
         let healthy = pods.iter().filter(|p| is_healthy(p) && !granted.contains_key(&p.identity.key.name));
         let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
+
         let (expected, desired) = match expected_and_desired(c, budget, &pods) {
             Ok(both) => both,
             Err(ScaleError::Pending) => {
@@ -75,6 +78,7 @@ impl Controller for Disruption {
                 return plan;
             }
         };
+
         let allowed = if expected > 0 { healthy.saturating_sub(desired).max(0) } else { 0 };
         let mut status = PodDisruptionBudgetStatus {
             observed_generation: budget.metadata.generation,
@@ -85,8 +89,10 @@ impl Controller for Disruption {
             disrupted_pods: Some(granted).filter(|g| !g.is_empty()),
             ..old.clone()
         };
-        let is = if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
-        set_condition(c, budget, &mut status, (is.0, is.1, String::new()));
+
+        let (condition_status, reason) =
+            if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+        set_condition(c, budget, &mut status, (condition_status, reason, String::new()));
         plan.actions.extend(write(budget, old, status));
         plan
     }
@@ -151,18 +157,19 @@ fn expected_and_desired(
 ) -> Result<(i32, i32), ScaleError> {
     let spec = budget.spec.as_ref();
     let count = i32::try_from(pods.len()).unwrap_or(i32::MAX);
-    let share = |percent: &str, of: i32| {
+    let share = |percent: &str, total: i32| {
         let percent: i64 = percent.trim_end_matches('%').parse().unwrap_or(0);
-        i32::try_from(percent.saturating_mul(i64::from(of)).saturating_add(99) / 100).unwrap_or(i32::MAX)
+        i32::try_from(percent.saturating_mul(i64::from(total)).saturating_add(99) / 100).unwrap_or(i32::MAX)
     };
+
     Ok(match (spec.and_then(|s| s.max_unavailable.as_ref()), spec.and_then(|s| s.min_available.as_ref())) {
-        (Some(most), _) => {
+        (Some(max_unavailable), _) => {
             let expected = scale::of(c.view, c.usage, pods)?;
-            let away = match most {
+            let unavailable = match max_unavailable {
                 IntOrString::Int(n) => *n,
                 IntOrString::String(percent) => share(percent, expected),
             };
-            (expected, expected.saturating_sub(away).max(0))
+            (expected, expected.saturating_sub(unavailable).max(0))
         }
         (None, Some(IntOrString::Int(least))) => (count, *least),
         (None, Some(IntOrString::String(percent))) => {
@@ -197,6 +204,7 @@ fn set_condition(
     let conditions = status.conditions.get_or_insert_default();
     let old = conditions.iter_mut().find(|o| o.type_ == "DisruptionAllowed");
     let since = old.as_ref().filter(|o| o.status == status_value).map(|o| o.last_transition_time.clone());
+
     let new = Condition {
         type_: "DisruptionAllowed".into(),
         status: status_value.into(),

@@ -36,16 +36,19 @@ pub fn query(owner: &Owner, pod: &Pod) -> Option<HpaQuery> {
 /// # Errors
 /// An owner's scale is unknown.
 pub fn of(view: &View, usage: &ClusterUsage, pods: &[Arc<Pod>]) -> Result<i32, ScaleError> {
-    let (mut sizes, mut unowned) = (BTreeMap::new(), 0_i32);
+    let mut sizes = BTreeMap::new();
+    let mut unowned = 0_i32;
     for pod in pods {
         let Some(owner) = pod.identity.controller() else {
             unowned += 1;
             continue;
         };
+
         let found = match query(owner, pod) {
-            Some(question) => Some((owner.uid.clone(), queried_scale(usage, owner, &question)?)),
+            Some(scale_query) => Some((owner.uid.clone(), queried_scale(usage, owner, &scale_query)?)),
             None => size(view, owner),
         };
+
         match found {
             Some((uid, size)) => drop(sizes.insert(uid, size)),
             None => unowned += 1,

@@ -27,6 +27,7 @@ pub(super) fn select_backends(c: &Context<'_>, service: &Service) -> Vec<Backend
     let publish_all = service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses) == Some(true);
     let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::PUBLISH_UNREADY));
     let publish_unready = annotation.is_some_and(|value| value == "true");
+
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
     let selector = service.spec.as_ref().and_then(|s| s.selector.clone()).unwrap_or_default();
     let candidates: Vec<_> = (c.view.pods_labelled(namespace, &selector))

@@ -16,17 +16,18 @@ pub(super) fn is_ours(endpoints: &Packed<Endpoints>) -> bool {
 fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSubset>> {
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let first = families(service)[0];
-    for one in backends.iter().filter(|o| !o.terminating) {
-        let Some(ip) = one.pod.ip_of(first) else { continue };
+    for backend in backends.iter().filter(|o| !o.terminating) {
+        let Some(ip) = backend.pod.ip_of(first) else { continue };
         let address = EndpointAddress {
             ip: ip.to_owned(),
-            hostname: hostname(service, &one.pod),
-            node_name: one.pod.node.as_deref().map(str::to_owned),
-            target_ref: Some(reference(&one.pod)),
+            hostname: hostname(service, &backend.pod),
+            node_name: backend.pod.node.as_deref().map(str::to_owned),
+            target_ref: Some(reference(&backend.pod)),
         };
-        let group = groups.entry(ports_of(service, &one.pod)).or_default();
-        if one.ready { group.0.push(address) } else { group.1.push(address) }
+        let (ready, not_ready) = groups.entry(ports_of(service, &backend.pod)).or_default();
+        if backend.ready { ready.push(address) } else { not_ready.push(address) }
     }
+
     let list = |v: Vec<EndpointAddress>| Some(v).filter(|v| !v.is_empty());
     let port =
         |(name, protocol, port, app_protocol)| EndpointPort { name, protocol: Some(protocol), port, app_protocol };
@@ -39,10 +40,10 @@ fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSu
 }
 
 /// Whether the pod is already listed with its current readiness.
-fn is_listed(endpoints: &Endpoints, one: &Backend) -> bool {
+fn is_listed(endpoints: &Endpoints, backend: &Backend) -> bool {
     let subsets = endpoints.subsets.iter().flatten();
-    let addresses = subsets.flat_map(|s| if one.ready { &s.addresses } else { &s.not_ready_addresses }).flatten();
-    let uid = Some(one.pod.identity.uid.as_str());
+    let addresses = subsets.flat_map(|s| if backend.ready { &s.addresses } else { &s.not_ready_addresses }).flatten();
+    let uid = Some(backend.pod.identity.uid.as_str());
     addresses.into_iter().any(|a| a.target_ref.as_ref().is_some_and(|target| target.uid.as_deref() == uid))
 }
 
@@ -52,17 +53,21 @@ pub(super) fn legacy_for(c: &Context<'_>, key: &Key, service: &Service, backends
     if existing.is_some_and(|existing| !is_ours(existing)) {
         return;
     }
+
     let old = existing.map(|existing| existing.read());
     let subsets = subsets_for(service, backends);
+
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(LEGACY_MANAGED_BY.into(), "endpoint-controller".into());
     if service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None") {
         labels.insert(HEADLESS.into(), String::new());
     }
-    let is_known = |one: &Backend| old.as_ref().is_some_and(|old| is_listed(old, one));
-    let changed_pods = backends.iter().filter(|one| !one.terminating && !is_known(one));
-    let is_new = old.is_none().then(|| created_at(service)).flatten();
-    let trigger = changed_pods.filter_map(|one| changed_at(&one.pod)).chain(is_new).min();
+
+    let is_known = |backend: &Backend| old.as_ref().is_some_and(|old| is_listed(old, backend));
+    let changed_pods = backends.iter().filter(|backend| !backend.terminating && !is_known(backend));
+    let creation = old.is_none().then(|| created_at(service)).flatten();
+    let trigger = changed_pods.filter_map(|backend| changed_at(&backend.pod)).chain(creation).min();
+
     match old {
         Some(old) if old.subsets == subsets && old.metadata.labels.as_ref() == Some(&labels) => {}
         Some(old) => {

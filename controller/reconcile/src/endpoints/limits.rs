@@ -13,14 +13,17 @@ pub(super) fn event(view: &View, key: &Key, spec: &ServiceSpec) -> Option<Action
     fn count<T>(list: &Option<Vec<T>>) -> usize {
         list.as_ref().map_or(0, Vec::len)
     }
-    let (ports, slices) = (count(&spec.ports), view.slices_of(key));
+
+    let ports = count(&spec.ports);
+    let slices = view.slices_of(key);
     let has_too_many_endpoints = || {
-        let slices: Vec<EndpointSlice> = slices.iter().map(|one| one.read()).collect();
-        let entries: usize = slices.iter().map(|one| count(&one.ports) * count(&one.endpoints)).sum();
-        let of_one_family = slices.iter().filter(|one| one.address_type == slices[0].address_type);
+        let slices: Vec<EndpointSlice> = slices.iter().map(|slice| slice.read()).collect();
+        let entries: usize = slices.iter().map(|slice| count(&slice.ports) * count(&slice.endpoints)).sum();
+        let of_one_family = slices.iter().filter(|slice| slice.address_type == slices[0].address_type);
         entries > ENDPOINT_ENTRIES_MAX
-            || of_one_family.map(|one| count(&one.endpoints)).sum::<usize>() > endpoints_per_port(ports)
+            || of_one_family.map(|slice| count(&slice.endpoints)).sum::<usize>() > endpoints_per_port(ports)
     };
+
     // Most Services are too small to be worth decoding their slices.
     let may_exceed = ports * slices.len() * SLICE_ENDPOINTS_MAX > ENDPOINT_ENTRIES_MAX;
     let message = match excess(ports, count(&spec.external_ips), count(&spec.load_balancer_source_ranges)) {
@@ -32,6 +35,7 @@ pub(super) fn event(view: &View, key: &Key, spec: &ServiceSpec) -> Option<Action
         }
         None => return None,
     };
+
     let identity = view.identity_at(&Resource::new("", "v1", "services"), key)?;
     EventNote::warning(identity, "Service", "TooLarge", message).once(view)
 }

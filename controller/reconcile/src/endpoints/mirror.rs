@@ -97,14 +97,17 @@ fn contents(endpoints: &Endpoints) -> Vec<SliceContent> {
 fn of_subset(subset: &EndpointSubset) -> Vec<SliceContent> {
     let ready = subset.addresses.iter().flatten().map(|address| (address, true));
     let others = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
-    let (mut four, mut six) = (Vec::new(), Vec::new());
+
+    let mut ipv4 = Vec::new();
+    let mut ipv6 = Vec::new();
     for (address, ready) in ready.chain(others).take(SUBSET_MAX) {
         match address.ip.parse() {
-            Ok(IpAddr::V4(_)) => four.push(endpoint(address, ready)),
-            Ok(IpAddr::V6(_)) => six.push(endpoint(address, ready)),
+            Ok(IpAddr::V4(_)) => ipv4.push(endpoint(address, ready)),
+            Ok(IpAddr::V6(_)) => ipv6.push(endpoint(address, ready)),
             Err(_) => {}
         }
     }
+
     let ports = subset.ports.iter().flatten().map(|port| EndpointPort {
         name: Some(port.name.clone().unwrap_or_default()),
         protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".into())),
@@ -112,12 +115,13 @@ fn of_subset(subset: &EndpointSubset) -> Vec<SliceContent> {
         app_protocol: port.app_protocol.clone(),
     });
     let ports: Vec<_> = ports.collect();
+
     let content = |(address_type, endpoints): (&'static str, Vec<Endpoint>)| SliceContent {
         address_type,
         ports: (!ports.is_empty()).then(|| ports.clone()),
         endpoints: Some(endpoints),
     };
-    [("IPv4", four), ("IPv6", six)].into_iter().filter(|(_, all)| !all.is_empty()).map(content).collect()
+    [("IPv4", ipv4), ("IPv6", ipv6)].into_iter().filter(|(_, all)| !all.is_empty()).map(content).collect()
 }
 
 #[cfg(test)]

@@ -79,6 +79,7 @@ impl Controller for ServiceEndpoints {
         let slices_of = c.view.slices_of(key).into_iter();
         let managed = slices_of.filter(|s| s.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER));
         let existing: Vec<EndpointSlice> = managed.map(|slice| slice.read()).collect();
+
         let service = c.view.services.get(key).filter(|s| s.metadata.deletion_timestamp.is_none());
         let Some(service) = service else {
             for slice in &existing {
@@ -89,12 +90,14 @@ impl Controller for ServiceEndpoints {
             }
             return plan;
         };
+
         let spec = service.spec.clone().unwrap_or_default();
         plan.actions.extend(limits::event(c.view, key, &spec));
         let has_selector = spec.selector.as_ref().is_some_and(|s| !s.is_empty());
         if !has_selector || spec.type_.as_deref() == Some("ExternalName") {
             return plan;
         }
+
         let chosen = select_backends(c, service);
         slices_for(service, &chosen, &existing, &mut plan);
         legacy_for(c, key, service, &chosen, &mut plan);

@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 
 const SLICE_MAX: usize = 100;
 
-fn endpoint(service: &Service, backends: &Backend, family: &str) -> Endpoint {
+fn endpoint(service: &Service, backend: &Backend, family: &str) -> Endpoint {
     Endpoint {
-        addresses: backends.pod.ip_of(family).map(str::to_owned).into_iter().collect(),
-        zone: backends.zone.clone(),
+        addresses: backend.pod.ip_of(family).map(str::to_owned).into_iter().collect(),
+        zone: backend.zone.clone(),
         conditions: Some(EndpointConditions {
-            ready: Some(backends.ready),
-            serving: Some(backends.serving),
-            terminating: Some(backends.terminating),
+            ready: Some(backend.ready),
+            serving: Some(backend.serving),
+            terminating: Some(backend.terminating),
         }),
-        hostname: hostname(service, &backends.pod),
-        node_name: backends.pod.node.as_deref().map(str::to_owned),
-        target_ref: Some(reference(&backends.pod)),
+        hostname: hostname(service, &backend.pod),
+        node_name: backend.pod.node.as_deref().map(str::to_owned),
+        target_ref: Some(reference(&backend.pod)),
         ..Default::default()
     }
 }
@@ -47,9 +47,10 @@ pub(super) struct SliceSet {
 /// The slice contents for one IP family.
 fn contents(service: &Service, backends: &[Backend], address_type: &'static str) -> Vec<SliceContent> {
     let mut groups: BTreeMap<Ports, Vec<&Backend>> = BTreeMap::new();
-    for one in backends.iter().filter(|one| one.pod.ip_of(address_type).is_some()) {
-        groups.entry(ports_of(service, &one.pod)).or_default().push(one);
+    for backend in backends.iter().filter(|backend| backend.pod.ip_of(address_type).is_some()) {
+        groups.entry(ports_of(service, &backend.pod)).or_default().push(backend);
     }
+
     let mut wanted: Vec<SliceContent> = Vec::new();
     for (ports, members) in groups {
         let ports: Vec<_> = ports
@@ -61,13 +62,15 @@ fn contents(service: &Service, backends: &[Backend], address_type: &'static str)
                 app_protocol: app,
             })
             .collect();
+
         // An empty list is not stored, so it would differ from the slice for ever.
         let ports = (!ports.is_empty()).then_some(ports);
         for part in members.chunks(SLICE_MAX) {
-            let endpoints = Some(part.iter().map(|one| endpoint(service, one, address_type)).collect());
+            let endpoints = Some(part.iter().map(|backend| endpoint(service, backend, address_type)).collect());
             wanted.push(SliceContent { address_type, ports: ports.clone(), endpoints });
         }
     }
+
     if wanted.is_empty() {
         wanted.push(SliceContent { address_type, ports: None, endpoints: None });
     }
@@ -77,16 +80,19 @@ fn contents(service: &Service, backends: &[Backend], address_type: &'static str)
 pub(super) fn slices_for(service: &Service, backends: &[Backend], existing: &[EndpointSlice], plan: &mut Plan) {
     let families = families(service);
     let wanted = families.iter().flat_map(|family| contents(service, backends, family)).collect();
+
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_LABEL.into(), service.metadata.name.clone().unwrap_or_default());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
     if service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None") {
         labels.insert(HEADLESS.into(), String::new());
     }
+
     let known: Vec<&Endpoint> = existing.iter().flat_map(|s| s.endpoints.iter().flatten()).collect();
-    let changed_pods = backends.iter().filter(|one| !known.contains(&&endpoint(service, one, families[0])));
-    let is_new = existing.is_empty().then(|| created_at(service)).flatten();
-    let trigger = changed_pods.filter_map(|one| changed_at(&one.pod)).chain(is_new).min();
+    let changed_pods = backends.iter().filter(|backend| !known.contains(&&endpoint(service, backend, families[0])));
+    let creation = existing.is_empty().then(|| created_at(service)).flatten();
+    let trigger = changed_pods.filter_map(|backend| changed_at(&backend.pod)).chain(creation).min();
+
     let owner = owner_reference("v1", "Service", &service.metadata);
     SliceSet { owner, namespace: service.metadata.namespace.clone(), labels, trigger }
         .reconcile(wanted, existing, plan);
@@ -103,12 +109,14 @@ impl SliceSet {
                 None => rest.push(content),
             }
         }
+
         for content in rest {
             match free.iter().rposition(|slice| slice.address_type == content.address_type) {
                 Some(at) => self.update(free.remove(at), content, plan),
                 None => plan.push(self.create(content)),
             }
         }
+
         for slice in free {
             plan.push(delete(slices(), &slice.metadata));
         }
@@ -116,10 +124,11 @@ impl SliceSet {
 
     fn update(&self, slice: &EndpointSlice, content: SliceContent, plan: &mut Plan) {
         let SliceContent { ports, endpoints, .. } = content;
-        if slice.ports == ports && slice.endpoints == endpoints && slice.metadata.labels.as_ref() == Some(&self.labels)
-        {
+        let has_same_labels = slice.metadata.labels.as_ref() == Some(&self.labels);
+        if slice.ports == ports && slice.endpoints == endpoints && has_same_labels {
             return;
         }
+
         let mut changed = slice.clone();
         changed.ports = ports;
         changed.endpoints = endpoints;

@@ -41,15 +41,16 @@ impl Controller for GarbageCollector {
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         let mut keys = Vec::new();
-        if let Some(now) = &change.after {
-            if !now.owners.is_empty() || now.deleting {
-                keys.push(uid_key(&now.uid));
+        if let Some(after) = &change.after {
+            if !after.owners.is_empty() || after.deleting {
+                keys.push(uid_key(&after.uid));
             }
-            let waited = change.before.as_ref().is_some_and(|b| b.uid == now.uid && waits_for_dependents(b));
-            if waits_for_dependents(now) && !waited {
-                keys.extend(view.dependents(&now.uid).map(|d| uid_key(&d.uid)));
+            let waited = change.before.as_ref().is_some_and(|b| b.uid == after.uid && waits_for_dependents(b));
+            if waits_for_dependents(after) && !waited {
+                keys.extend(view.dependents(&after.uid).map(|d| uid_key(&d.uid)));
             }
         }
+
         if let Some(before) = &change.before {
             let replaced = change.after.as_ref().is_none_or(|a| a.uid != before.uid);
             if replaced && !bug!("dependents_forgotten") {
@@ -83,6 +84,7 @@ impl Controller for GarbageCollector {
             }
             return plan;
         }
+
         collect(c, object, &mut plan);
         plan
     }
@@ -101,6 +103,7 @@ fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
     if object.owners.is_empty() {
         return;
     }
+
     let states: Vec<_> = object.owners.iter().map(|o| (o, owner_state(c.view, object, o))).collect();
     let are = |wanted: OwnerState| states.iter().filter(move |(_, s)| *s == wanted).map(|(o, _)| *o);
     if are(OwnerState::Unknown).next().is_some() {
@@ -110,14 +113,16 @@ fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
     if are(OwnerState::OtherNamespace).next().is_some() {
         plan.push(Action::Event(wrong_namespace(c.view, object)));
     }
-    let solid: Vec<_> = are(OwnerState::Present).map(reference).collect();
+
+    let present: Vec<_> = are(OwnerState::Present).map(reference).collect();
     let waiting = are(OwnerState::Waiting).next().is_some();
-    if !solid.is_empty() && !bug!("other_owners_forgotten") {
-        if solid.len() < object.owners.len() {
-            plan.push(set_owners(object, solid));
+    if !present.is_empty() && !bug!("other_owners_forgotten") {
+        if present.len() < object.owners.len() {
+            plan.push(set_owners(object, present));
         }
         return;
     }
+
     let mut dependents = c.view.dependents(&object.uid).peekable();
     let propagation = if waiting && dependents.peek().is_some() {
         // One of its dependents is also waiting, possibly for this object. Stop blocking, to break the cycle.
@@ -133,6 +138,7 @@ fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
     } else {
         "Background"
     };
+
     plan.push(delete(object, propagation));
 }
 
@@ -150,7 +156,8 @@ fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
             if dependent.uid == object.uid {
                 return true;
             }
-            if seen.insert(&dependent.uid) {
+            let is_new = seen.insert(&dependent.uid);
+            if is_new {
                 next.push(dependent);
             }
         }

@@ -34,10 +34,12 @@ pub fn owner_state(view: &View, dependent: &Identity, reference: &Owner) -> Owne
     if kind.namespaced && dependent.key.namespace.is_empty() {
         return OwnerState::Unknown;
     }
+
     let namespace = if kind.namespaced { dependent.key.namespace.as_str() } else { "" };
     let (group, plural) = kind.store_resource();
     let Some(stored) = kinds.stored(group, plural) else { return OwnerState::Unknown };
     let resource = Resource::new(group, &stored.version, plural);
+
     match view.identity_at(&resource, &Key::new(namespace, &reference.name)) {
         // The stored object cannot be decoded, so it may be the owner.
         Some(owner) if owner.uid.is_empty() => OwnerState::Unknown,

@@ -10,7 +10,7 @@ pub const SUSPENDED: &str = "Suspended";
 
 /// The condition of this type, if it is true.
 pub fn true_condition<'s>(status: &'s JobStatus, kind: &str) -> Option<&'s JobCondition> {
-    status.conditions.iter().flatten().find(|one| one.type_ == kind && one.status == "True")
+    status.conditions.iter().flatten().find(|condition| condition.type_ == kind && condition.status == "True")
 }
 
 /// Whether the outcome is decided, so no more pods are started.

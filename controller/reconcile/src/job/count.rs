@@ -43,7 +43,7 @@ pub struct Tally {
 /// Removes the tracking finalizer, or returns None if the pod has none.
 pub fn release(pod: &Pod) -> Option<Action> {
     let identity = &pod.identity;
-    let others: Vec<_> = identity.finalizers.iter().filter(|one| *one != TRACKING).collect();
+    let others: Vec<_> = identity.finalizers.iter().filter(|finalizer| *finalizer != TRACKING).collect();
     let is_tracked = others.len() < identity.finalizers.len();
     let meta = json!({"uid": identity.uid, "resourceVersion": identity.resource_version, "finalizers": others});
     is_tracked.then(|| Action::Patch {
@@ -55,7 +55,7 @@ pub fn release(pod: &Pod) -> Option<Action> {
 }
 
 fn is_tracked(pod: &Pod) -> bool {
-    pod.identity.finalizers.iter().any(|one| one == TRACKING)
+    pod.identity.finalizers.iter().any(|finalizer| finalizer == TRACKING)
 }
 
 /// Whether a deleted pod may still be running. That excludes unscheduled pods and pods that their node released before
@@ -82,6 +82,7 @@ impl Tally {
             failed_indexes: read(&status.failed_indexes),
             ..Default::default()
         };
+
         let listed = status.uncounted_terminated_pods.clone().unwrap_or_default();
         let held: BTreeMap<&str, &Arc<Pod>> =
             job.pods.iter().filter(|pod| is_tracked(pod)).map(|pod| (pod.identity.uid.as_str(), pod)).collect();
@@ -94,6 +95,7 @@ impl Tally {
         };
         tally.uncounted.succeeded = settle(&listed.succeeded, &mut tally.succeeded);
         tally.uncounted.failed = settle(&listed.failed, &mut tally.failed);
+
         let known: BTreeSet<&String> = listed.succeeded.iter().chain(&listed.failed).flatten().collect();
         let is_new = |pod: &&Arc<Pod>| !known.contains(&pod.identity.uid) || bug!("pods_counted_twice");
         let mut budget = BURST;
@@ -102,8 +104,10 @@ impl Tally {
             if tally.is_partial {
                 break;
             }
-            budget -= usize::from(tally.record(job, pod, plan));
+            let is_recorded = tally.record(job, pod, plan);
+            budget -= usize::from(is_recorded);
         }
+
         if job.is_indexed() {
             tally.succeeded = tally.completed.len();
         }
@@ -118,6 +122,7 @@ impl Tally {
             plan.actions.extend(release(pod));
             return true;
         }
+
         if &*pod.phase == "Succeeded" {
             match index.filter(|_| job.is_indexed()) {
                 Some(index) if self.completed.contains(index) => plan.actions.extend(release(pod)),
@@ -142,7 +147,7 @@ impl Tally {
     }
 
     fn record_failure(&mut self, job: &JobState<'_>, pod: &Arc<Pod>, index: Option<i32>, plan: &mut Plan) -> bool {
-        let meaning = failure_action(job, pod);
+        let action = failure_action(job, pod);
         if let (Some(limit), Some(index)) = (job.spec.backoff_limit_per_index, index)
             && !self.failed_indexes.contains(index)
             && !self.completed.contains(index)
@@ -150,7 +155,7 @@ impl Tally {
             let is_replacement = |other: &Arc<Pod>| {
                 index_of(other) == Some(index) && other.identity.uid != pod.identity.uid && other.created >= pod.created
             };
-            if matches!(meaning, FailureAction::FailsIndex) || failures(job, pod) > limit {
+            if matches!(action, FailureAction::FailsIndex) || failures(job, pod) > limit {
                 self.failed_indexes.insert(index);
             } else if !job.pods.iter().any(is_replacement) && !job.is_suspended() && !is_decided(&job.status) {
                 // This pod holds its index's failure count until a replacement exists.
@@ -158,7 +163,8 @@ impl Tally {
                 return false;
             }
         }
-        match meaning {
+
+        match action {
             FailureAction::Ignored => {
                 plan.actions.extend(release(pod));
                 return true;
@@ -166,6 +172,7 @@ impl Tally {
             FailureAction::FailsJob(why) => drop(self.fatal.get_or_insert(why)),
             FailureAction::FailsIndex | FailureAction::Counts => {}
         }
+
         self.uncounted.failed.get_or_insert_default().push(pod.identity.uid.clone());
         true
     }

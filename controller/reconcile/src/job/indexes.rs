@@ -11,7 +11,8 @@ impl Indexes {
     pub fn parse(text: &str, end: i32) -> Indexes {
         let range = |part: &str| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last) = (first.trim().parse().ok()?, last.trim().parse::<i32>().ok()?);
+            let first = first.trim().parse().ok()?;
+            let last = last.trim().parse::<i32>().ok()?;
             Some((first, last.min(end.saturating_sub(1)))).filter(|(first, last)| first <= last)
         };
         let mut all = Indexes::default();
@@ -37,7 +38,8 @@ impl Indexes {
         let touches = |(from, to): (i32, i32)| from <= last.saturating_add(1) && first <= to.saturating_add(1);
         let (joined, mut rest): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(|range| touches(*range));
         for (from, to) in joined {
-            (first, last) = (first.min(from), last.max(to));
+            first = first.min(from);
+            last = last.max(to);
         }
         rest.insert(rest.partition_point(|(from, _)| *from < first), (first, last));
         self.0 = rest;
@@ -50,7 +52,10 @@ impl Indexes {
     /// The size of the intersection.
     pub fn common(&self, other: &Indexes) -> i32 {
         let overlap = |(a, b): (i32, i32), (c, d): (i32, i32)| (b.min(d) - a.max(c) + 1).max(0);
-        self.0.iter().flat_map(|one| other.0.iter().map(move |two| overlap(*one, *two))).fold(0, i32::saturating_add)
+        self.0
+            .iter()
+            .flat_map(|left| other.0.iter().map(move |right| overlap(*left, *right)))
+            .fold(0, i32::saturating_add)
     }
 
     /// The indexes in `0..end` that are in neither set.

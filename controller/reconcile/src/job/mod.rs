@@ -78,12 +78,14 @@ impl Controller for Jobs {
         if spec.managed_by.as_deref().is_some_and(|manager| manager != MANAGER) {
             return plan;
         }
+
         let parent = Parent { workload: &JOBS, meta: &job.metadata };
         let selector = spec.selector.as_ref().map(owned::selector);
         let fits = |pod: &Pod| selector.as_ref().is_some_and(|selector| matches(selector, Some(&pod.labels)));
         let pods = parent.claim(c.view, fits, &mut plan);
         let status = job.status.clone().unwrap_or_default();
         let state = JobState { parent, job: &job, spec, status, pods };
+
         // Nothing can be created in a terminating namespace, so a failed pod would wait forever for its replacement.
         let namespace = c.view.namespaces.get(&Key::new("", parent.namespace()));
         let stays = !parent.is_deleting() && namespace.is_none_or(|it| it.metadata.deletion_timestamp.is_none());
@@ -92,6 +94,7 @@ impl Controller for Jobs {
             None if stays => return state.plan(c, plan),
             _ => {}
         }
+
         // No more pods are counted.
         state.pods.iter().for_each(|pod| plan.actions.extend(release(pod)));
         plan
@@ -144,6 +147,7 @@ impl JobState<'_> {
         if until > c.now {
             return plan.requeue_at(until);
         }
+
         plan.push(Action::Delete {
             resource: JOBS.resource(),
             key: self.parent.key(),

@@ -15,6 +15,7 @@ impl JobState<'_> {
         let meta = &mut pod["metadata"];
         let others: Vec<_> = meta["finalizers"].as_array().cloned().unwrap_or_default();
         meta["finalizers"] = others.into_iter().chain([json!(TRACKING)]).collect();
+
         if let Some(index) = index {
             let name = format!("{}-{index}", self.parent.name());
             meta["generateName"] = json!(format!("{name}-"));
@@ -23,12 +24,13 @@ impl JobState<'_> {
             if self.spec.backoff_limit_per_index.is_some() {
                 meta["annotations"]["batch.kubernetes.io/job-index-failure-count"] = json!(failures.to_string());
             }
+
             pod["spec"]["hostname"] = json!(name);
-            let lists = ["containers", "initContainers"];
-            lists
-                .iter()
-                .for_each(|list| pod["spec"][*list].as_array_mut().into_iter().flatten().for_each(add_index_env));
+            for list in ["containers", "initContainers"] {
+                pod["spec"][list].as_array_mut().into_iter().flatten().for_each(add_index_env);
+            }
         }
+
         self.parent.create(pod, plan);
     }
 }
@@ -36,7 +38,7 @@ impl JobState<'_> {
 /// A variable with the same name in the template takes precedence.
 fn add_index_env(container: &mut Value) {
     let mut all: Vec<_> = container["env"].as_array().cloned().unwrap_or_default();
-    if !all.iter().any(|one| one["name"] == VARIABLE) {
+    if !all.iter().any(|variable| variable["name"] == VARIABLE) {
         let from = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});
         all.push(json!({"name": VARIABLE, "valueFrom": from}));
     }

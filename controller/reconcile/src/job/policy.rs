@@ -22,6 +22,7 @@ pub fn failure_action(job: &JobState<'_>, pod: &Pod) -> FailureAction {
         let of_code = rule.on_exit_codes.as_ref().and_then(|wanted| by_code(wanted, end));
         let of_condition = || rule.on_pod_conditions.iter().flatten().find(|wanted| by_condition(wanted, end));
         let pod = &pod.identity.key;
+
         let why = match (of_code, of_condition()) {
             (Some((container, code)), _) => {
                 format!(
@@ -34,6 +35,7 @@ pub fn failure_action(job: &JobState<'_>, pod: &Pod) -> FailureAction {
             }
             (None, None) => continue,
         };
+
         return match &*rule.action {
             "Ignore" => FailureAction::Ignored,
             "FailIndex" if job.spec.backoff_limit_per_index.is_some() => FailureAction::FailsIndex,

@@ -1,7 +1,6 @@
 //! Scales a Job's active pods, with backoff after failures.
 
 use super::count::{Tally, failures, is_terminating, release};
-use super::indexes::Indexes;
 use super::{JobState, TRACKING, index_of};
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
@@ -69,7 +68,8 @@ impl JobState<'_> {
     /// Creates and deletes pods. Returns how many existing pods remain active.
     pub fn sync_pods(&self, c: &Context<'_>, tally: &Tally, is_over: bool, plan: &mut Plan) -> i32 {
         let mut active: Vec<_> = self.active().collect();
-        let (running, wanted) = (count(active.len()), self.wanted(tally, is_over));
+        let running = count(active.len());
+        let wanted = self.wanted(tally, is_over);
         if running > wanted || self.is_indexed() && self.has_strays(&active, tally) {
             active.sort_by_key(|pod| (self.is_wanted(pod, tally), rank(pod, &BTreeMap::new())));
             let unwanted = active.iter().filter(|pod| !self.is_wanted(pod, tally)).count();
@@ -82,18 +82,22 @@ impl JobState<'_> {
                 self.parent.delete(pod, plan);
             }
         }
+
         // Adopted pods are tracked like the others.
         active.iter().for_each(|pod| plan.actions.extend(track(pod)));
+
         // Uncounted pods may already have done the work that new pods would be created for.
         if running > count(active.len()) || tally.is_partial {
             return count(active.len());
         }
+
         let ending = self.pods.iter().filter(|pod| is_terminating(pod)).count();
         let ending = if self.waits_for_termination() { count(ending) } else { 0 };
         let missing = wanted.saturating_sub(running).saturating_sub(ending);
         if missing <= 0 {
             return running;
         }
+
         let missing = missing.min(count(create_burst(&self.spec.template)));
         if self.spec.backoff_limit_per_index.is_some() {
             self.create_by_index(c, tally, missing, plan);
@@ -119,12 +123,10 @@ impl JobState<'_> {
 
     /// Incomplete indexes without a pod, lowest first.
     fn free_indexes<'t>(&self, tally: &'t Tally) -> impl Iterator<Item = i32> + use<'t> {
-        let has_one = |pod: &&Arc<Pod>| pods::is_active(pod) || self.waits_for_termination() && is_terminating(pod);
-        let taken: BTreeSet<i32> = self.pods.iter().filter(has_one).filter_map(|pod| index_of(pod)).collect();
-        let (completed, failed): (&Indexes, &Indexes) = (&tally.completed, &tally.failed_indexes);
-        completed
-            .missing(failed, self.completions())
-            .filter(move |index| !taken.contains(index) || bug!("indexes_given_twice"))
+        let holds_index = |pod: &&Arc<Pod>| pods::is_active(pod) || self.waits_for_termination() && is_terminating(pod);
+        let taken: BTreeSet<i32> = self.pods.iter().filter(holds_index).filter_map(|pod| index_of(pod)).collect();
+        let missing = tally.completed.missing(&tally.failed_indexes, self.completions());
+        missing.filter(move |index| !taken.contains(index) || bug!("indexes_given_twice"))
     }
 
     /// Each index has its own backoff.
@@ -149,7 +151,7 @@ impl JobState<'_> {
 /// Adds the tracking finalizer to a pod that lacks it.
 fn track(pod: &Pod) -> Option<Action> {
     let identity = &pod.identity;
-    let is_held = identity.finalizers.iter().any(|one| one == TRACKING);
+    let is_held = identity.finalizers.iter().any(|finalizer| finalizer == TRACKING);
     let finalizers: Vec<_> = identity.finalizers.iter().map(String::as_str).chain([TRACKING]).collect();
     let meta = json!({"uid": identity.uid, "resourceVersion": identity.resource_version, "finalizers": finalizers});
     (!is_held).then(|| Action::Patch {

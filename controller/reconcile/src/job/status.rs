@@ -17,6 +17,7 @@ impl JobState<'_> {
         let some = |n: i32| Some(n).filter(|n| *n != 0);
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
         let terminating = count(&|pod| pod.is_deleting() && !pod.is_finished());
+
         let mut new = JobStatus {
             active: some(active),
             completed_indexes: text(tally.completed.to_string()).filter(|_| self.is_indexed()),
@@ -31,26 +32,25 @@ impl JobState<'_> {
             terminating: Some(terminating),
             uncounted_terminated_pods: Some(tally.uncounted.clone()),
         };
+
         let wants_more = active < self.wanted(tally, verdict.is_some());
         // Events are recorded after the status update.
         let mut events = Vec::new();
         if verdict.is_none() {
             self.set_suspension(c, &mut new, &mut events);
         }
+
         let is_running = active > 0 || terminating > 0 || self.pods.iter().any(|pod| !pod.is_finished());
         if let Some(verdict) = verdict {
-            self.set_verdict(
-                c,
-                &mut new,
-                &verdict,
-                !is_running && tally.is_settled() && tally.held.is_empty(),
-                &mut events,
-            );
+            let is_final = !is_running && tally.is_settled() && tally.held.is_empty();
+            self.set_verdict(c, &mut new, &verdict, is_final, &mut events);
         }
+
         if let Some(list) = &mut new.conditions {
-            list.retain(|one| one.type_ != FAILURE || wants_more);
+            list.retain(|condition| condition.type_ != FAILURE || wants_more);
         }
         new.conditions = new.conditions.filter(|list| !list.is_empty());
+
         if new != self.status {
             let object = Job { status: Some(new), ..self.job.clone() };
             plan.push(Action::Update {
@@ -64,15 +64,18 @@ impl JobState<'_> {
 
     fn set_suspension(&self, c: &Context<'_>, new: &mut JobStatus, events: &mut Vec<Action>) {
         if self.is_suspended() {
-            if set(c, new, SUSPENDED, "True", "JobSuspended", "Job suspended") {
+            let is_changed = set(c, new, SUSPENDED, "True", "JobSuspended", "Job suspended");
+            if is_changed {
                 events.push(self.parent.event(SUSPENDED, "Job suspended".into()));
             }
             // The start time resets on resume. While it is unset, the scheduling directives can be changed.
             new.start_time = None;
             return;
         }
-        let was_suspended = new.conditions.iter().flatten().any(|one| one.type_ == SUSPENDED);
-        if was_suspended && set(c, new, SUSPENDED, "False", "JobResumed", "Job resumed") {
+
+        let was_suspended = new.conditions.iter().flatten().any(|condition| condition.type_ == SUSPENDED);
+        let is_resumed = was_suspended && set(c, new, SUSPENDED, "False", "JobResumed", "Job resumed");
+        if is_resumed {
             events.push(self.parent.event("Resumed", "Job resumed".into()));
             new.start_time = None;
         }
@@ -88,11 +91,17 @@ impl JobState<'_> {
         events: &mut Vec<Action>,
     ) {
         let [interim, reached] = if verdict.is_success { COMPLETE } else { FAILED };
-        let (reason, message) = (&*verdict.reason, &*verdict.message);
+        let Verdict { reason, message, .. } = verdict;
         set(c, new, interim, "True", reason, message);
-        if !is_final || !set(c, new, reached, "True", reason, message) {
+        if !is_final {
             return;
         }
+
+        let is_changed = set(c, new, reached, "True", reason, message);
+        if !is_changed {
+            return;
+        }
+
         if verdict.is_success {
             new.completion_time = Some(time(c.now));
             events.push(self.parent.event("Completed", "Job completed".into()));
@@ -105,10 +114,11 @@ impl JobState<'_> {
 /// Sets a condition. Returns true if it changed.
 fn set(c: &Context<'_>, status: &mut JobStatus, kind: &str, is: &str, reason: &str, message: &str) -> bool {
     let list = status.conditions.get_or_insert_default();
-    if list.iter().any(|one| one.type_ == kind && one.status == is) {
+    if list.iter().any(|condition| condition.type_ == kind && condition.status == is) {
         return false;
     }
-    list.retain(|one| one.type_ != kind);
+
+    list.retain(|condition| condition.type_ != kind);
     list.push(JobCondition {
         last_probe_time: Some(time(c.now)),
         last_transition_time: Some(time(c.now)),

@@ -40,5 +40,6 @@ impl Controller for Strays {
 
 fn is_stray(view: &View, pod: &Identity) -> bool {
     let has_job = |uid: &str| view.identity(uid).is_some();
-    pod.finalizers.iter().any(|one| one == TRACKING) && !pod.controller().is_some_and(|job| has_job(&job.uid))
+    pod.finalizers.iter().any(|finalizer| finalizer == TRACKING)
+        && !pod.controller().is_some_and(|job| has_job(&job.uid))
 }

@@ -42,12 +42,14 @@ fn failure(c: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Plan) 
     if let Some(why) = &tally.fatal {
         return Some(("PodFailurePolicy", why.clone()));
     }
+
     let limit = job.spec.backoff_limit.unwrap_or(if job.spec.backoff_limit_per_index.is_some() { i32::MAX } else { 6 });
     let restarts =
         || job.pods.iter().filter(|pod| restarts_in_place(job, pod)).map(|pod| pod.all_restarts).sum::<i32>();
     if tally.all_failed() > limit || restarts() >= limit.max(1) && limit < i32::MAX {
         return Some(("BackoffLimitExceeded", "Job has reached the specified backoff limit".into()));
     }
+
     // The deadline restarts after a suspension.
     let is_running = !job.is_suspended() && true_condition(&job.status, SUSPENDED).is_none();
     let started = job.status.start_time.as_ref().map(|time| time.0).filter(|_| is_running);
@@ -58,6 +60,7 @@ fn failure(c: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Plan) 
         }
         plan.requeue_at(deadline);
     }
+
     let failed = tally.failed_indexes.len();
     if job.spec.max_failed_indexes.is_some_and(|most| failed > most) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
@@ -85,6 +88,7 @@ fn success(job: &JobState<'_>, tally: &Tally) -> Option<Cause> {
             return Some(("SuccessPolicy", format!("Matched rules at index {n}")));
         }
     }
+
     let succeeded = tally.all_succeeded();
     let is_enough = match job.spec.completions {
         Some(wanted) => succeeded >= wanted,

@@ -36,7 +36,8 @@ pub fn plan(c: &Context<'_>, node: &Node, plan: &mut Plan) {
     }
 
     for (_, pod) in c.view.pods_on(name(node)) {
-        if may_move && fenced::plan(c, node, pod, plan) || !pods::is_active(pod) {
+        let is_fenced = may_move && fenced::plan(c, node, pod, plan);
+        if is_fenced || !pods::is_active(pod) {
             continue;
         }
         match evict_at(pod, &taints) {
@@ -87,6 +88,7 @@ fn evict(c: &Context<'_>, node: &Node, pod: &Pod, taint: &Taint, plan: &mut Plan
         let message = "Taint manager: deleting due to NoExecute taint";
         plan.push(pods::mark_disrupted(pod, c.now, "DeletionByTaintManager", message));
     }
+
     plan.push(parent::delete(pod));
     let message = match taint.key.as_str() {
         UNREACHABLE => format!("Deleting the pod: node {} has been unreachable for its tolerationSeconds", name(node)),

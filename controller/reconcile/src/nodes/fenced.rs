@@ -18,6 +18,7 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
         Some(_) => c.view.runs_once(pod),
         None => pod.lease == Lease::Armed || is_fenced_by_its_volumes(c, pod) || bug!("moved_without_a_lease"),
     };
+
     let cause = match policy {
         Policy::Fence if is_leased => {
             // The node gets no new lease until the mark is removed, which is planned only after these writes.
@@ -32,6 +33,7 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
         Policy::Spare | Policy::Wait(Wait::BelongsToNode) => return false,
         Policy::Wait(cause) => cause.to_string(),
     };
+
     if pods::is_active(pod) && c.liveness.lost_since(name(node)).is_some() {
         let message = format!("Node {} stopped sending heartbeats. The pod is not replaced: {cause}", name(node));
         plan.actions.extend(pods::event(pod, true, "NotMoved", message).once(c.view));
@@ -57,13 +59,10 @@ fn move_pod(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
     if pod.is_finished() && !pod.is_deleting() {
         return;
     }
+
     // This write fails if the lease was withdrawn meanwhile, and then the deletion is not sent.
-    plan.push(pods::mark_disrupted(
-        pod,
-        c.now,
-        "DeletionByTaintManager",
-        "Fenced: the lease on its lost node has expired",
-    ));
+    let message = "Fenced: the lease on its lost node has expired";
+    plan.push(pods::mark_disrupted(pod, c.now, "DeletionByTaintManager", message));
     plan.push(Action::Delete {
         resource: pods::resource(),
         key: Key::clone(key),
@@ -72,6 +71,7 @@ fn move_pod(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
         propagation: None,
         grace_seconds: Some(0),
     });
+
     let message =
         format!("Moving the pod: node {} stopped sending heartbeats and the pod's lease has expired", name(node));
     plan.push(Action::Event(pods::event(pod, true, "TaintManagerEviction", message)));

@@ -54,8 +54,11 @@ impl Controller for Nodes {
         let unreachable_since = c.liveness.unreachable_since(&key.name);
 
         sync_conditions(c, node, unreachable_since, &mut plan);
-        if !subnets::awaits_cidr(c, node) && !ensure_ttl_annotation(node, &mut plan) {
-            sync_taints(c, node, unreachable_since.is_some(), &mut plan);
+        if !subnets::awaits_cidr(c, node) {
+            let is_annotating = ensure_ttl_annotation(node, &mut plan);
+            if !is_annotating {
+                sync_taints(c, node, unreachable_since.is_some(), &mut plan);
+            }
         }
         plan.actions.extend(suspicion::lease_mark(c, node));
         plan.actions.extend(suspicion::invalid_timeout_event(c, node));
@@ -164,6 +167,7 @@ fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
         Some("Unknown") => (true, false),
         _ => (false, true),
     };
+
     let has_condition = |type_: &str| {
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
         conditions.into_iter().flatten().any(|c| c.type_ == type_ && c.status == "True")
@@ -179,6 +183,7 @@ fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
         (NOT_READY, "NoExecute", not_ready),
         (UNSCHEDULABLE, "NoSchedule", cordoned),
     ];
+
     let old = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
     let mut taints = old.clone();
     for (key, effect, wanted) in wanted {
@@ -194,10 +199,12 @@ fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
             _ => {}
         }
     }
+
     // Toleration time counts from `timeAdded`, which manually added taints lack.
-    for sync_taints in taints.iter_mut().filter(|t| t.effect == "NoExecute") {
-        sync_taints.time_added.get_or_insert_with(|| time(c.now));
+    for taint in taints.iter_mut().filter(|t| t.effect == "NoExecute") {
+        taint.time_added.get_or_insert_with(|| time(c.now));
     }
+
     if taints != old {
         let mut changed = (**node).clone();
         changed.spec.get_or_insert_default().taints = Some(taints).filter(|t| !t.is_empty());

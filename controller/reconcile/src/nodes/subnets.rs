@@ -38,6 +38,7 @@ impl Controller for Subnets {
         if unassigned.peek().is_none() || capacity(c) == 0 {
             return plan;
         }
+
         let in_turn = |ranges: Vec<PodRange>| ranges.into_iter().flat_map(|range| free(range, c.view)).peekable();
         let mut free: Vec<_> = families(c).map(in_turn).collect();
         for node in unassigned {
@@ -88,16 +89,20 @@ fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
     let below = 128_u32.saturating_sub(range.node_prefix.into());
     let span = |text: &String| {
         let taken = skiff_types::cidr::Cidr::lenient(text).filter(|taken| taken.is_of_family(range.base))?;
-        let (first, rest) = (top(taken.base()), u128::MAX.unbounded_shr(taken.prefix().into()));
+        let first = top(taken.base());
+        let rest = u128::MAX.unbounded_shr(taken.prefix().into());
         Some((first.unbounded_shr(below), (first | rest).unbounded_shr(below)))
     };
+
     let specs = view.nodes.values().filter_map(|node| node.spec.as_ref());
     let mut taken: Vec<_> =
         specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten())).filter_map(span).collect();
+
     let mut next = top(range.base).unbounded_shr(below);
     let end = next.saturating_add(subnet_count(&range).into());
     taken.push((end, end));
     taken.sort_unstable();
+
     let gaps = taken.into_iter().flat_map(move |(first, last)| {
         let gap = next..first.min(end);
         next = next.max(last.saturating_add(1));

@@ -54,12 +54,16 @@ pub(super) fn changed_at(node: &Node) -> Option<Timestamp> {
 
 /// The pod's new condition, or `None` if the stored one is right.
 pub(super) fn pod_condition(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> Option<Value> {
-    let condition = |status: &str, reason: &str, message: &str| json!({"type": SUSPECTED, "status": status, "reason": reason, "message": message, "lastTransitionTime": time(c.now)});
+    let condition = |status: &str, reason: &str, message: &str| {
+        let now = time(c.now);
+        json!({"type": SUSPECTED, "status": status, "reason": reason, "message": message, "lastTransitionTime": now})
+    };
 
     if !pod.is_suspected {
         let is_lost = c.liveness.lost_since(name(node)).is_some() && pods::is_active(pod);
         return is_lost.then(|| condition("True", NODE_LOST, "The node stopped sending heartbeats"));
     }
+
     if !c.liveness.is_live(name(node)) || suspicion::is_silent(node) {
         return None;
     }

@@ -147,9 +147,9 @@ fn orphaned(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
     }
 
     // The machine may be healthy and run the pod until its fencing lease expires.
-    let over = after(condition.and_then(|disruption| disruption.since).unwrap_or(c.now), LEASE_EXPIRY);
-    if is_fenced && c.now < over {
-        return plan.requeue_at(over);
+    let expires_at = after(condition.and_then(|disruption| disruption.since).unwrap_or(c.now), LEASE_EXPIRY);
+    if is_fenced && c.now < expires_at {
+        return plan.requeue_at(expires_at);
     }
     fail_and_delete(key, pod, plan);
 }

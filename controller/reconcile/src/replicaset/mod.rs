@@ -93,12 +93,14 @@ impl ReplicaSetState<'_> {
     fn plan(&self, c: &Context<'_>) -> Plan {
         let mut plan = Plan::default();
         let Some(spec) = &self.set.spec else { return plan };
+
         let ours = self.parent.claim(c.view, |pod| matches(self.selector, Some(&pod.labels)), &mut plan);
         let terminating = ours.iter().filter(|p| p.is_deleting() && !p.is_finished()).count();
         let ended: Vec<_> = ours.iter().filter(|p| p.is_finished() && !p.is_deleting()).cloned().collect();
         let counts = |p: &Pod| pods::is_active(p) || bug!("finished_pods_count") && !p.is_deleting();
         let mut replicas = Replica::group(ours.into_iter().filter(|p| counts(p)).collect());
         let active: Vec<_> = replicas.iter().map(|replica| replica.serving().clone()).collect();
+
         if !self.parent.is_deleting() {
             let wanted = spec.replicas.unwrap_or(1).max(0) as usize;
             if active.len() < wanted && !(bug!("last_pod_not_made") && active.len() + 1 == wanted) {
@@ -108,6 +110,7 @@ impl ReplicaSetState<'_> {
             }
             replicas.iter().for_each(|replica| self.plan_spares(c, replica, &mut plan));
         }
+
         status(c, self, &active, terminating, &mut plan);
         plan
     }
@@ -117,6 +120,7 @@ impl ReplicaSetState<'_> {
         let Some(template) = self.set.spec.as_ref().and_then(|s| s.template.as_ref()) else { return };
         let waits: Vec<_> = ended.iter().filter_map(|pod| backoff::waits_until(pod, c.now)).collect();
         waits.iter().for_each(|until| plan.requeue_at(*until));
+
         let mut failures = backoff::open(ended, active, c.now).into_iter();
         let blueprint = self.parent.pod(template);
         for _ in 0..missing.saturating_sub(waits.len()).min(create_burst(template)) {
@@ -131,6 +135,7 @@ impl ReplicaSetState<'_> {
         if count == 0 {
             return;
         }
+
         let doubled = related_per_node(view, self.set);
         replicas.sort_by_cached_key(|replica| rank(replica.serving(), &doubled));
         replicas

@@ -55,6 +55,7 @@ pub fn related_per_node(view: &View, set: &ReplicaSet) -> BTreeMap<String, usize
     let identities = siblings.map(|(_, sibling)| &sibling.packed.identity);
     let same = identities.filter(|i| owner.is_some() && i.controller().map(|o| o.uid.as_str()) == owner);
     let related: BTreeSet<&str> = same.map(|i| i.uid.as_str()).chain(set.metadata.uid.as_deref()).collect();
+
     let mut count = BTreeMap::new();
     for (_, pod) in related.into_iter().flat_map(|uid| view.pods_of(uid)).filter(|(_, pod)| pods::is_active(pod)) {
         if let Some(node) = &pod.node {

@@ -33,7 +33,7 @@ impl Controller for ReplicationControllers {
         }
         REPLICATION_CONTROLLERS.affected_keys(view, change, |labels| {
             let all = view.replication_controllers.namespace(&change.key.namespace);
-            let fit = all.filter(|(_, one)| matches(&selector(&selector_of(one)), Some(labels)));
+            let fit = all.filter(|(_, controller)| matches(&selector(&selector_of(controller)), Some(labels)));
             fit.map(|(key, _)| key.clone()).collect()
         })
     }
@@ -43,15 +43,16 @@ impl Controller for ReplicationControllers {
     }
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
-        let Some(one) = c.view.replication_controllers.get(key) else { return Plan::default() };
-        let set = as_set(one);
+        let Some(controller) = c.view.replication_controllers.get(key) else { return Plan::default() };
+        let set = as_set(controller);
         let with_status = |status: ReplicaSetStatus| {
-            let mut object = value(&**one);
+            let mut object = value(&**controller);
             object["status"] = value(&status);
             object
         };
-        let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &one.metadata };
-        ReplicaSetState { parent, set: &set, selector: &selector(&selector_of(one)), with_status: &with_status }.plan(c)
+        let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &controller.metadata };
+        ReplicaSetState { parent, set: &set, selector: &selector(&selector_of(controller)), with_status: &with_status }
+            .plan(c)
     }
 
     fn reports_rejection(&self, rejected: &Action) -> bool {
@@ -59,26 +60,26 @@ impl Controller for ReplicationControllers {
     }
 
     fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(one) = c.view.replication_controllers.get(key) else { return Vec::new() };
-        let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &one.metadata };
-        replica_failure::report(parent, &**one, c.now, why)
+        let Some(controller) = c.view.replication_controllers.get(key) else { return Vec::new() };
+        let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &controller.metadata };
+        replica_failure::report(parent, &**controller, c.now, why)
     }
 }
 
 /// Its selector is a plain label map.
-fn selector_of(one: &ReplicationController) -> LabelSelector {
-    let labels = one.spec.as_ref().and_then(|spec| spec.selector.clone());
+fn selector_of(controller: &ReplicationController) -> LabelSelector {
+    let labels = controller.spec.as_ref().and_then(|spec| spec.selector.clone());
     LabelSelector { match_labels: labels, match_expressions: None }
 }
 
-fn as_set(one: &ReplicationController) -> ReplicaSet {
-    let spec = one.spec.as_ref().map(|spec| ReplicaSetSpec {
+fn as_set(controller: &ReplicationController) -> ReplicaSet {
+    let spec = controller.spec.as_ref().map(|spec| ReplicaSetSpec {
         min_ready_seconds: spec.min_ready_seconds,
         replicas: spec.replicas,
-        selector: selector_of(one),
+        selector: selector_of(controller),
         template: spec.template.clone(),
     });
     // Its status fields are a subset of a ReplicaSet's.
-    let status = skiff_json::from_value(value(&one.status)).ok();
-    ReplicaSet { metadata: one.metadata.clone(), spec, status }
+    let status = skiff_json::from_value(value(&controller.status)).ok();
+    ReplicaSet { metadata: controller.metadata.clone(), spec, status }
 }

@@ -72,11 +72,14 @@ impl ReplicaSetState<'_> {
         let Some(at) = pods.iter().position(|pod| !is_on_lost_node(c, pod)) else {
             return self.add_spare(c, pods, plan);
         };
-        let (kept, spares) = (&pods[at], &pods[at + 1..]);
+        let kept = &pods[at];
+        let spares = &pods[at + 1..];
+
         if !spares.is_empty() && takes_over(c, kept, spares) && !bug!("spares_stay") {
             for spare in spares {
                 plan.push(parent::delete(spare));
-                let (spare, kept) = (&spare.identity.key.name, &kept.identity.key.name);
+                let spare = &spare.identity.key.name;
+                let kept = &kept.identity.key.name;
                 plan.push(self.parent.event("SpareRemoved", format!("Deleted spare pod {spare}: {kept} is back")));
             }
         } else if pods.len() > 1 {
@@ -96,11 +99,13 @@ impl ReplicaSetState<'_> {
         if policy(c.view, c.settings.stateful_failover, last) != Policy::Spare {
             return;
         }
+
         match spare_due(c, last) {
             Some(due) if due <= c.now => {
                 let mut object = self.parent.pod(template);
                 object["metadata"]["annotations"][SPARE_FOR] = last.replica_id().into();
-                let (name, node) = (&last.identity.key.name, last.node.as_deref().unwrap_or_default());
+                let name = &last.identity.key.name;
+                let node = last.node.as_deref().unwrap_or_default();
                 let message = format!("Created spare pod * for {name}: node {node} stopped sending heartbeats");
                 let announce = Some(self.parent.note("SpareCreated", message));
                 plan.push(Action::Create { resource: pods::resource(), object, announce });

@@ -9,11 +9,13 @@ use skiff_view::Pod;
 use std::sync::Arc;
 
 pub fn status(c: &Context<'_>, state: &ReplicaSetState<'_>, active: &[Arc<Pod>], terminating: usize, plan: &mut Plan) {
-    let (set, workload) = (state.set, state.parent.workload);
+    let set = state.set;
+    let workload = state.parent.workload;
     let Some(spec) = &set.spec else { return };
     let template_labels =
         spec.template.as_ref().and_then(|t| t.metadata.as_ref()).and_then(|m| m.labels.clone()).unwrap_or_default();
     let labelled = |pod: &Pod| template_labels.iter().all(|(k, v)| pod.labels.get(k) == Some(v));
+
     let mut available = 0;
     for pod in active {
         match pods::availability(c, pod, spec.min_ready_seconds.unwrap_or(0)) {
@@ -22,14 +24,16 @@ pub fn status(c: &Context<'_>, state: &ReplicaSetState<'_>, active: &[Arc<Pod>],
             Err(None) => {}
         }
     }
+
     let count = |n: usize| Some(n as i32).filter(|n| *n != 0);
     let old = set.status.clone().unwrap_or_default();
     let missing = (active.len() as i64) < i64::from(spec.replicas.unwrap_or(1));
-    let mut kept = old.conditions.clone();
-    if let Some(list) = &mut kept {
+    let mut retained = old.conditions.clone();
+    if let Some(list) = &mut retained {
         list.retain(|o| o.type_ != FAILURE || missing);
     }
-    let kept = kept.filter(|list| !list.is_empty());
+    let retained = retained.filter(|list| !list.is_empty());
+
     let new = ReplicaSetStatus {
         replicas: active.len() as i32,
         fully_labeled_replicas: count(active.iter().filter(|p| labelled(p)).count()),
@@ -38,8 +42,9 @@ pub fn status(c: &Context<'_>, state: &ReplicaSetState<'_>, active: &[Arc<Pod>],
         // ReplicationControllers have no such field.
         terminating_replicas: (*workload == SETS).then_some(terminating as i32),
         observed_generation: set.metadata.generation,
-        conditions: kept,
+        conditions: retained,
     };
+
     if new != old {
         let object = (state.with_status)(new);
         plan.push(Action::Update { resource: workload.resource(), object, subresource: Some("status") });

@@ -32,7 +32,10 @@ pub struct UpdateBudget {
 pub fn is_broken(c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
     let since = pod.ready.as_ref().and_then(|ready| ready.since).filter(|_| pod.was_ready);
     let deadline = since.map(|since| after(since, STUCK)).filter(|at| *at > c.now);
-    deadline.inspect(|at| plan.requeue_at(*at)).is_none()
+    if let Some(at) = deadline {
+        plan.requeue_at(at);
+    }
+    deadline.is_none()
 }
 
 impl StatefulSetState<'_> {
@@ -40,23 +43,24 @@ impl StatefulSetState<'_> {
         let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
         let size = i32::try_from(self.wanted.len()).unwrap_or(i32::MAX);
         let allowed = resolve(rolling.and_then(|r| r.max_unavailable.as_ref()), size, false).max(1);
-        let there = || self.pods.range(self.wanted.clone());
-        let unavailable: Vec<_> = there().filter(|(_, pod)| !self.serves(c, pod, plan)).collect();
-        let comes = |number: i32, pod: &Pod| !pods::is_active(pod) || !self.is_outdated(number, pod);
-        let missing = self.wanted.len().saturating_sub(there().count());
+
+        let present = || self.pods.range(self.wanted.clone());
+        let unavailable: Vec<_> = present().filter(|(_, pod)| !self.serves(c, pod, plan)).collect();
+        let is_recovering = |number: i32, pod: &Pod| !pods::is_active(pod) || !self.is_outdated(number, pod);
+        let missing = self.wanted.len().saturating_sub(present().count());
+
         let last =
             unavailable.iter().filter_map(|(_, pod)| pod.ready.as_ref().filter(|ready| !ready.holds)?.since).max();
         let stuck_at = last.filter(|_| unavailable.len() == self.wanted.len()).map(|last| after(last, STUCK));
-        stuck_at.into_iter().for_each(|at| {
-            if at > c.now {
-                plan.requeue_at(at)
-            }
-        });
+        if let Some(at) = stuck_at.filter(|at| *at > c.now) {
+            plan.requeue_at(at);
+        }
+
         UpdateBudget {
             allowed: usize::try_from(allowed).unwrap_or(1),
             away: missing + unavailable.len(),
             is_stuck: stuck_at.is_some_and(|at| at <= c.now),
-            recovering: missing + unavailable.iter().filter(|(number, pod)| comes(**number, pod)).count(),
+            recovering: missing + unavailable.iter().filter(|(number, pod)| is_recovering(**number, pod)).count(),
         }
     }
 }

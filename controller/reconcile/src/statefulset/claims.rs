@@ -96,12 +96,15 @@ pub fn sync_owners(
     let mut settled = true;
     for (template, _) in templates(state) {
         let Some(claim) = existing(view, state, template, ordinal).filter(|claim| !claim.deleting) else { continue };
-        let (set, pod) = (state.parent.name(), format!("{}-{ordinal}", state.parent.name()));
+        let set = state.parent.name();
+        let pod = format!("{set}-{ordinal}");
+
         let is_ours = |owner: &&Owner| {
             owner.kind == "Pod" && *owner.name == *pod || owner.kind == STATEFUL.kind && *owner.name == *set
         };
         let has_other_controller = claim.owners.iter().any(|owner| owner.controller && !is_ours(&owner));
         let wanted = if has_other_controller { Vec::new() } else { owners(state, leaving) };
+
         if !claim.owners.iter().filter(is_ours).eq(wanted.iter()) {
             let others = claim.owners.iter().filter(|owner| !is_ours(owner)).cloned();
             let all: Vec<_> = others.chain(wanted).collect();

@@ -77,19 +77,21 @@ impl Controller for StatefulSets {
         let is_ours = |pod: &Pod| {
             matches(&selector, Some(&pod.labels)) && ordinal(parent.name(), &pod.identity.key.name).is_some()
         };
+
         let pods = parent.claim(c.view, is_ours, &mut plan);
         let mut revisions = Revisions::read(c.view, parent, &selector, &mut plan);
-        let state = if parent.is_deleting() {
-            None
-        } else {
-            let updated = revisions.ensure_current(c.view, &spec.template, HASH, &mut plan);
-            let current_name = set.status.as_ref().and_then(|status| status.current_revision.as_deref());
-            let current = current_name.and_then(|name| revisions.named(name)).unwrap_or(&updated).clone();
-            Some(StatefulSetState::new(parent, set, spec, &pods, current, updated))
-        };
-        let Some(state) = state else { return plan };
+        if parent.is_deleting() {
+            return plan;
+        }
+
+        let updated = revisions.ensure_current(c.view, &spec.template, HASH, &mut plan);
+        let current_name = set.status.as_ref().and_then(|status| status.current_revision.as_deref());
+        let current = current_name.and_then(|name| revisions.named(name)).unwrap_or(&updated).clone();
+        let state = StatefulSetState::new(parent, set, spec, &pods, current, updated);
+
         state.step(c, &mut plan);
         status::status(c, &state, &pods, &mut plan);
+
         let mut in_use: BTreeSet<_> =
             pods.iter().filter_map(|pod| pod.labels.get(REVISION)).map(String::as_str).collect();
         in_use.extend([&*state.current.name, &*state.updated.name]);

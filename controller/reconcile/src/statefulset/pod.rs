@@ -21,12 +21,14 @@ impl StatefulSetState<'_> {
             pod["metadata"]["labels"][label] = json!(text);
         }
         backoff::annotate(&mut pod, failures);
+
         let spec = &mut pod["spec"];
         spec["hostname"] = json!(name);
         if let Some(service) = self.spec.service_name.as_ref().filter(|name| !name.is_empty()) {
             spec["subdomain"] = json!(service);
         }
         self.mount(spec, number);
+
         let message = format!("create Pod * in StatefulSet {} successful", self.parent.name());
         let announce = Some(self.parent.note("SuccessfulCreate", message));
         plan.push(Action::Create { resource: pods::resource(), object: pod, announce });
@@ -38,6 +40,7 @@ impl StatefulSetState<'_> {
         if claims.is_empty() {
             return;
         }
+
         let mut volumes: Vec<_> = spec["volumes"].as_array().cloned().unwrap_or_default();
         volumes.retain(|volume| !claims.iter().any(|(template, _)| volume["name"] == *template));
         let own = claims

@@ -33,21 +33,30 @@ impl StatefulSetState<'_> {
         match pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => !pod.is_deleting() && !pod.is_suspected,
             Err(at) => {
-                at.into_iter().for_each(|at| plan.requeue_at(at));
+                if let Some(at) = at {
+                    plan.requeue_at(at);
+                }
                 false
             }
         }
     }
 
     pub fn step(&self, c: &Context<'_>, plan: &mut Plan) {
-        if self.scale_up(c, plan) && self.scale_down(c, plan) && !self.is_on_delete() {
+        let is_scaled_up = self.scale_up(c, plan);
+        if !is_scaled_up {
+            return;
+        }
+
+        let is_scaled_down = self.scale_down(c, plan);
+        if is_scaled_down && !self.is_on_delete() {
             self.update(c, plan);
         }
     }
 
     /// Creates the pod for every desired ordinal. Returns false if later steps must wait.
     fn scale_up(&self, c: &Context<'_>, plan: &mut Plan) -> bool {
-        let (mut is_complete, mut created) = (true, 0);
+        let mut is_complete = true;
+        let mut created = 0;
         let burst = std::cell::LazyCell::new(|| create_burst(self.spec));
         for number in self.wanted.clone() {
             // Each pod may lack thousands of claims.
@@ -57,7 +66,8 @@ impl StatefulSetState<'_> {
             let proceeds = match self.pods.get(&number) {
                 None if created == *burst => return false,
                 None => {
-                    if claims::ensure(c.view, self, number, plan) {
+                    let has_claims = claims::ensure(c.view, self, number, plan);
+                    if has_claims {
                         self.create(number, 0, plan);
                         created += 1;
                     }
@@ -73,6 +83,7 @@ impl StatefulSetState<'_> {
                     self.may_pass(c, number, pod, plan)
                 }
             };
+
             is_complete &= proceeds;
             if !proceeds && self.is_ordered() && !bug!("stateful_pods_not_in_order") {
                 return false;
@@ -103,17 +114,21 @@ impl StatefulSetState<'_> {
         if let Some(until) = backoff::waits_until(pod, c.now) {
             return plan.requeue_at(until);
         }
+
         plan.push(delete(pod));
-        let (set, name) = (self.parent.key(), &pod.identity.key);
+        let set = self.parent.key();
+        let name = &pod.identity.key;
         let (word, reason) = match &*pod.phase {
             "Succeeded" => ("succeeded", "RecreatingTerminatedPod"),
             _ => ("failed", "RecreatingFailedPod"),
         };
         let message = format!("StatefulSet {set} is recreating {word} Pod {}", name.name);
         plan.push(self.parent.warning(reason, message));
+
         // The deletion is immediate. If a finalizer holds the pod, the creation conflicts and is retried once it is
         // gone.
-        if claims::ensure(c.view, self, number, plan) {
+        let has_claims = claims::ensure(c.view, self, number, plan);
+        if has_claims {
             self.create(number, backoff::failures(pod, c.now), plan);
         }
     }
@@ -140,8 +155,10 @@ impl StatefulSetState<'_> {
             {
                 return false;
             }
+
             // Its PVCs must reference it as their owner before it is deleted.
-            if !pod.is_deleting() && claims::sync_owners(c.view, self, *number, Some(pod), plan) {
+            let may_delete = !pod.is_deleting() && claims::sync_owners(c.view, self, *number, Some(pod), plan);
+            if may_delete {
                 self.remove(pod, plan);
             }
             if self.is_ordered() {

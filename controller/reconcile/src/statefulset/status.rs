@@ -12,27 +12,34 @@ pub fn status(c: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<Pod>], 
     let min_ready = state.spec.min_ready_seconds.unwrap_or(0);
     let count =
         |counts: &dyn Fn(&Pod) -> bool| i32::try_from(pods.iter().filter(|p| counts(p)).count()).unwrap_or(i32::MAX);
-    let of = |name: &str| count(&|pod| !pod.is_deleting() && pod.labels.get(REVISION).is_some_and(|r| r == name));
-    let (all, ready) = (count(&|_| true), count(&|pod| pod.is_ready() && !pod.is_finished()));
-    let (updated, wanted) = (of(&state.updated.name), state.spec.replicas.unwrap_or(1));
+    let on_revision =
+        |name: &str| count(&|pod| !pod.is_deleting() && pod.labels.get(REVISION).is_some_and(|r| r == name));
+
+    let all = count(&|_| true);
+    let ready = count(&|pod| pod.is_ready() && !pod.is_finished());
+    let updated = on_revision(&state.updated.name);
+    let wanted = state.spec.replicas.unwrap_or(1);
     let available = count(&|pod| !pod.is_finished() && pods::availability(c, pod, min_ready).is_ok());
     for at in pods.iter().filter_map(|pod| pods::availability(c, pod, min_ready).err().flatten()) {
         plan.requeue_at(at);
     }
+
     // Once all pods are updated and ready, the update revision becomes the current one.
     let is_rolled = updated == wanted && ready == wanted && all == wanted;
     let current = if is_rolled { &state.updated } else { &state.current };
     let some = |n: i32| Some(n).filter(|n| *n != 0);
+
     let old = state.set.status.clone().unwrap_or_default();
     let mut conditions = old.conditions.clone();
     if let Some(list) = &mut conditions {
-        list.retain(|one| one.type_ != FAILURE || all < wanted);
+        list.retain(|condition| condition.type_ != FAILURE || all < wanted);
     }
+
     let new = StatefulSetStatus {
         available_replicas: Some(available),
         collision_count: old.collision_count.or(Some(0)),
         conditions: conditions.filter(|list| !list.is_empty()),
-        current_replicas: some(of(&current.name)),
+        current_replicas: some(on_revision(&current.name)),
         current_revision: Some(current.name.clone()),
         observed_generation: state.parent.meta.generation,
         ready_replicas: some(ready),
@@ -40,6 +47,7 @@ pub fn status(c: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<Pod>], 
         update_revision: Some(state.updated.name.clone()),
         updated_replicas: some(updated),
     };
+
     if new != old {
         let object = StatefulSet { status: Some(new), ..state.set.clone() };
         plan.push(Action::Update {

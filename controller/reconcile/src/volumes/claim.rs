@@ -70,6 +70,7 @@ impl ClaimState<'_> {
             }
             return;
         };
+
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         match reference {
             None if !satisfies(volume, self.claim) => {
@@ -84,11 +85,8 @@ impl ClaimState<'_> {
                     let why = "Two claims are bound to the same volume, this one is bound incorrectly";
                     self.mark_lost("ClaimMisbound", why);
                 } else {
-                    self.record_event(
-                        true,
-                        "FailedBinding",
-                        format!("volume {name:?} already bound to a different claim."),
-                    );
+                    let why = format!("volume {name:?} already bound to a different claim.");
+                    self.record_event(true, "FailedBinding", why);
                 }
             }
             Some(reference) if reference.uid.as_deref().unwrap_or_default().is_empty() => self.bind_volume(volume),
@@ -159,8 +157,8 @@ impl ClaimState<'_> {
     /// The requested capacity, if it exceeds that of a local volume, which is limited only by its disk.
     fn growth(&self, volume: &PersistentVolume) -> Option<Value> {
         let requests = self.claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
-        let has = volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref());
-        (LocalVolume::of(volume).is_some() && storage(requests) > storage(has)).then(|| json!(requests))
+        let capacity = volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref());
+        (LocalVolume::of(volume).is_some() && storage(requests) > storage(capacity)).then(|| json!(requests))
     }
 
     fn set_bound_status(&mut self, volume: &PersistentVolume) {
@@ -171,6 +169,7 @@ impl ClaimState<'_> {
         let shown = self.claim.status.as_ref().and_then(|status| status.capacity.clone()).filter(|_| is_csi);
         let mut status =
             json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": shown.or(spec.capacity)});
+
         // Only at binding: later changes of the class are the resizer's to report.
         let is_bound = self.claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"));
         if let Some(class) = spec.volume_attributes_class_name.filter(|_| !is_bound) {
@@ -193,10 +192,12 @@ impl ClaimState<'_> {
                 None => self.find(None, None),
             };
         };
+
         let class = view.storage_classes.get(&Key::new("", class_name)).map(|class| &**class);
         if !class.is_some_and(waits_for_pod) {
             return self.find(class, None);
         }
+
         let pods = view.pods_with_claim(self.key).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting());
         let first = pods.min_by_key(|(key, pod)| (pod.node.is_none(), pod.created, *key));
         let own = || view.volumes_for(self.key, self.claim).into_iter().find(|volume| self.is_taken(volume));
@@ -222,11 +223,8 @@ impl ClaimState<'_> {
                 self.change(json!({"metadata": {"annotations": {SELECTED_NODE: null}}}));
             }
             Some((pod, None)) => {
-                self.record_event(
-                    false,
-                    "WaitForPodScheduled",
-                    format!("waiting for pod {} to be scheduled", pod.name),
-                );
+                let why = format!("waiting for pod {} to be scheduled", pod.name);
+                self.record_event(false, "WaitForPodScheduled", why);
             }
             None => {
                 let why = "waiting for first consumer to be created before binding";
@@ -273,6 +271,7 @@ impl ClaimState<'_> {
                 }
             };
         };
+
         let node_name = node.and_then(|node| node.metadata.name.as_deref());
         match class.provisioner.as_str() {
             DRIVER if self.c.view.disabled.local_path => self.record_event(true, "ProvisioningFailed", DISABLED.into()),
@@ -326,6 +325,7 @@ impl ClaimState<'_> {
         if spec.selector.is_some() {
             return Err("volumes of this class are provisioned for their claim: a selector is not supported");
         }
+
         let name = format!("pvc-{}", self.uid().unwrap_or_default());
         let node_name = node.metadata.name.as_deref().unwrap_or_default();
         let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/hostname"));
@@ -339,6 +339,7 @@ impl ClaimState<'_> {
         }
         volume["storageClassName"] = json!(class.metadata.name);
         volume["volumeMode"] = "Filesystem".into();
+
         let metadata =
             json!({"name": name, "finalizers": [local_volumes::FINALIZER], "annotations": {PROVISIONED_BY: DRIVER}});
         let message = format!("Successfully provisioned volume {name}");

@@ -20,6 +20,7 @@ pub fn plan(c: &Context<'_>, key: &Key) -> Option<Plan> {
         Some("Released") if current == "Failed" => current,
         phase => phase.unwrap_or(current),
     };
+
     if phase != current {
         let mut object = value(volume);
         object["status"] = json!({"phase": phase, "lastPhaseTransitionTime": time(c.now)});
@@ -85,6 +86,7 @@ fn reclaim(c: &Context<'_>, volume: &PersistentVolume, identity: &Arc<Identity>)
         // Its provisioner deletes it.
         return Vec::new();
     }
+
     let why = "the reclaim policy is Delete, but a manually created volume has no provisioner to delete it: delete its data and the object manually";
     let mut object = value(volume);
     object["status"] = json!({"phase": "Failed", "reason": "VolumeFailedDelete", "message": why, "lastPhaseTransitionTime": time(c.now)});
@@ -94,13 +96,13 @@ fn reclaim(c: &Context<'_>, volume: &PersistentVolume, identity: &Arc<Identity>)
 
 /// Removes the finalizer if the data is to be retained, or if the node is gone.
 fn remove_finalizer(view: &View, volume: &PersistentVolume, identity: &Arc<Identity>) -> Vec<Action> {
-    let is_held = identity.finalizers.iter().any(|one| one == FINALIZER);
+    let is_held = identity.finalizers.iter().any(|finalizer| finalizer == FINALIZER);
     let node = LocalVolume::of(volume).map(|local| Key::new("", local.node));
     let has_node = node.is_some_and(|node| view.nodes.get(&node).is_some());
     let is_bound = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
     if !is_held || is_bound || has_node && should_reclaim(volume) {
         return Vec::new();
     }
-    let others: Vec<_> = identity.finalizers.iter().filter(|one| *one != FINALIZER).collect();
+    let others: Vec<_> = identity.finalizers.iter().filter(|finalizer| *finalizer != FINALIZER).collect();
     vec![Action::Change { object: identity.clone(), patch: json!({"metadata": {"finalizers": others}}) }]
 }
