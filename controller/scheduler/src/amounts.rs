@@ -83,10 +83,12 @@ impl Amounts {
     pub fn requested_by(spec: &PodSpec) -> Amounts {
         let mut sum = Amounts::default();
         spec.containers.iter().for_each(|c| sum.add(&container(c)));
-        let (mut sidecars, mut peak) = (Amounts::default(), Amounts::default());
-        for one in &spec.init_containers {
-            let requests = container(one);
-            if one.restart_policy.as_deref() == Some("Always") {
+
+        let mut sidecars = Amounts::default();
+        let mut peak = Amounts::default();
+        for init_container in &spec.init_containers {
+            let requests = container(init_container);
+            if init_container.restart_policy.as_deref() == Some("Always") {
                 sidecars.add(&requests);
                 peak.max(&sidecars);
             } else {
@@ -95,12 +97,15 @@ impl Amounts {
                 peak.max(&together);
             }
         }
+
         sum.add(&sidecars);
         sum.max(&peak);
+
         // Pod-level resources override the sum (Kubernetes documentation, "Pod-level resource specification").
         for (name, amount) in spec.resources.as_ref().map(requirements).iter().flat_map(Amounts::iter) {
             sum.set(name, amount);
         }
+
         sum.add(&Amounts::of(&spec.overhead));
         sum
     }

@@ -31,6 +31,7 @@ pub fn scan(state: &State, class: &Class) -> Option<NodeId> {
         let named = names.iter().filter_map(|name| state.nodes.find(name));
         return named.map(|id| (id, &state.nodes.slab[id])).filter_map(scored).min().map(|(_, id)| id);
     }
+
     let mut best = None;
     match state.topology.zones(&class.links, state.nodes.present.len()) {
         Some(zones) => zones
@@ -57,11 +58,13 @@ fn improve_best(
         if !outline.has_capacity(&class.facts.requests) {
             continue;
         }
+
         if by_outline
             && best.is_some_and(|(best, _)| best <= Score { neighbours, ..Score::best_case(outline, &class.facts) })
         {
             continue;
         }
+
         if let Some(score) = evaluate(state, class, id, &state.nodes.slab[id], Part::All)
             && best.is_none_or(|best| (score, id) < best)
         {

@@ -134,7 +134,9 @@ impl PodTerm {
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.insert(own.to_owned());
         }
-        let (same, differ) = (term.match_label_keys.as_ref(), term.mismatch_label_keys.as_ref());
+
+        let same = term.match_label_keys.as_ref();
+        let differ = term.mismatch_label_keys.as_ref();
         PodTerm {
             namespaces,
             namespace_selector: term.namespace_selector.as_ref().map(|s| Selector::of(s, labels, None, None)),
@@ -213,9 +215,10 @@ impl PodClass {
         let spec = &*pod.spec;
         let namespace = pod.identity.key.namespace.as_str();
         let labels = Labels::clone(&pod.labels);
+
         let affinity = spec.affinity.as_ref();
-        let (near, apart) =
-            (affinity.and_then(|a| a.pod_affinity.as_ref()), affinity.and_then(|a| a.pod_anti_affinity.as_ref()));
+        let near = affinity.and_then(|a| a.pod_affinity.as_ref());
+        let apart = affinity.and_then(|a| a.pod_anti_affinity.as_ref());
         let term = |t: &PodAffinityTerm| PodTerm::of(t, namespace, &labels);
         let required_near = near.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
         let required_apart = apart.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
@@ -224,17 +227,22 @@ impl PodClass {
         let weighted = [(1, wanted_near), (-1, wanted_apart)].into_iter().flat_map(|(sign, list)| {
             list.into_iter().flatten().map(move |w| (sign * i64::from(w.weight), &w.pod_affinity_term))
         });
+
         let (selection, mut preferred) = node_affinity(spec, affinity.and_then(|a| a.node_affinity.as_ref()));
         preferred.extend(previous_nodes(pod, view).map(|term| (1, term)));
         let tolerations = Tolerations::of(spec);
+
         let spread = |hard: bool| {
             let constraints = spec.topology_spread_constraints.iter();
             let all: Vec<_> = constraints.filter(|c| (c.when_unsatisfiable == "DoNotSchedule") == hard).collect();
             let keys: Vec<_> = all.iter().map(|c| c.topology_key.clone()).collect();
             all.iter().map(|c| spread(c, &keys, &labels, &selection, &tolerations)).collect::<Vec<_>>()
         };
-        let (mut storage, (devices, lack)) = (Storage::of(pod, view), crate::pod_claims::devices(pod, view));
-        storage.unmet = storage.unmet.or(lack.map(Unmet::Devices));
+
+        let mut storage = Storage::of(pod, view);
+        let (devices, device_problem) = crate::pod_claims::devices(pod, view);
+        storage.unmet = storage.unmet.or(device_problem.map(Unmet::Devices));
+
         PodClass {
             requests: Amounts::requested_by(spec),
             ports: ports(spec),
@@ -315,6 +323,7 @@ fn siblings(pod: &Pod) -> Option<Spread> {
     // Owners whose pods share the labels of one template.
     let of_a_kind = ["ReplicaSet", "ReplicationController", "StatefulSet"];
     pod.identity.controller().filter(|owner| of_a_kind.contains(&&*owner.kind))?;
+
     let labels = pod.labels.iter().filter(|(key, _)| !PER_POD_LABELS.contains(&key.as_str()));
     let labels: Labels = labels.map(|(key, value)| (key.clone(), value.clone())).collect();
     let selector = LabelSelector { match_labels: Some(labels), match_expressions: None };

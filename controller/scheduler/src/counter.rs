@@ -94,8 +94,16 @@ pub struct Counter {
 
 impl Counter {
     pub fn new(query: Arc<CounterQuery>, key: KeyId, address: Address) -> Self {
-        let (counts, domains, log) = (IdMap::default(), Domains::default(), Changelog::default());
-        Counter { query, key, address, users: 0, counts, total: 0, domains, log }
+        Counter {
+            query,
+            key,
+            address,
+            users: 0,
+            counts: IdMap::default(),
+            total: 0,
+            domains: Domains::default(),
+            log: Changelog::default(),
+        }
     }
 
     /// The domain in which a node counts.
@@ -126,6 +134,7 @@ impl Counter {
             return false;
         }
         let Some(domain) = self.domain(node) else { return false };
+
         let count = self.counts.entry(domain).or_default();
         let before = *count;
         *count = if added { before + number } else { before - number };
@@ -133,6 +142,7 @@ impl Counter {
         if after == 0 {
             self.counts.remove(&domain);
         }
+
         self.total = if added { self.total + u64::from(number) } else { self.total - u64::from(number) };
         if spread {
             self.domains.pods(domain, before, after);

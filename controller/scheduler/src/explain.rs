@@ -17,6 +17,7 @@ pub fn explain(state: &State, class: &Class) -> String {
     let mut counts: BTreeMap<Reason, usize> = BTreeMap::new();
     let mut helpful = 0;
     let home = state.pinned_node(class);
+
     for (id, node) in state.nodes.iter() {
         let mut reasons = against(state, class, home, (id, node));
         if reasons.is_empty() && !class.facts.devices.is_empty() {
@@ -27,6 +28,7 @@ pub fn explain(state: &State, class: &Class) -> String {
             *counts.entry(reason).or_default() += 1;
         }
     }
+
     // Some distinct reasons have the same message.
     let mut messages: BTreeMap<String, usize> = BTreeMap::new();
     counts.into_iter().for_each(|(reason, count)| *messages.entry(reason.to_string()).or_default() += count);
@@ -64,17 +66,19 @@ impl Scheduler {
         let class = &state.classes[self.pods[*self.by_key.get(pod)?].class];
         let home = state.pinned_node(class);
         let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
+
         let evaluation = |(id, node): (NodeId, &Node)| {
             let mut against: Vec<_> = against(state, class, home, (id, node)).iter().map(Reason::to_string).collect();
-            let lacks =
+            let unmet =
                 class.facts.storage.unmet.clone().or_else(|| state.has_claim_conflict(class).then_some(Unmet::Taken));
-            against.extend(lacks.map(|lack| lack.to_string()));
+            against.extend(unmet.map(|unmet| unmet.to_string()));
             if against.is_empty() && !has_devices(node) {
                 against.push(Reason::Devices.to_string());
             }
             let score = || choice::evaluate(state, class, id, node, Part::All);
             NodeEvaluation { node: node.name.to_string(), score: against.is_empty().then(score).flatten(), against }
         };
+
         let mut all: Vec<_> = state.nodes.iter().map(evaluation).collect();
         all.sort_by(|a, b| (a.score.is_none(), a.score, &a.node).cmp(&(b.score.is_none(), b.score, &b.node)));
         Some(all)
@@ -82,10 +86,10 @@ impl Scheduler {
 }
 
 /// The message for a pod with a requirement that no node can meet.
-pub fn unmet_message(total: usize, lack: &Unmet) -> String {
-    let reason = match lack {
-        Unmet::Volume | Unmet::Taken => format!("{total} {lack}"),
-        Unmet::Claim(_) | Unmet::Binding | Unmet::Devices(_) => lack.to_string(),
+pub fn unmet_message(total: usize, unmet: &Unmet) -> String {
+    let reason = match unmet {
+        Unmet::Volume | Unmet::Taken => format!("{total} {unmet}"),
+        Unmet::Claim(_) | Unmet::Binding | Unmet::Devices(_) => unmet.to_string(),
     };
     message(total, vec![reason], 0)
 }
@@ -94,6 +98,7 @@ fn message(total: usize, mut reasons: Vec<String>, helpful: usize) -> String {
     if total == 0 {
         return "no nodes available to schedule pods".into();
     }
+
     reasons.sort();
     let mut preemption = Vec::new();
     if total - helpful > 0 {
@@ -103,6 +108,7 @@ fn message(total: usize, mut reasons: Vec<String>, helpful: usize) -> String {
         preemption.push(format!("{helpful} No preemption victims found for incoming pod"));
     }
     preemption.sort();
+
     format!(
         "0/{total} nodes are available: {}. no new claims to deallocate, preemption: 0/{total} nodes are available: {}.",
         reasons.join(", "),

@@ -70,11 +70,13 @@ impl NodeFacts {
         if node.metadata.deletion_timestamp.is_some() {
             return None;
         }
+
         let spec = node.spec.as_ref();
         let amounts = node.status.as_ref().and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()));
         let mut allocatable = Amounts::of(amounts.into_iter().flatten());
         let pods_max = allocatable.get("pods");
         allocatable.set("pods", 0);
+
         Some(NodeFacts {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             taints: taints(node),

@@ -104,52 +104,60 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
         report(reason);
         false
     };
+
     if !node.plain && !bug!("cordon_ignored") {
         if facts.cordoned && !class.tolerations.cordon {
             return reject(Reason::Cordoned);
         }
         let hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
         let untolerated = facts.taints.iter().filter(|taint| hard(&taint.effect) && !class.tolerations.tolerate(taint));
-        if let Some(reason) =
-            untolerated.map(|taint| Reason::of_taint(&taint.key)).min_by_key(|one| *one == Reason::Taint)
+        let reasons = untolerated.map(|taint| Reason::of_taint(&taint.key));
+        if let Some(reason) = reasons.min_by_key(|reason| *reason == Reason::Taint)
             && !bug!("taints_ignored")
         {
             return reject(reason);
         }
     }
+
     if !class.selection.matches(&node.name, &facts.labels) && !bug!("selector_ignored") {
         return reject(Reason::NodeAffinity);
     }
-    if class.ports.iter().any(|wanted| node.ports.keys().any(|taken| wanted.conflicts_with(taken)))
-        && !bug!("ports_given_twice")
-    {
+
+    let has_port_conflict =
+        class.ports.iter().any(|wanted| node.ports.keys().any(|taken| wanted.conflicts_with(taken)));
+    if has_port_conflict && !bug!("ports_given_twice") {
         return reject(Reason::Ports);
     }
+
     let mut fits = true;
     if i64::from(node.pods) + i64::from(!bug!("one_pod_too_many")) > node.pods_max {
         fits = reject(Reason::TooManyPods);
     }
     for (i, requested) in class.requests.first.iter().enumerate().filter(|(_, requested)| **requested > 0) {
-        let has = node.allocatable.first[i];
-        if *requested > has {
+        let allocatable = node.allocatable.first[i];
+        if *requested > allocatable {
             fits = reject(Reason::NeverEnough(FIRST[i]));
-        } else if i128::from(*requested) > i128::from(has) - node.requested.first[i] && !bug!("requests_do_not_add_up")
+        } else if i128::from(*requested) > i128::from(allocatable) - node.requested.first[i]
+            && !bug!("requests_do_not_add_up")
         {
             fits = reject(Reason::Insufficient(FIRST[i]));
         }
     }
+
     for (name, requested) in class.requests.more.iter().filter(|(_, requested)| *requested > 0) {
-        let has = node.allocatable.get(name);
-        if *requested > has {
+        let allocatable = node.allocatable.get(name);
+        if *requested > allocatable {
             fits = reject(Reason::NeverEnough(name));
-        } else if i128::from(*requested) > i128::from(has) - node.requested.get(name) {
+        } else if i128::from(*requested) > i128::from(allocatable) - node.requested.get(name) {
             fits = reject(Reason::Insufficient(name));
         }
     }
+
     let is_reached = |terms: &Vec<NodeTerm>| terms.iter().any(|term| term.matches(&node.name, &facts.labels));
     if fits && !class.storage.reach.iter().all(is_reached) && !bug!("volumes_out_of_reach") {
         return reject(Reason::Volume);
     }
+
     fits && (class.storage.csi_volumes.is_empty() || check_csi(node, facts, &class.storage).is_none_or(reject))
 }
 
@@ -158,11 +166,13 @@ fn check_csi<'a>(node: &Node, facts: &NodeFacts, storage: &'a Storage) -> Option
     if !storage.capacity_topologies.iter().all(|places| places.iter().any(|place| place.matches(&facts.labels))) {
         return Some(Reason::NoStorage);
     }
+
     storage.csi_volumes.iter().find_map(|(driver, _)| {
         let Some(volumes_max) = facts.drivers.get(driver) else { return Some(Reason::NoDriver(driver)) };
-        let new = storage.csi_volumes.iter().filter(|one| one.0 == *driver && !node.volumes.contains_key(*one)).count();
-        let there = node.volumes.keys().filter(|one| one.0 == *driver).count();
-        (new > 0 && (new + there) as u64 > *volumes_max).then_some(Reason::TooManyVolumes)
+        let of_driver = storage.csi_volumes.iter().filter(|(name, _)| name == driver);
+        let new = of_driver.filter(|volume| !node.volumes.contains_key(*volume)).count();
+        let attached = node.volumes.keys().filter(|(name, _)| name == driver).count();
+        (new > 0 && (new + attached) as u64 > *volumes_max).then_some(Reason::TooManyVolumes)
     })
 }
 

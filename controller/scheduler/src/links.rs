@@ -95,7 +95,8 @@ impl Links {
         let mut links =
             Links { counted_by: Vec::new(), repelled_by: Vec::new(), pulled_by: Vec::new(), ..self.clone() };
         links.version += 1;
-        std::mem::take(&mut links.carries).into_iter().for_each(|id| links.carry(id));
+        let carried = std::mem::take(&mut links.carries);
+        carried.into_iter().for_each(|id| links.carry(id));
         links
     }
 

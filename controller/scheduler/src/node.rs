@@ -137,26 +137,31 @@ impl Nodes {
     /// Sets or clears a node's facts. The caller updates topology counts.
     pub fn set(&mut self, id: NodeId, facts: Option<Arc<NodeFacts>>) {
         let node = &mut self.slab[id];
-        let (was, is) = (node.facts.is_some(), facts.is_some());
+        let was_present = node.facts.is_some();
+        let is_present = facts.is_some();
+
         node.plain = facts.as_ref().is_some_and(|f| f.taints.is_empty() && !f.cordoned);
         node.allocatable = facts.as_ref().map(|f| f.allocatable.clone()).unwrap_or_default();
         node.pods_max = facts.as_ref().map_or(0, |f| f.pods_max);
         node.images = facts.as_ref().map(|f| f.images.sketch()).unwrap_or_default();
         node.facts = facts;
-        if !is {
+        if !is_present {
             node.rank = 0;
         }
+
         self.outline(id);
-        if was == is {
+        if was_present == is_present {
             return;
         }
+
         let name = self.slab[id].name.clone();
         let at = self.present.partition_point(|other| self.slab[*other].name < name);
-        if is {
+        if is_present {
             self.present.insert(at, id);
         } else {
             self.present.remove(at);
         }
+
         for (rank, id) in self.present.iter().enumerate().skip(at) {
             self.slab[*id].rank = rank as u32;
             self.outlines[id.index()].rank = rank as u32;

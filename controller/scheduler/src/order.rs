@@ -68,6 +68,7 @@ impl Order {
             versions: vec![0; state.nodes.slab.bound()],
             ..Order::default()
         };
+
         let mut lists: Vec<Vec<Entry>> = Vec::new();
         for (id, node) in state.nodes.iter() {
             if let Some(score) = evaluate(state, class, id, node, Part::Fine) {
@@ -76,6 +77,7 @@ impl Order {
                 lists[group].push(Reverse((score, id, 0)));
             }
         }
+
         order.entries = lists.iter().map(Vec::len).sum();
         order.groups = lists.into_iter().map(BinaryHeap::from).collect();
         order
@@ -103,6 +105,7 @@ impl Order {
         if self.basis != Basis::of(state, class) || self.entries > 2 * nodes + 64 {
             return None;
         }
+
         let mut changed: Vec<_> = state.log.since(self.seen)?.map(|(id, _)| id).collect();
         for (counter, seen) in &self.counters {
             changed.extend(state.topology.touched(*counter, *seen)?);
@@ -117,6 +120,7 @@ impl Order {
             self.versions.resize(id.index() + 1, 0);
         }
         self.versions[id.index()] += 1;
+
         // A removed node belongs to an earlier epoch.
         let Some(node) = state.nodes.slab.get(id).filter(|n| n.facts.is_some()) else { return };
         let Some(score) = evaluate(state, class, id, node, Part::Fine) else { return };
@@ -129,12 +133,14 @@ impl Order {
     /// The best node, identical to the result of a full scan.
     fn best(&mut self, state: &State, class: &Class) -> Option<NodeId> {
         self.refresh(state, class);
+
         let mut best = None;
         for group in &mut self.groups {
-            while group.peek().is_some_and(|Reverse((_, id, reevaluate))| self.versions[id.index()] != *reevaluate) {
+            while group.peek().is_some_and(|Reverse((_, id, version))| self.versions[id.index()] != *version) {
                 group.pop();
                 self.entries -= 1;
             }
+
             let Some(Reverse((score, id, _))) = group.peek() else { continue };
             let Ok(pull) = state.topology.read(&class.links, &state.nodes.slab[*id], Part::Coarse) else { continue };
             let candidate = (score.plus(pull), *id);
@@ -163,6 +169,7 @@ impl Orders {
             None if more && self.try_reserve_slot() => Order::new(state, class),
             None => return scan(state, class),
         };
+
         let best = order.best(state, class);
         order.used = self.clock;
         self.by_class.insert(class.id, order);

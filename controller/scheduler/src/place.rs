@@ -27,6 +27,7 @@ impl Scheduler {
             self.enter(pod, PodState::Waiting);
         }
         self.wake(now);
+
         let mut decided = self.bind_reserved(now, budget);
         let mut failed_searches = 0;
         for _ in decided.len()..budget {
@@ -35,8 +36,10 @@ impl Scheduler {
             };
             // State changes only after the decision, so a panic leaves nothing half done.
             let chosen = std::panic::catch_unwind(AssertUnwindSafe(|| self.choose(class, random)));
-            failed_searches +=
-                usize::from(!self.state.classes[class].facts.devices.is_empty() && !matches!(chosen, Ok(Ok(_))));
+            let has_devices = !self.state.classes[class].facts.devices.is_empty();
+            let is_placed = matches!(chosen, Ok(Ok(_)));
+            failed_searches += usize::from(has_devices && !is_placed);
+
             match chosen {
                 Ok(Ok(node)) => decided.push(self.assume(pod, node)),
                 Ok(Err(message)) => match self.preempt(class, pod, now, &message) {
@@ -46,6 +49,7 @@ impl Scheduler {
                 Err(_) => decided.extend(self.fail_pod(pod, now)),
             }
         }
+
         self.report_unschedulable(budget, &mut decided);
         decided
     }
@@ -61,10 +65,11 @@ impl Scheduler {
 
     /// The node for a pod of a class, or the unschedulable message.
     fn choose(&mut self, class: ClassId, random: &mut dyn FnMut() -> u64) -> Result<NodeId, Arc<str>> {
-        let (state, has_more) = (&self.state, self.queue.has_more(class));
+        let state = &self.state;
+        let has_more = self.queue.has_more(class);
         let class = &state.classes[class];
-        if let Some(lack) = &class.facts.storage.unmet {
-            return Err(unmet_message(state.nodes.present.len(), lack).into());
+        if let Some(unmet) = &class.facts.storage.unmet {
+            return Err(unmet_message(state.nodes.present.len(), unmet).into());
         }
         if state.has_claim_conflict(class) {
             return Err(unmet_message(state.nodes.present.len(), &Unmet::Taken).into());
@@ -72,6 +77,7 @@ impl Scheduler {
         if !class.facts.devices.is_empty() {
             return self.choose_with_devices(class.id, random).map_err(Arc::from);
         }
+
         let home = state.pinned_node(class);
         let chosen = match class.facts.strategy {
             _ if home.is_some() => home.filter(|id| choice::fits(state, class, &state.nodes.slab[*id])),
@@ -80,6 +86,7 @@ impl Scheduler {
             Strategy::Best if class.facts.selection.names().is_none() => self.orders.best(state, class, has_more),
             Strategy::Best => choice::scan(state, class),
         };
+
         #[cfg(test)]
         crate::tests::oracle::check(self, class, chosen);
         chosen.ok_or_else(|| explain(&self.state, class).into())
@@ -92,6 +99,7 @@ impl Scheduler {
         self.enter(id, PodState::Assumed(node));
         self.pods[id].reported = None;
         self.queue.placed(class);
+
         let name = self.state.nodes.slab[node].name.clone();
         if self.state.classes[class].facts.strategy == Strategy::RoundRobin {
             self.last = Some(name.clone());
@@ -118,6 +126,7 @@ impl Scheduler {
             else {
                 continue;
             };
+
             let (pod, uid, _) = self.name(id);
             decided.push(Decision::Unschedulable { pod, uid, message: message.to_string() });
             self.pods[id].reported = Some(message);
@@ -143,13 +152,19 @@ impl Scheduler {
         let end = self.state.log.end();
         let mut seen = Vec::new();
         let mut woken = Vec::new();
+
         for (class, parked) in self.queue.parked() {
             if parked.at_latest <= now {
                 woken.push(class);
             } else if parked.seen != end && parked.not_before <= now {
-                if may_be_helped(&self.state, class, parked.seen) { &mut woken } else { &mut seen }.push(class);
+                if may_be_helped(&self.state, class, parked.seen) {
+                    woken.push(class);
+                } else {
+                    seen.push(class);
+                }
             }
         }
+
         seen.into_iter().for_each(|class| self.queue.seen(class, end));
         woken.into_iter().for_each(|class| self.queue.unpark(class));
     }

@@ -8,7 +8,7 @@ use skiff_view::{DeviceClaim, Document, Key, Pod, View};
 pub fn devices(pod: &Pod, view: &View) -> (Vec<Key>, Option<String>) {
     let entries = || pod.devices.iter().filter(|_| pod.node.is_none());
     let mut keys: Vec<_> =
-        entries().filter_map(|one| Some(Key::new(&pod.identity.key.namespace, one.claim.as_ref()?))).collect();
+        entries().filter_map(|entry| Some(Key::new(&pod.identity.key.namespace, entry.claim.as_ref()?))).collect();
     keys.sort();
     keys.dedup();
     (keys, entries().find_map(|entry| claim_problem(pod, entry, view)))
@@ -21,7 +21,9 @@ fn claim_problem(pod: &Pod, entry: &DeviceClaim, view: &View) -> Option<String> 
     let Some(claim) = view.resource_claims.get(&Key::new(&pod.identity.key.namespace, name)) else {
         return Some(format!("resourceclaim {name:?} not found"));
     };
-    let (Document { identity, json }, uid) = (&**claim, &pod.identity.uid);
+
+    let Document { identity, json } = &**claim;
+    let uid = &pod.identity.uid;
     let reasons = [
         (identity.deleting, "is being deleted"),
         (
@@ -30,7 +32,8 @@ fn claim_problem(pod: &Pod, entry: &DeviceClaim, view: &View) -> Option<String> 
         ),
         (users(json).len() >= USERS_MAX && !is_reserved(json, uid), "is reserved for the maximum number of pods"),
         (
-            json["status"]["allocation"].is_null() && identity.finalizers.iter().all(|one| one != PROTECTION),
+            json["status"]["allocation"].is_null()
+                && identity.finalizers.iter().all(|finalizer| finalizer != PROTECTION),
             "is not protected from deletion yet",
         ),
     ];

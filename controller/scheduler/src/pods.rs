@@ -52,13 +52,17 @@ impl Scheduler {
         let namespaces: Vec<_> = self.state.namespaces.keys().filter(|n| gone(n)).cloned().collect();
         namespaces.iter().for_each(|name| self.state.set_namespace(name, None));
         view.namespaces.iter().for_each(|(key, _)| self.sync_namespace(view, key));
+
         let nodes: Vec<_> = self.state.nodes.iter().map(|(_, n)| Key::new("", &*n.name)).collect();
         nodes.iter().chain(view.nodes.iter().map(|(key, _)| key)).for_each(|key| self.sync_node(view, key));
+
         let gone: Vec<_> = self.by_key.keys().filter(|key| view.pods.get(key).is_none()).cloned().collect();
         gone.iter().for_each(|key| self.sync_pod(key, None));
         view.pods.iter().for_each(|(key, pod)| self.sync_pod(key, PodFacts::of(pod, view)));
+
         self.devices.reset(view);
         self.retry_claim_users(|_| true);
+
         self.budgets.clear();
         view.disruption_budgets.iter().for_each(|(key, _)| self.sync_budget(view, key));
     }
@@ -101,6 +105,7 @@ impl Scheduler {
                 _ => {}
             }
         }
+
         if drivers_changed {
             view.unbound_claims().for_each(|claim| self.sync_claim(view, claim));
         }
@@ -132,6 +137,7 @@ impl Scheduler {
         if pod.uid != uid || !matches!(pod.place, PodState::Assumed(_) | PodState::Reserved { .. }) {
             return;
         }
+
         pod.rejections += 1;
         let at = now + back_off(pod.rejections);
         let left = self.leave(id);
@@ -142,8 +148,8 @@ impl Scheduler {
     fn sync_node(&mut self, view: &View, key: &Key) {
         let drivers = view.csi_nodes.get(key).into_iter().flat_map(|node| crate::storage::drivers(node));
         let drivers = drivers.map(|(name, volumes_max)| (name.to_owned(), volumes_max)).collect();
-        self.state
-            .set_node(&key.name, view.nodes.get(key).and_then(|n| Some(NodeFacts { drivers, ..NodeFacts::of(n)? })));
+        let facts = view.nodes.get(key).and_then(|node| Some(NodeFacts { drivers, ..NodeFacts::of(node)? }));
+        self.state.set_node(&key.name, facts);
     }
 
     fn sync_namespace(&mut self, view: &View, key: &Key) {
@@ -160,6 +166,7 @@ impl Scheduler {
             self.remove(id);
         }
         let Some(facts) = facts else { return };
+
         let class = self.state.join(facts.class);
         let place = match facts.placement {
             Placement::Waiting => None,
@@ -167,6 +174,7 @@ impl Scheduler {
                 Some(PodState::Bound { node: self.state.nodes.find_or_insert(&node), ending })
             }
         };
+
         match same {
             Some(id) => self.move_to(id, class, place),
             None => self.insert(key, facts.uid, facts.created_s, class, place.unwrap_or(PodState::Waiting)),
@@ -175,8 +183,8 @@ impl Scheduler {
 
     fn insert(&mut self, key: &Key, uid: String, created_s: i64, class: ClassId, place: PodState) {
         let key = Arc::new(key.clone());
-        let (reported, rejections) = (None, 0);
-        let id = self.pods.insert(Pod { key: key.clone(), uid, created_s, class, place, reported, rejections });
+        let id =
+            self.pods.insert(Pod { key: key.clone(), uid, created_s, class, place, reported: None, rejections: 0 });
         self.by_key.insert(key, id);
         self.enter(id, place);
     }
@@ -184,11 +192,13 @@ impl Scheduler {
     /// `place` is None if the view shows the pod pending. It then retains its state, unless it was bound.
     fn move_to(&mut self, id: PodId, class: ClassId, place: Option<PodState>) {
         let pod = &self.pods[id];
-        let (old_class, old) = (pod.class, pod.place);
+        let old_class = pod.class;
+        let old = pod.place;
         let place = place.unwrap_or(match old {
             PodState::Bound { .. } => PodState::Waiting,
             other => other,
         });
+
         let fulfilled =
             matches!((old, place), (PodState::Assumed(a), PodState::Bound { node, ending: false }) if a == node);
         if class == old_class && (place == old || fulfilled && !bug!("assumed_pods_take_no_room")) {
@@ -200,6 +210,7 @@ impl Scheduler {
             // Clean up last, because the new node may be the same one.
             self.tidy(left);
         }
+
         self.leave_class(old_class);
     }
 
@@ -271,6 +282,7 @@ impl Scheduler {
             }
             PodState::Bound { node, ending } => (node, ending),
         };
+
         self.state.remove_pod(class, node, ending);
         Some(node)
     }

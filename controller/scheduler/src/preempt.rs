@@ -73,30 +73,36 @@ impl Scheduler {
         if !facts.preempts || facts.storage.unmet.is_some() || is_taken || occupied.is_empty() {
             return None;
         }
+
         // A device selector that fails on a node with capacity is no reason to evict pods.
         if !facts.devices.is_empty() {
-            let (state, mut search) = (&self.state, Search::new(&self.devices, &facts.devices).ok()?);
+            let state = &self.state;
+            let mut search = Search::new(&self.devices, &facts.devices).ok()?;
             let mut fitting =
                 state.nodes.iter().filter(|(_, node)| crate::choice::fits(state, &state.classes[class], node));
             fitting.try_for_each(|(_, node)| search.on(node).map(drop)).ok()?;
         }
-        let mut on: BTreeMap<NodeId, Vec<PodId>> =
+
+        let mut pods_by_node: BTreeMap<NodeId, Vec<PodId>> =
             self.candidates(class, &occupied).into_iter().map(|node| (node, Vec::new())).collect();
         for (id, other) in self.pods.iter() {
             if let PodState::Bound { node, ending } = other.place
                 && (ending || is_lower(self.state.classes[other.class].facts.priority))
-                && let Some(pods) = on.get_mut(&node)
+                && let Some(pods) = pods_by_node.get_mut(&node)
             {
                 pods.push(id);
             }
         }
-        let costed = on.into_iter().filter_map(|(node, pods)| {
+
+        let costed = pods_by_node.into_iter().filter_map(|(node, pods)| {
             let victims = self.victims(class, node, pods)?;
             Some((self.cost(node, &victims), node, victims))
         });
         let (_, node, victims) = costed.min_by_key(|(cost, ..)| *cost)?;
+
         self.leave(pod);
         self.enter(pod, PodState::Reserved { node, until: now + RESERVATION_TIMEOUT });
+
         let name = |id: &PodId| (Key::clone(&self.pods[*id].key), self.pods[*id].uid.clone());
         let (key, uid) = name(&pod);
         let node = self.state.nodes.slab[node].name.to_string();
@@ -111,22 +117,24 @@ impl Scheduler {
 
     /// The nodes with lower-priority pods where only other pods block the class.
     fn candidates(&self, class: ClassId, occupied: &IdSet<NodeId>) -> Vec<NodeId> {
-        let (state, class) = (&self.state, &self.state.classes[class]);
+        let state = &self.state;
+        let class = &state.classes[class];
         let home = state.pinned_node(class);
-        let is_one = |id: NodeId, node: &crate::node::Node| {
+        let may_help = |id: NodeId, node: &crate::node::Node| {
             let mut helps = occupied.contains(&id) && home.is_none_or(|home| home == id);
             if fit::check(node, &class.facts, |reason| helps &= reason.is_resolvable_by_preemption()) {
-                let refusal = state.topology.read(&class.links, node, Part::All).err();
-                helps &= refusal.as_ref().is_none_or(Reason::is_resolvable_by_preemption);
+                let rejection = state.topology.read(&class.links, node, Part::All).err();
+                helps &= rejection.as_ref().is_none_or(Reason::is_resolvable_by_preemption);
             }
             helps && node.facts.is_some()
         };
+
         // Pods are never preempted for devices.
         let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
         state
             .nodes
             .iter()
-            .filter(|(id, node)| is_one(*id, node) && has_devices(node))
+            .filter(|(id, node)| may_help(*id, node) && has_devices(node))
             .map(|(id, _)| id)
             .take(NODES_MAX)
             .collect()
@@ -142,6 +150,7 @@ impl Scheduler {
     fn victims(&mut self, class: ClassId, node: NodeId, pods: Vec<PodId>) -> Option<Vec<PodId>> {
         let is_ending = |id: &PodId| matches!(self.pods[*id].place, PodState::Bound { ending: true, .. });
         let (ending, mut live): (Vec<_>, Vec<_>) = pods.into_iter().partition(is_ending);
+
         // Pods are reprieved in order: those protected by a PDB first, then by priority.
         live.sort_by_key(|id| {
             let pod = &self.pods[*id];
@@ -149,10 +158,12 @@ impl Scheduler {
         });
         let pdb_violations = self.pdb_violations(&live);
         live.sort_by_key(|id| !pdb_violations.contains(id));
+
         ending.iter().chain(&live).for_each(|pod| self.count(*pod, false));
         let fits =
             |this: &Scheduler| choice::fits(&this.state, &this.state.classes[class], &this.state.nodes.slab[node]);
         let helps = fits(self);
+
         let mut victims = Vec::new();
         for pod in live {
             self.count(pod, true);
@@ -161,19 +172,24 @@ impl Scheduler {
                 victims.push(pod);
             }
         }
+
         ending.iter().chain(&victims).for_each(|pod| self.count(*pod, true));
         helps.then_some(victims)
     }
 
     /// The pods whose eviction, in this order, would violate a PDB.
     fn pdb_violations(&self, pods: &[PodId]) -> BTreeSet<PodId> {
-        let mut left: Vec<_> =
+        let mut remaining: Vec<_> =
             self.budgets.iter().map(|(key, budget)| (&*key.namespace, budget, budget.allowed)).collect();
         let mut pdb_violations = BTreeSet::new();
+
         for id in pods {
             let facts = &self.state.classes[self.pods[*id].class].facts;
-            let holds = |budget: &Budget| budget.selector.as_ref().is_some_and(|one| one.matches(&facts.labels));
-            for (_, _, allowed) in left.iter_mut().filter(|(of, budget, _)| *of == &*facts.namespace && holds(budget)) {
+            let selects =
+                |budget: &Budget| budget.selector.as_ref().is_some_and(|selector| selector.matches(&facts.labels));
+            for (_, _, allowed) in
+                remaining.iter_mut().filter(|(namespace, budget, _)| *namespace == &*facts.namespace && selects(budget))
+            {
                 *allowed -= 1;
                 if *allowed < 0 {
                     pdb_violations.insert(*id);
@@ -204,10 +220,12 @@ impl Scheduler {
                 break;
             }
             let Pod { class, place: PodState::Reserved { node, until }, .. } = self.pods[id] else { continue };
+
             let own = PodCount { pods: 1, ending: 0 };
             self.state.count(class, node, own, false);
             let fits = choice::fits(&self.state, &self.state.classes[class], &self.state.nodes.slab[node]);
             self.state.count(class, node, own, true);
+
             let facts = &self.state.classes[class].facts;
             if fits
                 && facts.storage.unmet.is_none()

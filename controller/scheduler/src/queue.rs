@@ -73,6 +73,7 @@ impl Queue {
         let before = head(subqueue).filter(|_| subqueue.parked.is_none());
         change(subqueue);
         let after = head(subqueue).filter(|_| subqueue.parked.is_none());
+
         if subqueue.parked.is_some() && !subqueue.pods.is_empty() {
             self.parked.insert(class);
         } else {
@@ -81,9 +82,14 @@ impl Queue {
         if subqueue.pods.is_empty() {
             self.subqueues.remove(&class);
         }
+
         if before != after {
-            before.map(|head| self.ready.remove(&head));
-            after.map(|head| self.ready.insert(head));
+            if let Some(head) = before {
+                self.ready.remove(&head);
+            }
+            if let Some(head) = after {
+                self.ready.insert(head);
+            }
         }
     }
 

@@ -16,25 +16,31 @@ impl Scheduler {
         class: ClassId,
         random: &mut dyn FnMut() -> u64,
     ) -> Result<NodeId, String> {
-        let (state, class) = (&self.state, &self.state.classes[class]);
+        let state = &self.state;
+        let class = &state.classes[class];
         let unschedulable = |why: String| unmet_message(state.nodes.present.len(), &Unmet::Devices(why));
         let mut search = Search::new(&self.devices, &class.facts.devices).map_err(unschedulable)?;
+
         let home = state.pinned_node(class);
         let nodes = state.nodes.iter().filter(|(id, _)| home.is_none_or(|home| home == *id));
         let mut nodes: Vec<_> = nodes
             .filter_map(|(id, node)| Some((choice::evaluate(state, class, id, node, Part::All)?, id, node)))
             .collect();
+
         match class.facts.strategy {
             Strategy::Best => nodes.sort_by_key(|(score, ..)| *score),
             Strategy::RoundRobin => nodes.sort_by_key(|(.., node)| Some(&node.name) <= self.last.as_ref()),
             Strategy::Random => nodes.sort_by_cached_key(|_| random()),
         }
+
         for (_, id, node) in nodes {
             if search.on(node).map_err(unschedulable)?.is_some() {
                 return Ok(id);
             }
         }
-        Err(std::iter::once(explain(state, class)).chain(search.remarks()).collect::<Vec<_>>().join(" "))
+
+        let sentences: Vec<_> = std::iter::once(explain(state, class)).chain(search.remarks()).collect();
+        Err(sentences.join(" "))
     }
 
     /// Reserves the devices that a pod gets on its chosen node.
@@ -59,6 +65,7 @@ impl Scheduler {
         if self.devices.claims.is_empty() {
             return Vec::new();
         }
+
         let find = |key: &Key| self.by_key.get(key).map(|id| &self.pods[*id]);
         let binds = matches!(decision, Decision::Bind { .. });
         let write = |key: &Key| {

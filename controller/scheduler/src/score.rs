@@ -31,13 +31,15 @@ pub struct Score {
 
 /// The score from the node alone. [`Score::plus`] adds the topology part.
 pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) -> Score {
-    let (mut affinity, mut soft_taints) = (0, 0);
+    let mut affinity = 0;
+    let mut soft_taints = 0;
     if let Some(facts) = node.facts.as_ref().filter(|_| !node.plain || !class.preferred.is_empty()) {
         let matching = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &facts.labels));
         affinity = matching.map(|(weight, _)| weight).sum();
         let soft = facts.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !class.tolerations.tolerate(t));
         soft_taints = soft.count() as u32;
     }
+
     let with_images = node.facts.as_ref().filter(|_| class.images.max_count_in(outline.images) > 0);
     Score {
         affinity: Reverse(affinity),
@@ -55,7 +57,7 @@ pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) ->
 impl Score {
     /// The best possible score of a node without affinity bonuses, from its outline alone.
     pub fn best_case(outline: &Outline, class: &PodClass) -> Score {
-        let (load, pods, rank) = (outline.load(&class.requests), outline.pods, outline.rank);
+        let load = outline.load(&class.requests);
         let images = Reverse(class.images.max_count_in(outline.images));
         Score {
             affinity: Reverse(0),
@@ -64,9 +66,9 @@ impl Score {
             siblings: 0,
             neighbours: 0,
             load,
-            pods,
+            pods: outline.pods,
             images,
-            rank,
+            rank: outline.rank,
         }
     }
 

@@ -38,6 +38,7 @@ impl State {
             self.classes[*id].members += 1;
             return *id;
         }
+
         let facts = Arc::new(facts);
         let owner = facts.owner.as_ref().map(|uid| self.owner(uid));
         let class = Class {
@@ -48,6 +49,7 @@ impl State {
             on: IdSet::default(),
             links: Links::default(),
         };
+
         let id = self.classes.insert(class);
         self.classes[id].id = id;
         self.by_facts.insert(facts, id);
@@ -75,12 +77,14 @@ impl State {
         if class.members > 0 {
             return false;
         }
+
         let Some(class) = self.classes.remove(id) else { return true };
         self.by_facts.remove(&class.facts);
         if !class.facts.apart.is_empty() {
             // Its anti-affinity no longer applies, and the counters that identified the affected classes may be gone.
             self.log.push_everything();
         }
+
         self.topology.remove_class(&mut self.nodes, &mut self.classes, &class);
         if let Some(owner) = class.owner {
             self.owners[owner].classes -= 1;
@@ -112,6 +116,7 @@ impl State {
         let plus = |n: &mut u32, by: u32| *n = if added { *n + by } else { *n - by };
         node.requested.add(&class.facts.requests, if added { 1 } else { -1 });
         plus(&mut node.pods, pods.pods);
+
         for port in &class.facts.ports {
             let taken = node.ports.entry(port.clone()).or_default();
             plus(taken, 1);
@@ -123,6 +128,7 @@ impl State {
             plus(node.volumes.entry(volume.clone()).or_default(), 1);
             node.volumes.retain(|_, pods| *pods > 0);
         }
+
         let here = node.here.entry(class_id).or_default();
         plus(&mut here.pods, pods.pods);
         plus(&mut here.ending, pods.ending);
@@ -132,6 +138,7 @@ impl State {
         } else if added {
             class.on.insert(node_id);
         }
+
         for claim in &class.facts.storage.open {
             let pinned_node = self.pending_claims.entry(claim.clone()).or_default();
             plus(pinned_node.entry(node_id).or_default(), pods.pods);
@@ -141,12 +148,13 @@ impl State {
             }
         }
         for claim in &class.facts.storage.exclusive {
-            let having = self.taken.entry(claim.clone()).or_default();
-            plus(having, pods.pods);
-            if *having == 0 {
+            let users = self.taken.entry(claim.clone()).or_default();
+            plus(users, pods.pods);
+            if *users == 0 {
                 self.taken.remove(claim);
             }
         }
+
         if let Some(owner) = class.owner {
             let siblings = self.owners[owner].pods.entry(node_id).or_default();
             plus(siblings, pods.pods);
@@ -154,6 +162,7 @@ impl State {
                 self.owners[owner].pods.remove(&node_id);
             }
         }
+
         self.nodes.outline(node_id);
         let node = &self.nodes.slab[node_id];
         if node.facts.is_some() {
@@ -168,13 +177,17 @@ impl State {
 
     /// Adds, updates or (with None) removes a node.
     pub fn set_node(&mut self, name: &str, facts: Option<NodeFacts>) {
-        let Some(id) = self.nodes.find(name).or_else(|| facts.as_ref().map(|_| self.nodes.find_or_insert(name))) else {
-            return;
+        let id = match self.nodes.find(name) {
+            Some(id) => id,
+            None if facts.is_some() => self.nodes.find_or_insert(name),
+            None => return,
         };
+
         let old = self.nodes.slab[id].facts.clone();
         if old.as_deref() == facts.as_ref() {
             return;
         }
+
         // Topology counts depend on labels and taints, not on resources.
         let counts_alike = old.as_ref().zip(facts.as_ref()).is_some_and(|(old, new)| {
             old.labels == new.labels && old.taints == new.taints && old.cordoned == new.cordoned
@@ -182,15 +195,17 @@ impl State {
         if old.is_some() && !counts_alike {
             self.topology.remove_node(&mut self.nodes, &self.classes, id);
         }
-        let comes = facts.is_some() && !counts_alike;
+        let should_count = facts.is_some() && !counts_alike;
         // Its pods move to other domains, which affects other nodes.
         if !counts_alike && !self.nodes.slab[id].here.is_empty() {
             self.log.push_everything();
         }
+
         self.nodes.set(id, facts.map(Arc::new));
-        if comes {
+        if should_count {
             self.topology.add_node(&mut self.nodes, &self.classes, id);
         }
+
         self.note(id, Event::Freed);
         self.nodes.remove_if_unused(id);
     }
@@ -200,6 +215,7 @@ impl State {
         if labels.as_ref() == self.namespaces.get(name) {
             return;
         }
+
         let alike = labels_of(&self.namespaces, name) == labels.as_ref().unwrap_or(&Labels::new());
         match labels {
             Some(labels) => drop(self.namespaces.insert(name.to_owned(), labels)),
@@ -208,6 +224,7 @@ impl State {
         if alike {
             return;
         }
+
         let labels = labels_of(&self.namespaces, name);
         for (_, class) in self.classes.iter_mut().filter(|(_, c)| *c.facts.namespace == *name) {
             self.topology.relink_class(&self.nodes, class, labels);

@@ -20,16 +20,16 @@ use std::fmt;
 /// A StorageClass's `allowedTopologies`. None means anywhere.
 fn allowed(class: &StorageClass) -> Option<Vec<NodeTerm>> {
     let terms = class.allowed_topologies.as_ref().filter(|terms| !terms.is_empty())?;
-    let requirement = |one: &TopologySelectorLabelRequirement| NodeSelectorRequirement {
-        key: one.key.clone(),
+    let requirement = |label: &TopologySelectorLabelRequirement| NodeSelectorRequirement {
+        key: label.key.clone(),
         operator: "In".into(),
-        values: Some(one.values.clone()),
+        values: Some(label.values.clone()),
     };
     let term = |term: &TopologySelectorTerm| NodeSelectorTerm {
         match_expressions: Some(term.match_label_expressions.iter().flatten().map(requirement).collect()),
         match_fields: None,
     };
-    Some(terms.iter().map(|one| NodeTerm::of(&term(one))).collect())
+    Some(terms.iter().map(|topology| NodeTerm::of(&term(topology))).collect())
 }
 
 /// The node that a claim's annotation selects, if it exists. The volume is being provisioned there.
@@ -45,7 +45,7 @@ fn selected(view: &View, key: &Key) -> Option<Vec<NodeTerm>> {
 /// The drivers of a CSINode and their volume limits.
 pub fn drivers(node: &Document) -> impl Iterator<Item = (&str, u64)> {
     let all = list_at(&node.json, &["spec", "drivers"]).iter();
-    all.map(|one| (str_at(one, &["name"]), one["allocatable"]["count"].as_u64().unwrap_or(u64::MAX)))
+    all.map(|driver| (str_at(driver, &["name"]), driver["allocatable"]["count"].as_u64().unwrap_or(u64::MAX)))
 }
 
 /// Whether a provisioner is a CSI driver. It may also provision other volume types.
@@ -62,13 +62,17 @@ fn capacity_topologies(view: &View, key: &Key, class: &StorageClass) -> Option<V
         .filter(|driver| driver.json["spec"]["storageCapacity"] == true)?;
     let claim = view.persistent_volume_claims.get(key).filter(|claim| view.volumes_for(key, claim).is_empty())?;
     let requested = storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
-    let all = view.storage_capacities.values().map(|one| &one.json);
-    let mut own = all.filter(|one| one["storageClassName"].as_str() == class.metadata.name.as_deref()).peekable();
+
+    let all = view.storage_capacities.values().map(|capacity| &capacity.json);
+    let mut own =
+        all.filter(|capacity| capacity["storageClassName"].as_str() == class.metadata.name.as_deref()).peekable();
     own.peek()?;
-    let places = own.filter_map(|one| {
-        Quantity::from_value(one.get("maximumVolumeSize").or(one.get("capacity"))?)
-            .filter(|most| most.value() >= requested)?;
-        Some(Selector::of(&skiff_json::from_value(one["nodeTopology"].clone()).ok()?, &Labels::new(), None, None))
+
+    let places = own.filter_map(|capacity| {
+        let size_max = capacity.get("maximumVolumeSize").or(capacity.get("capacity"))?;
+        Quantity::from_value(size_max).filter(|size_max| size_max.value() >= requested)?;
+        let topology = skiff_json::from_value(capacity["nodeTopology"].clone()).ok()?;
+        Some(Selector::of(&topology, &Labels::new(), None, None))
     });
     Some(places.collect())
 }
@@ -124,13 +128,14 @@ impl Storage {
             if view.persistent_volume_claims.get(&key).is_some_and(|claim| is_for_one_pod(claim)) {
                 storage.exclusive.push(key.clone());
             }
+
             let source = view.volume_of(&key).and_then(|volume| volume.spec.as_ref()?.csi.as_ref());
-            storage
-                .csi_volumes
-                .extend(source.filter(|csi| csi.driver != DRIVER).map(|csi| (csi.driver.clone(), key.clone())));
+            let external = source.filter(|csi| csi.driver != DRIVER);
+            storage.csi_volumes.extend(external.map(|csi| (csi.driver.clone(), key.clone())));
             if view.is_replicated(&key) {
                 storage.open.push(key.clone());
             }
+
             match view.claim_state(&key) {
                 ClaimState::WaitsForPod(class) => {
                     if class.provisioner == NO_PROVISIONER && pod.node.is_none() {
@@ -142,9 +147,9 @@ impl Storage {
                     storage.reach.extend(allowed(class).filter(|_| pod.node.is_none()));
                     if is_driver(view, &class.provisioner) {
                         storage.csi_volumes.insert((class.provisioner.clone(), key.clone()));
-                        storage
-                            .capacity_topologies
-                            .extend(pod.node.is_none().then(|| capacity_topologies(view, &key, class)).flatten());
+                        if pod.node.is_none() {
+                            storage.capacity_topologies.extend(capacity_topologies(view, &key, class));
+                        }
                     }
                     storage.open.push(key);
                 }

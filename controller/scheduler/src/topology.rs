@@ -95,6 +95,7 @@ impl Topology {
         let key = &mut self.keys[id];
         let facts = nodes.slab[node].facts.as_ref();
         let Some(value) = facts.and_then(|f| f.labels.get(&key.name)) else { return };
+
         let was_coarse = key.is_coarse();
         let domain = match key.by_value.get(value) {
             Some(domain) => *domain,
@@ -104,6 +105,7 @@ impl Topology {
                 domain
             }
         };
+
         key.domains[domain].nodes.push(node);
         self.epoch += u64::from(was_coarse != key.is_coarse());
         nodes.slab[node].values.push((id, domain));
@@ -126,7 +128,8 @@ impl Topology {
     pub fn pods(&mut self, links: &Links, node: &Node, pods: PodCount, added: bool) {
         for id in &links.counted_by {
             let counter = &mut self.counters[*id];
-            if counter.pods(node, pods, added)
+            let is_changed = counter.pods(node, pods, added);
+            if is_changed
                 && !self.keys[counter.key].is_coarse()
                 && let Some(domain) = node.value(counter.key)
             {
@@ -147,29 +150,22 @@ impl Topology {
     ) {
         let facts = classes[id].facts.clone();
         let labels = labels_of(namespaces, &facts.namespace);
+
         self.directory.add_class(id, &facts);
         for counter in self.directory.counters(&facts) {
             classes[id].links.link(counter, &self.counters[counter].query, &facts, labels);
         }
+
         let mut own = Links::default();
         for term in &facts.near {
-            own.near.push(self.acquire_counter(
-                nodes,
-                classes,
-                namespaces,
-                &term.key,
-                Counted::Selected(facts.near.clone()),
-            ));
+            let counted = Counted::Selected(facts.near.clone());
+            own.near.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
         }
         for term in &facts.apart {
-            own.apart.push(self.acquire_counter(
-                nodes,
-                classes,
-                namespaces,
-                &term.key,
-                Counted::Selected(vec![term.clone()]),
-            ));
+            let counted = Counted::Selected(vec![term.clone()]);
+            own.apart.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
         }
+
         for (weight, term) in &facts.preferred_affinity {
             let counter =
                 self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Selected(vec![term.clone()]));
@@ -180,6 +176,7 @@ impl Topology {
                 self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Carriers(term.clone(), role));
             classes[id].links.carry(counter);
         }
+
         let counted = |spread: &Spread| Counted::Spread {
             namespace: facts.namespace.clone(),
             selector: spread.selector.clone(),
@@ -188,7 +185,7 @@ impl Topology {
         for spread in &facts.hard_spread {
             let counter = self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread));
             let itself = spread.selector.as_ref().is_some_and(|s| s.matches(&facts.labels));
-            let (max_skew, min_domains) = (spread.max_skew, spread.min_domains);
+            let Spread { max_skew, min_domains, .. } = *spread;
             own.hard.push(HardSpread { counter, max_skew, min_domains, itself: i64::from(itself) });
         }
         for spread in &facts.soft_spread {
@@ -197,6 +194,7 @@ impl Topology {
         if let Some(spread) = &facts.siblings {
             own.siblings = Some(self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread)));
         }
+
         let links = &mut classes[id].links;
         let Links { near, apart, hard, soft, siblings, wishes, .. } = own;
         let near_itself = selects_itself(&facts, labels);
@@ -212,12 +210,14 @@ impl Topology {
             if counter.users > 0 {
                 continue;
             }
+
             let Some(counter) = self.counters.remove(id) else { continue };
             for class in self.directory.classes(counter.address, classes) {
                 classes[class].links.unlink(id);
             }
             self.directory.remove_counter(id, counter.address);
             self.by_query.remove(&counter.query);
+
             let key = &mut self.keys[counter.key];
             key.users -= 1;
             if key.users == 0 {
@@ -236,6 +236,7 @@ impl Topology {
         for id in self.directory.counters(&facts) {
             new.link(id, &self.counters[id].query, &facts, namespace);
         }
+
         let old = std::mem::replace(&mut class.links, new);
         for (counters, added) in [(&old.counted_by, false), (&class.links.counted_by, true)] {
             for id in counters {
@@ -263,20 +264,24 @@ impl Topology {
             self.counters[*id].users += 1;
             return *id;
         }
+
         let query = Arc::new(query);
         let key = self.key(nodes, key);
         let address = self.directory.address(&query);
         let mut counter = Counter::new(query.clone(), key, address);
         counter.users = 1;
         nodes.iter().for_each(|(_, node)| counter.node(node, true));
+
         let id = self.counters.insert(counter);
         self.by_query.insert(query.clone(), id);
         self.keys[key].users += 1;
         self.directory.add_counter(id, address);
+
         for class in self.directory.classes(address, classes) {
             let class = &mut classes[class];
             let facts = class.facts.clone();
-            if class.links.link(id, &query, &facts, labels_of(namespaces, &facts.namespace)) {
+            let is_affected = class.links.link(id, &query, &facts, labels_of(namespaces, &facts.namespace));
+            if is_affected {
                 class.links.version += 1;
             }
             if class.links.counted_by.last() == Some(&id) {
@@ -290,8 +295,9 @@ impl Topology {
         if let Some(id) = self.by_name.get(name) {
             return *id;
         }
-        let (domains, by_value) = (Slab::default(), HashMap::new());
-        let id = self.keys.insert(TopologyKey { name: name.to_owned(), users: 0, domains, by_value });
+
+        let key = TopologyKey { name: name.to_owned(), users: 0, domains: Slab::default(), by_value: HashMap::new() };
+        let id = self.keys.insert(key);
         self.by_name.insert(name.to_owned(), id);
         for node in nodes.present.clone() {
             self.enter(nodes, id, node);

@@ -37,6 +37,7 @@ impl Topology {
             self.reads(counter, part).then(|| (counter, node.value(counter.key)))
         };
         let at = |(counter, domain): (&Counter, Option<DomainId>)| domain.map_or(0, |d| counter.at(d));
+
         let first_of_group = links.near_itself && links.near.iter().all(|id| self.counters[*id].total == 0);
         for (counter, domain) in links.near.iter().filter_map(read) {
             if domain.is_none_or(|d| counter.at(d) == 0 && !first_of_group) {
@@ -49,15 +50,16 @@ impl Topology {
         if links.repelled_by.iter().filter_map(read).any(|c| at(c) > 0) && !bug!("anti_affinity_of_others_ignored") {
             return Err(Reason::ExistingAntiAffinity);
         }
+
         for hard in &links.hard {
             let Some((counter, domain)) = read(&hard.counter) else { continue };
             let Some(domain) = domain else { return Err(Reason::Spread) };
-            if i64::from(counter.at(domain)) + hard.itself - fewest(counter, hard) > hard.max_skew
-                && !bug!("spread_ignored")
-            {
+            let skew = i64::from(counter.at(domain)) + hard.itself - fewest(counter, hard);
+            if skew > hard.max_skew && !bug!("spread_ignored") {
                 return Err(Reason::Spread);
             }
         }
+
         let mut pull = TopologyScore::default();
         for (weight, id) in links.wishes.iter().chain(&links.pulled_by) {
             pull.affinity += read(id).map_or(0, |c| weight * i64::from(at(c)));
@@ -79,7 +81,8 @@ impl Topology {
         let mut zones: Vec<_> =
             key.domains.iter().map(|(id, zone)| (i64::from(counter.at(id)), &zone.nodes[..])).collect();
         zones.sort_by_key(|(siblings, _)| *siblings);
-        (zones.iter().map(|(_, nodes)| nodes.len()).sum::<usize>() == nodes).then_some(zones)
+        let zoned_nodes: usize = zones.iter().map(|(_, nodes)| nodes.len()).sum();
+        (zoned_nodes == nodes).then_some(zones)
     }
 
     /// The coarse keys of the counters that a class reads. Nodes with equal domains for them share those counts.

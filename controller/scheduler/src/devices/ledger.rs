@@ -37,8 +37,10 @@ impl Claim {
 impl Devices {
     /// Resyncs from the entire view. Assumed allocations are retained.
     pub fn reset(&mut self, view: &View) {
-        (self.offers, self.classes) = (Offers::default(), view.device_classes.clone());
+        self.offers = Offers::default();
+        self.classes = view.device_classes.clone();
         view.resource_slices.iter().for_each(|(key, slice)| self.offers.set(&key.name, Some(slice)));
+
         let known: Vec<_> = self.claims.keys().cloned().collect();
         for key in known.iter().chain(view.resource_claims.iter().map(|(key, _)| key)) {
             self.sync_claim(view, key);
@@ -49,12 +51,13 @@ impl Devices {
     pub fn sync_claim(&mut self, view: &View, key: &Key) -> bool {
         let new = view.resource_claims.get(key).map(|object| Claim { object: object.clone(), assumed: None });
         let both = [self.claims.get(key), new.as_ref()];
-        let [was, is] = both.map(|claim| claim.map(|claim| &claim.object.identity.resource_version));
-        if was == is {
+        let [old_version, new_version] = both.map(|claim| claim.map(|claim| &claim.object.identity.resource_version));
+        if old_version == new_version {
             return false;
         }
-        let [had, has] = both.map(|claim| claim.map_or(&Value::Null, Claim::allocation));
-        let is_freed = !had.is_null() && had != has;
+
+        let [old_allocation, new_allocation] = both.map(|claim| claim.map_or(&Value::Null, Claim::allocation));
+        let is_freed = !old_allocation.is_null() && old_allocation != new_allocation;
         self.set(key, new);
         is_freed
     }
@@ -69,7 +72,8 @@ impl Devices {
     }
 
     fn set(&mut self, key: &Key, new: Option<Claim>) {
-        for device in self.claims.remove(key).iter().flat_map(|old| allocated_devices(old.allocation())) {
+        let old = self.claims.remove(key);
+        for device in old.iter().flat_map(|old| allocated_devices(old.allocation())) {
             if let Some(count @ 2..) = self.taken.remove(&device) {
                 self.taken.insert(device, count - 1);
             }

@@ -35,16 +35,20 @@ impl Offers {
     pub fn set(&mut self, name: &str, new: Option<&Arc<Document>>) {
         let old = self.slices.remove(name);
         self.slices.extend(new.map(|slice| (name.to_owned(), slice.clone())));
+
         for (slice, added) in [(old.as_ref(), false), (new, true)] {
             let Some(spec) = slice.map(|slice| &slice.json["spec"]) else { continue };
-            for (index, by) in
-                [(&mut self.by_pool, pool(spec)), (&mut self.by_node, str_at(spec, &["nodeName"]).into())]
-            {
-                let names = index.entry(by.clone()).or_default();
+            let indexes = [(&mut self.by_pool, pool(spec)), (&mut self.by_node, str_at(spec, &["nodeName"]).into())];
+            for (index, key) in indexes {
+                let names = index.entry(key.clone()).or_default();
                 if added {
                     names.insert(name.into());
-                } else if names.remove(name) && names.is_empty() {
-                    index.remove(&by);
+                    continue;
+                }
+
+                let was_listed = names.remove(name);
+                if was_listed && names.is_empty() {
+                    index.remove(&key);
                 }
             }
         }
@@ -60,18 +64,21 @@ impl Offers {
         let is_here =
             |place: &Value| ["", node].contains(&str_at(place, &["nodeName"])) && matches_node(place, node, labels);
         let generation = |spec: &Value| i64_at(spec, &["pool", "generation"]).unwrap_or(0);
-        let (mut found, mut is_complete) = (BTreeMap::new(), true);
-        for spec in
-            self.specs(self.by_node.get(node)).chain(self.specs(self.by_node.get(""))).filter(|spec| is_here(spec))
-        {
+        let candidates = self.specs(self.by_node.get(node)).chain(self.specs(self.by_node.get("")));
+
+        let mut found = BTreeMap::new();
+        let mut is_complete = true;
+        for spec in candidates.filter(|spec| is_here(spec)) {
             let generations = self.specs(self.by_pool.get(&pool(spec))).map(generation);
             if generations.clone().any(|other| other > generation(spec)) {
                 continue;
             }
+
             if spec["pool"]["resourceSliceCount"] != generations.filter(|other| *other == generation(spec)).count() {
                 is_complete = false;
                 continue;
             }
+
             for device in list_at(spec, &["devices"]).iter().filter(|device| is_here(device)) {
                 let id = [str_at(spec, &["driver"]), str_at(spec, &["pool", "name"]), str_at(device, &["name"])];
                 let place = if spec["perDeviceNodeSelection"] == true { device } else { spec };

@@ -26,12 +26,15 @@ impl<'a> Alternative<'a> {
         classes: &'a Table<Document>,
     ) -> Result<Vec<Alternative<'a>>, String> {
         let name = str_at(request, &["name"]);
-        let several =
-            list_at(request, &["firstAvailable"]).iter().map(|one| (format!("{name}/{}", str_at(one, &["name"])), one));
+        let exact = request.get("exactly").map(|spec| (name.to_owned(), spec));
+        let subrequests = list_at(request, &["firstAvailable"])
+            .iter()
+            .map(|spec| (format!("{name}/{}", str_at(spec, &["name"])), spec));
+
         let alternative =
             |(name, spec): (String, &'a Value)| {
-                let (alternative, class) =
-                    (Alternative { claim, name, spec, class: &Value::Null }, str_at(spec, &["deviceClassName"]));
+                let alternative = Alternative { claim, name, spec, class: &Value::Null };
+                let class = str_at(spec, &["deviceClassName"]);
                 match classes.get(&Key::new("", class)) {
                     None => Err(alternative.fault(&format!("device class {class} does not exist"))),
                     _ if spec["adminAccess"] == true => Err(alternative.fault("adminAccess is not supported")),
@@ -43,7 +46,7 @@ impl<'a> Alternative<'a> {
                     Some(class) => Ok(Alternative { class: &class.json["spec"], ..alternative }),
                 }
             };
-        request.get("exactly").map(|spec| (name.to_owned(), spec)).into_iter().chain(several).map(alternative).collect()
+        exact.into_iter().chain(subrequests).map(alternative).collect()
     }
 
     /// All constraints of its claim, including those for other requests.
@@ -52,7 +55,7 @@ impl<'a> Alternative<'a> {
     }
 
     fn is_too_long(&self) -> bool {
-        let names = self.constraints().iter().map(|one| list_at(one, &["requests"]));
+        let names = self.constraints().iter().map(|constraint| list_at(constraint, &["requests"]));
         [self.constraints(), list_at(self.spec, &["tolerations"])]
             .into_iter()
             .chain(names)
@@ -72,29 +75,33 @@ impl<'a> Alternative<'a> {
 
 /// Builds the allocation of these devices on a node.
 pub fn allocation(claim: &Document, chosen: &[(&Alternative<'_>, &Offer<'_>)], node: &str) -> Value {
-    let (mut results, mut config) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut config = Vec::new();
     for (at, (alternative, Offer { id: [driver, pool, device], .. })) in chosen.iter().enumerate() {
         let mut result = json!({"request": alternative.name, "driver": driver, "pool": pool, "device": device});
         if let Some(tolerations) = alternative.spec.get("tolerations") {
             result["tolerations"] = tolerations.clone();
         }
         results.push(result);
-        if at == 0 || chosen[at - 1].0.name != alternative.name {
-            config.extend(
-                list_at(alternative.class, &["config"])
-                    .iter()
-                    .map(|one| json!({"source": "FromClass", "requests": [alternative.name], "opaque": one["opaque"]})),
-            );
+
+        let is_first_of_request = at == 0 || chosen[at - 1].0.name != alternative.name;
+        if is_first_of_request {
+            let name = &alternative.name;
+            let from_class =
+                |entry: &Value| json!({"source": "FromClass", "requests": [name], "opaque": entry["opaque"]});
+            config.extend(list_at(alternative.class, &["config"]).iter().map(from_class));
         }
     }
-    for one in list_at(&claim.json, &["spec", "devices", "config"]) {
-        if let Some(mut one) =
-            one.as_object().filter(|_| chosen.iter().any(|(alternative, _)| alternative.is_target_of(one))).cloned()
-        {
-            one.insert("source".into(), "FromClaim".into());
-            config.push(one.into());
+
+    for entry in list_at(&claim.json, &["spec", "devices", "config"]) {
+        let Some(fields) = entry.as_object() else { continue };
+        if chosen.iter().any(|(alternative, _)| alternative.is_target_of(entry)) {
+            let mut fields = fields.clone();
+            fields.insert("source".into(), "FromClaim".into());
+            config.push(fields.into());
         }
     }
+
     let mut allocation = json!({"devices": {}});
     for (field, list) in [("results", results), ("config", config)].into_iter().filter(|(_, list)| !list.is_empty()) {
         allocation["devices"][field] = list.into();
@@ -112,6 +119,7 @@ fn node_selector(chosen: &[(&Alternative<'_>, &Offer<'_>)], node: &str) -> Optio
         |offer: &Offer<'_>| !str_at(offer.place, &["nodeName"]).is_empty() || offer.device["bindsToNode"] == true;
     let mut selectors: Vec<_> = chosen.iter().filter_map(|(_, offer)| offer.place.get("nodeSelector")).collect();
     selectors.dedup();
+
     if selectors.len() > 1 || chosen.iter().any(|(_, offer)| is_local(offer)) {
         return Some(
             json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]}),

@@ -56,18 +56,23 @@ struct Attempt<'a> {
 impl<'a> Search<'a> {
     /// An error applies to every node.
     pub fn new(devices: &'a Devices, claims: &[Key]) -> Result<Search<'a>, String> {
-        let (mut allocated, mut open, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+        let mut allocated = Vec::new();
+        let mut open = Vec::new();
+        let mut requests = Vec::new();
+
         for key in claims {
             let claim = devices.claims.get(key).ok_or_else(|| format!("resourceclaim {:?} not found", key.name))?;
             if !claim.allocation().is_null() {
                 allocated.push(claim.allocation());
                 continue;
             }
+
             open.push(&*claim.object);
             for request in list_at(&claim.object.json, &["spec", "devices", "requests"]) {
                 requests.push(Alternative::all(&claim.object, request, &devices.classes)?);
             }
         }
+
         Ok(Search { devices, allocated, open, requests, matcher: Matcher::default() })
     }
 
@@ -88,22 +93,24 @@ impl<'a> Search<'a> {
         if !self.allocated.iter().all(|allocation| matches_node(allocation, node, labels)) {
             return Ok(None);
         }
-        let (offers, is_all) = self.devices.offers.on(node, labels);
+
+        let (offers, is_complete) = self.devices.offers.on(node, labels);
         let mut requests = Vec::new();
         for alternatives in &self.requests {
             let mut choices = Vec::new();
-            for alternative in
-                alternatives.iter().filter(|alternative| is_all || alternative.spec["allocationMode"] != "All")
-            {
-                choices.extend(
-                    self.matcher.choice(alternative, &offers, self.devices).map_err(|why| alternative.fault(&why))?,
-                );
+            let usable =
+                alternatives.iter().filter(|alternative| is_complete || alternative.spec["allocationMode"] != "All");
+            for alternative in usable {
+                let choice = self.matcher.choice(alternative, &offers, self.devices);
+                choices.extend(choice.map_err(|why| alternative.fault(&why))?);
             }
+
             if choices.is_empty() {
                 return Ok(None);
             }
             requests.push(choices);
         }
+
         // With too few devices, no order can succeed.
         let least = requests
             .iter()
@@ -114,6 +121,7 @@ impl<'a> Search<'a> {
         if least > free.len() {
             return Ok(None);
         }
+
         let mut attempt = Attempt::default();
         if !attempt.satisfy(&requests) {
             if attempt.steps > NODE_STEPS_MAX {
@@ -121,7 +129,8 @@ impl<'a> Search<'a> {
             }
             return self.matcher.charge(attempt.steps).map(|()| None);
         }
-        let of = |claim: &&Document| {
+
+        let allocate = |claim: &&Document| {
             let own: Vec<_> = attempt
                 .chosen
                 .iter()
@@ -130,7 +139,7 @@ impl<'a> Search<'a> {
                 .collect();
             (Key::clone(&claim.identity.key), allocation(claim, &own, node))
         };
-        Ok(Some(self.open.iter().map(of).collect()))
+        Ok(Some(self.open.iter().map(allocate).collect()))
     }
 
     /// Messages about devices or nodes skipped because of Skiff's limits.
@@ -150,9 +159,8 @@ impl Matcher {
     }
 
     fn selects(&mut self, alternative: &Alternative<'_>, offer: &Offer<'_>) -> Result<bool, String> {
-        for selector in
-            list_at(alternative.class, &["selectors"]).iter().chain(list_at(alternative.spec, &["selectors"]))
-        {
+        let class_selectors = list_at(alternative.class, &["selectors"]);
+        for selector in class_selectors.iter().chain(list_at(alternative.spec, &["selectors"])) {
             let expression = str_at(selector, &["cel", "expression"]);
             self.charge(1 + expression.len() / BYTES_PER_STEP)?;
             if !self.selectors.matches(expression, &offer.id[0], offer.device)? {
@@ -170,22 +178,30 @@ impl Matcher {
         devices: &Devices,
     ) -> Result<Option<Choice<'a>>, String> {
         self.charge(offers.len())?;
-        let (wants_all, mut selected, mut among) = (alternative.spec["allocationMode"] == "All", 0, Vec::new());
+
+        let wants_all = alternative.spec["allocationMode"] == "All";
+        let mut selected = 0;
+        let mut among = Vec::new();
         for offer in offers {
             let is_free = !devices.is_taken(&offer.id) && offer.is_tolerated(alternative.spec);
             if (is_free || wants_all) && self.selects(alternative, offer)? {
                 selected += 1;
                 match offer.unsupported() {
-                    Some(field) => drop(self.remarks.insert(format!("Devices with {field} are not supported."))),
+                    Some(field) => {
+                        self.remarks.insert(format!("Devices with {field} are not supported."));
+                    }
                     None => among.extend(is_free.then_some(offer)),
                 }
             }
         }
+
         let count = if wants_all { selected } else { alternative.spec["count"].as_u64().unwrap_or(1) as usize };
         if count > CLAIM_DEVICES_MAX {
             self.remarks.insert(format!("A claim has at most {CLAIM_DEVICES_MAX} devices."));
         }
-        Ok((1..=among.len().min(CLAIM_DEVICES_MAX)).contains(&count).then_some(Choice { alternative, among, count }))
+
+        let is_satisfiable = (1..=among.len().min(CLAIM_DEVICES_MAX)).contains(&count);
+        Ok(is_satisfiable.then_some(Choice { alternative, among, count }))
     }
 }
 
@@ -211,6 +227,7 @@ impl<'a> Attempt<'a> {
             if among.len() - at < count || self.steps > NODE_STEPS_MAX || self.chosen.len() == POD_DEVICES_MAX {
                 break;
             }
+
             if self.allows(alternative, offer) {
                 self.chosen.push((alternative, offer));
                 if self.take(alternative, &among[at + 1..], count - 1, rest) {
@@ -227,10 +244,11 @@ impl<'a> Attempt<'a> {
         let holds = |constraint: &Value| {
             let same = constraint["matchAttribute"].as_str();
             let name = same.unwrap_or_else(|| str_at(constraint, &["distinctAttribute"]));
-            let (own, mut others) =
-                (offer.attribute(name), of_claim().filter(|(other, _)| other.is_target_of(constraint)));
+            let own = offer.attribute(name);
+            let mut others = of_claim().filter(|(other, _)| other.is_target_of(constraint));
             own.is_some() && others.all(|(_, other)| (other.attribute(name) == own) == same.is_some())
         };
+
         self.chosen.iter().all(|(_, other)| other.id != offer.id)
             && of_claim().count() < CLAIM_DEVICES_MAX
             && alternative.constraints().iter().filter(|constraint| alternative.is_target_of(constraint)).all(holds)

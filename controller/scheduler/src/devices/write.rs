@@ -23,26 +23,31 @@ impl ClaimWrite {
     /// # Errors
     /// The claim has changed since the pod's node was chosen.
     pub fn patch(&self, now: &Value, pod: &str, uid: &str) -> Result<Option<(&'static str, Value)>, String> {
-        let (version, has) = (meta::resource_version(now), &now["status"]["allocation"]);
+        let version = meta::resource_version(now);
+        let current_allocation = &now["status"]["allocation"];
         let status =
             |status: Value| Some(("status", json!({"metadata": {"resourceVersion": version}, "status": status})));
-        let mut all: Vec<_> = users(now).iter().filter(|user| user["uid"] != uid).cloned().collect();
+        let mut reserved_for: Vec<_> = users(now).iter().filter(|user| user["uid"] != uid).cloned().collect();
         let is_unchanged = version == self.claim.resource_version;
+
         let Some(allocation) = &self.allocation else {
             if is_reserved(now, uid) {
-                return Ok(status(json!({"reservedFor": all})));
+                return Ok(status(json!({"reservedFor": reserved_for})));
             }
             // An assumed allocation ends with any new version, so any change works. The controller reverts this one.
-            let others: Vec<_> = meta::finalizers(now).into_iter().filter(|one| *one != PROTECTION).collect();
+            let others: Vec<_> =
+                meta::finalizers(now).into_iter().filter(|finalizer| *finalizer != PROTECTION).collect();
             return Ok(
                 is_unchanged.then(|| ("", json!({"metadata": {"resourceVersion": version, "finalizers": others}})))
             );
         };
-        let is_open = is_unchanged && has.is_null() && meta::finalizers(now).contains(&PROTECTION);
-        if !is_open && has != allocation || meta::is_being_deleted(now) {
+
+        let is_open = is_unchanged && current_allocation.is_null() && meta::finalizers(now).contains(&PROTECTION);
+        if !is_open && current_allocation != allocation || meta::is_being_deleted(now) {
             return Err(format!("resourceclaim {} has changed since its devices were chosen", self.claim.key));
         }
-        all.push(user(pod, uid));
-        Ok(status(json!({"allocation": allocation, "reservedFor": all})).filter(|_| !is_reserved(now, uid)))
+
+        reserved_for.push(user(pod, uid));
+        Ok(status(json!({"allocation": allocation, "reservedFor": reserved_for})).filter(|_| !is_reserved(now, uid)))
     }
 }
