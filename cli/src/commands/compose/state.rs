@@ -1,7 +1,7 @@
 //! Waits until services have reached a state, or objects are gone.
 
 use super::objects::{Objects, describe, kind, service};
-use crate::commands::shared::deploy::{Target, Waiter};
+use crate::commands::shared::deploy::{Target, TargetKind, Waiter};
 use crate::progress::ProgressArgs;
 use anyhow::ensure;
 use skiff_compose::{Condition, PROJECT_LABEL, SERVICE_LABEL};
@@ -37,7 +37,7 @@ pub fn target(objects: &Objects, object: &Value) -> Target {
     Target {
         label: describe(object),
         path: objects.path(object),
-        kind: kind(object).into(),
+        kind: TargetKind::BuiltIn(kind(object).into()),
         namespace: objects.api.namespace.clone(),
         name: meta::name(object).into(),
     }

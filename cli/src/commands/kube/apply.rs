@@ -6,7 +6,7 @@
 
 use super::documents;
 use super::waiting::{Planned, WaitFlags};
-use crate::commands::shared::deploy::Target;
+use crate::commands::shared::deploy::{Target, TargetKind};
 use crate::commands::shared::discovery::{Discovery, Resource};
 use crate::commands::shared::{ClusterArgs, flag, is_missing, print_text, query};
 use anyhow::{Context as _, anyhow, bail};
@@ -70,7 +70,9 @@ impl ResolvedDocument<'_> {
         Target {
             label: format!("{}/{}", self.resource.qualified(), self.name),
             path: self.resource.path(Some(&self.namespace), &self.name),
-            kind: self.builtin_kind().map(|_| self.resource.kind.clone()).unwrap_or_default(),
+            kind: self
+                .builtin_kind()
+                .map_or(TargetKind::CustomResource, |_| TargetKind::BuiltIn(self.resource.kind.clone())),
             namespace: if self.resource.namespaced { self.namespace.clone() } else { String::new() },
             name: self.name.clone(),
         }

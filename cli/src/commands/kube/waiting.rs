@@ -1,6 +1,6 @@
 //! The flags `--wait` and `--atomic` of `skiff apply`, and the objects that they cover.
 
-use crate::commands::shared::deploy::{Journal, SETTLE_TIME, Target, Waiter};
+use crate::commands::shared::deploy::{Journal, SETTLE_TIME, Target, TargetKind, Waiter};
 use crate::commands::shared::encode;
 use crate::progress::ProgressArgs;
 use skiff_client::{Api, ApiError};
@@ -85,13 +85,13 @@ fn has_applied_replicas(live: &Value) -> bool {
 /// The workloads outside the files that roll when a ConfigMap or Secret of the files changes.
 async fn dependents(api: &Api, objects: &[Planned<'_>]) -> anyhow::Result<Vec<Target>> {
     let targets = || objects.iter().map(|object| &object.target);
-    let sources = targets().filter(|target| matches!(target.kind.as_str(), "ConfigMap" | "Secret"));
+    let sources = targets().filter(|target| matches!(target.kind.built_in(), Some("ConfigMap" | "Secret")));
     let namespaces: BTreeSet<_> = sources.map(|target| &target.namespace).collect();
 
     let mut found = Vec::new();
     for namespace in namespaces {
         let is_in_files = |kind: &str, name: &str| {
-            targets().any(|target| target.namespace == *namespace && target.kind == kind && target.name == name)
+            targets().any(|target| target.namespace == *namespace && target.kind.is(kind) && target.name == name)
         };
         for kind in ["Deployment", "StatefulSet", "DaemonSet"] {
             let collection = format!("/apis/apps/v1/namespaces/{}/{}s", encode(namespace), kind.to_lowercase());
@@ -107,7 +107,7 @@ async fn dependents(api: &Api, objects: &[Planned<'_>]) -> anyhow::Result<Vec<Ta
                     found.push(Target {
                         label: format!("{}.apps/{name}", kind.to_lowercase()),
                         path: format!("{collection}/{name}"),
-                        kind: kind.into(),
+                        kind: TargetKind::BuiltIn(kind.into()),
                         namespace: namespace.clone(),
                         name: name.into(),
                     });

@@ -1,7 +1,8 @@
 //! Remembers the objects that a deploy changes, and restores them if it fails or is interrupted.
 
-use super::restore::{self, Entry, Outcome};
+use super::restore::{self, Outcome};
 use super::target::Target;
+use super::undo::Entry;
 use super::wait::{Waiter, is_transient};
 use crate::commands::shared::interrupted;
 use anyhow::{anyhow, bail, ensure};
@@ -75,7 +76,8 @@ impl Journal {
                 }
                 Ok(Outcome::Restored) => {
                     waiter.show(&format!("{} restored", target.label));
-                    goals.extend(revision_resource(&target.kind).map(|_| (target.clone(), Goal::Ready)));
+                    let rolls_out = target.kind.built_in().and_then(revision_resource).is_some();
+                    goals.extend(rolls_out.then(|| (target.clone(), Goal::Ready)));
                 }
                 Err(error) => errors.push(format!("{}: {error:#}", target.label)),
             }
@@ -92,14 +94,14 @@ impl Journal {
 /// Configuration and routes return before the pods that need them. New workloads end before old ones return, because
 /// they may write to the same data.
 fn stage(entry: &Entry) -> u8 {
-    match (entry.before.is_some(), entry.target.kind.as_str()) {
+    match (entry.before.is_some(), entry.target.kind.built_in()) {
         // They may hold a port or the quota that a previous object needs.
-        (false, "Service" | "Ingress" | "ResourceQuota" | "LimitRange" | "HorizontalPodAutoscaler") => 0,
+        (false, Some("Service" | "Ingress" | "ResourceQuota" | "LimitRange" | "HorizontalPodAutoscaler")) => 0,
         (true, _) if !entry.target.is_workload() => 1,
         (false, _) if entry.target.is_workload() => 2,
         (true, _) => 3,
-        (false, "Namespace") => 5,
-        (false, "CustomResourceDefinition" | "StorageClass") => 6,
+        (false, Some("Namespace")) => 5,
+        (false, Some("CustomResourceDefinition" | "StorageClass")) => 6,
         (false, _) => 4,
     }
 }

@@ -4,8 +4,9 @@ mod atomic;
 mod explain;
 mod restore;
 mod target;
+mod undo;
 mod wait;
 
 pub use atomic::Journal;
-pub use target::Target;
+pub use target::{Target, TargetKind};
 pub use wait::{SETTLE_TIME, Waiter};

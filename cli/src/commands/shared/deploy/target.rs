@@ -11,16 +11,36 @@ pub struct Target {
     pub label: String,
     /// The API path.
     pub path: String,
-    /// Empty unless the kind is built in.
-    pub kind: String,
+    pub kind: TargetKind,
     /// Empty for a cluster-scoped object.
     pub namespace: String,
     pub name: String,
 }
 
+#[derive(Clone, Debug, PartialEq)]
+pub enum TargetKind {
+    BuiltIn(String),
+    /// Its kind may have the name of a built-in one.
+    CustomResource,
+}
+
+impl TargetKind {
+    pub fn built_in(&self) -> Option<&str> {
+        match self {
+            TargetKind::BuiltIn(kind) => Some(kind),
+            TargetKind::CustomResource => None,
+        }
+    }
+
+    /// Whether it is this built-in kind.
+    pub fn is(&self, kind: &str) -> bool {
+        self.built_in() == Some(kind)
+    }
+}
+
 impl Target {
     pub fn is_workload(&self) -> bool {
-        ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Job", "Pod"].contains(&self.kind.as_str())
+        matches!(self.kind.built_in(), Some("Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet" | "Job" | "Pod"))
     }
 
     pub(super) fn collection(&self) -> &str {

@@ -155,13 +155,13 @@ impl Waiter<'_> {
         let workloads = lists.get(self.api, format!("{}{selected}", target.collection())).await?;
         let Some(mut workload) = workloads.iter().find(|found| meta::name(found) == target.name).cloned() else {
             // A Job may be deleted as soon as it is complete.
-            state.aborted = (target.kind != "Job" || !state.is_done).then(|| "deleted".into());
+            state.aborted = (!target.kind.is("Job") || !state.is_done).then(|| "deleted".into());
             return Ok(());
         };
-        workload["kind"] = target.kind.as_str().into();
+        workload["kind"] = target.kind.built_in().unwrap_or_default().into();
 
         let scope = format!("v1/namespaces/{}", encode(&target.namespace));
-        let revisions = match revision_resource(&target.kind) {
+        let revisions = match target.kind.built_in().and_then(revision_resource) {
             Some(plural) => lists.get_if_permitted(self.api, format!("/apis/apps/{scope}/{plural}{selected}")).await?,
             None => Arc::default(),
         };
