@@ -7,6 +7,7 @@ mod folders;
 mod list;
 mod live;
 mod restore;
+mod selection;
 mod source;
 mod verify;
 

@@ -4,6 +4,7 @@
 //! data renamed into place.
 
 use super::data::Data;
+use super::selection::{Selection, volume_state};
 use super::source::{SourceArgs, TemporaryDir};
 use super::{coverage, folders, live};
 use crate::commands::service::data_location;
@@ -78,24 +79,28 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     let node = args.node.as_ref().unwrap_or(&host);
     let stopped = (!args.volumes_only).then(|| skiff_store::reserve(&data_dir.join("server/store"))).transpose();
     let _stopped = stopped.context("stop the server first, for example with `systemctl stop skiff-server`")?;
+
     let staging = TemporaryDir::create(data_dir)?;
     let backup = args.source.extract(&staging.0, |entry| !args.volumes_only || entry.starts_with("volumes/")).await?;
+
     let step = args.source.progress.step("rebuilding the data directory");
     let exists =
         |volume: &Volume| data_dir.join(volume_path(volume)).read_dir().is_ok_and(|mut dir| dir.next().is_some());
-    let restored = select_volumes(args, &backup, node, exists)?;
+    let selection = Selection { node, names: &args.volume, replaces: args.volumes_only };
+    let restored = selection.volumes(&backup.summary.volumes, exists)?;
+
     let on_volume_disk = set_aside::volume_disk(data_dir)?.filter(|_| !restored.is_empty());
     let on_volume_disk = on_volume_disk.as_deref().map(TemporaryDir::create).transpose()?;
     let unpacked = on_volume_disk.as_ref().unwrap_or(&staging).0.join("unpacked");
     let data = Data { source: &args.source, backup: &backup, dir: &staging.0 };
     let has_images = !args.volumes_only && unpack_images(&data)?;
+
     let mut moves = Vec::new();
     for volume in &restored {
-        moves.push((
-            Some(unpack_volume(&data, &unpacked, volume).await.with_context(|| format!("unpacking {volume}"))?),
-            volume_path(volume),
-        ));
+        let root = unpack_volume(&data, &unpacked, volume).await.with_context(|| format!("unpacking {volume}"))?;
+        moves.push((Some(root), volume_path(volume)));
     }
+
     let staged = folders::stage(&data, data_dir, node, &args.volume).await?;
     if args.volumes_only {
         ensure!(
@@ -105,6 +110,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     } else {
         moves.extend(build_server(&staging.0, data_dir, &backup)?);
     }
+
     let aside = set_aside::replace(data_dir, "before-restore", &moves)?;
     drop(step);
     accept_restored(data_dir, &restored, !args.volumes_only)?;
@@ -121,6 +127,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
         tell!("pods that already use these volumes keep the old data until you delete them");
         return staged.check_complete();
     }
+
     tell!("restored the cluster as it was at {:.0} into {}", backup.manifest.created, data_dir.display());
     for volume in &backup.summary.volumes {
         tell!("volume of {volume}: {}", volume_state(volume, restored.contains(&volume), exists(volume)));
@@ -134,37 +141,10 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
         let images = backup.summary.images.join(", ");
         tell!("the backup has no images; push or import again those that this server did not have: {images}");
     }
+
     print_next_steps(&backup, data_dir, args.node.as_deref().filter(|node| *node != host));
     print_replicated_steps(&backup, &args.source.file);
     staged.check_complete()
-}
-
-/// Selects the volumes to restore on `node`. A full restore keeps those that exist.
-fn select_volumes<'b>(
-    args: &RestoreArgs,
-    backup: &'b Backup,
-    node: &str,
-    exists: impl Fn(&Volume) -> bool,
-) -> anyhow::Result<Vec<&'b Volume>> {
-    let mut own: Vec<_> =
-        backup.summary.volumes.iter().filter(|volume| volume.node == node && volume.is_included()).collect();
-    let has_name = |volume: &Volume, name: &String| {
-        [Some(&volume.name), Some(&volume.directory), volume.claim.as_ref()].contains(&Some(name))
-    };
-    for name in args.volume.iter().filter(|name| !folders::is_name(name)) {
-        ensure!(
-            !backup.summary.volumes.iter().any(|volume| volume.is_replicated() && has_name(volume, name)),
-            "{name} is a replicated volume; restore it on the running cluster with --volume NAMESPACE/CLAIM alone"
-        );
-        ensure!(
-            own.iter().any(|volume| has_name(volume, name)),
-            "the backup has no copy of the volume {name} of node {node}; try an older one from `skiff backup list`"
-        );
-    }
-
-    own.retain(|volume| args.volume.is_empty() || args.volume.iter().any(|name| has_name(volume, name)));
-    own.retain(|volume| args.volumes_only || !exists(volume));
-    Ok(own)
 }
 
 /// The restored data takes the place of what the installed service was waiting for.
@@ -215,10 +195,13 @@ fn unpack_images(data: &Data) -> anyhow::Result<bool> {
 fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Result<Vec<Move>> {
     // The server warns about files that other users can access.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
-    let (dir, manifest) = (staging.join(SERVER_FILES), &backup.manifest);
+
+    let dir = staging.join(SERVER_FILES);
+    let manifest = &backup.manifest;
     let next = |revision| next_revision(revision, jiff::Timestamp::now());
     skiff_store::restore_alone(&staging.join(SNAPSHOT), &dir.join("store"), &next)?;
     std::fs::create_dir_all(dir.join(BLOBS))?;
+
     // Images that this server has stay usable, also those that an earlier command set aside.
     let mut sources = vec![staging.join(BLOBS), data_dir.join("server").join(BLOBS)];
     for entry in std::fs::read_dir(data_dir)? {
@@ -228,6 +211,7 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
             sources.push(blobs);
         }
     }
+
     for source in sources {
         for blob in skiff_backup::list_folder(&source)? {
             let target = dir.join(BLOBS).join(blob.name());
@@ -236,8 +220,10 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
             }
         }
     }
+
     Marker { servers: manifest.servers.clone(), flags: manifest.flags.clone() }.write(&dir)?;
     skiff_runtime::data_format::mark(&dir)?;
+
     let certificates =
         |path: PathBuf| std::fs::read_to_string(path).map(|pem| skiff_identity::split_certificates(&pem));
     let trusted = certificates(dir.join("ca.crt"))?;
@@ -245,20 +231,6 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
         certificates(data_dir.join("agent/ca.crt")).is_ok_and(|own| !own.iter().any(|ca| trusted.contains(ca)));
     let identity = set_aside::node_identity().filter(|_| is_foreign);
     Ok(identity.chain([(Some(dir), "server".into())]).collect())
-}
-
-fn volume_state(volume: &Volume, is_restored: bool, is_here: bool) -> String {
-    match (is_restored, is_here, volume.is_included()) {
-        (.., true) if volume.is_replicated() => "in the backup; see below".into(),
-        _ if volume.is_replicated() => "not in the backup, so it is gone if that storage is lost".into(),
-        (true, ..) => "restored".into(),
-        (_, true, true) => "kept as it is on this machine; --volumes-only replaces it with the backup's".into(),
-        (_, true, false) => "kept as it is on this machine".into(),
-        (_, _, true) => {
-            format!("if that machine is lost, restore it on its replacement with --volumes-only --node {}", volume.node)
-        }
-        _ => "not in the backup, so it is gone if that machine is lost".into(),
-    }
 }
 
 fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {

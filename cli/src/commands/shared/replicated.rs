@@ -22,6 +22,12 @@ pub async fn call<T: DeserializeOwned>(
 /// The state of the replicated storage.
 pub struct Pool(Status);
 
+impl From<Status> for Pool {
+    fn from(status: Status) -> Pool {
+        Pool(status)
+    }
+}
+
 impl Pool {
     pub async fn load(api: &Api) -> anyhow::Result<Pool> {
         match api.get(skiff_storage::request::PATH).await {

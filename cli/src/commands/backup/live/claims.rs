@@ -1,8 +1,9 @@
 //! Gives a restored claim its PersistentVolume, before the data arrives.
 
 use super::create::create;
+use super::decide::{ClaimAction, volume_name};
 use super::fill::INCOMPLETE;
-use super::plan::{Claim, ClaimAction, volume_name};
+use super::plan::Claim;
 use super::saved::MERGE_PATCH;
 use crate::commands::shared::volumes::awaited_volume;
 use anyhow::Context as _;

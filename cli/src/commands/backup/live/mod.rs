@@ -5,6 +5,7 @@
 
 mod claims;
 mod create;
+mod decide;
 mod fill;
 mod folders;
 mod plan;

@@ -94,6 +94,18 @@ pub fn release_ports_and_addresses(service: &mut Value) {
 }
 
 impl Saved {
+    #[cfg(test)]
+    pub fn claim(object: Value, volume: &str) -> Saved {
+        let key = Key::new(meta::namespace(&object), meta::name(&object));
+        Saved {
+            group: String::new(),
+            plural: "persistentvolumeclaims".into(),
+            object,
+            key,
+            volume: Some(volume.into()),
+        }
+    }
+
     pub fn is(&self, group: &str, plural: &str) -> bool {
         self.group == group && self.plural == plural
     }
