@@ -37,26 +37,38 @@ pub enum Wait {
     NotOptedIn,
 }
 
+impl Wait {
+    pub fn cause(&self) -> String {
+        match self {
+            Wait::BelongsToNode => "it belongs to its node".into(),
+            Wait::NoController => "it has no controller".into(),
+            Wait::LocalVolume(volume) => format!("only its node has the volume {volume}"),
+            Wait::HostPath => "a spare would lack the data in its writable hostPath".into(),
+            Wait::Stays => "its nodeName or its tolerations keep it on its node".into(),
+            Wait::NoOtherNode => "no other node can run it".into(),
+            Wait::NotOptedIn => "it must not run twice".into(),
+        }
+    }
+
+    /// The setting that lets the pod move, if there is one.
+    pub fn fix(&self) -> Option<String> {
+        let opt_in = format!("the annotation {FAILOVER}: fence");
+
+        match self {
+            Wait::NoController => Some(format!("To move it in seconds, run it in a StatefulSet with {opt_in}")),
+            Wait::HostPath => {
+                Some(format!("If it needs none, set the annotation {FAILOVER}: {SPARE} on its pod template"))
+            }
+            Wait::NotOptedIn => Some(format!("To move it in seconds, set {opt_in} on its pod template or namespace")),
+            Wait::BelongsToNode | Wait::LocalVolume(_) | Wait::Stays | Wait::NoOtherNode => None,
+        }
+    }
+}
+
 impl std::fmt::Display for Wait {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let opt_in = format_args!("the annotation {FAILOVER}: fence");
-        match self {
-            Wait::BelongsToNode => write!(f, "it belongs to its node"),
-            Wait::NoController => {
-                write!(f, "it has no controller. To move it in seconds, run it in a StatefulSet with {opt_in}")
-            }
-            Wait::LocalVolume(volume) => write!(f, "only its node has the volume {volume}"),
-            Wait::HostPath => write!(
-                f,
-                "a spare would lack the data in its writable hostPath. If it needs none, set the annotation \
-                 {FAILOVER}: {SPARE} on its pod template"
-            ),
-            Wait::Stays => write!(f, "its nodeName or its tolerations keep it on its node"),
-            Wait::NoOtherNode => write!(f, "no other node can run it"),
-            Wait::NotOptedIn => {
-                write!(f, "it must not run twice. To move it in seconds, set {opt_in} on its pod template or namespace")
-            }
-        }
+        f.write_str(&self.cause())?;
+        self.fix().map_or(Ok(()), |fix| write!(f, ". {fix}"))
     }
 }
 

@@ -66,6 +66,6 @@ fn impact(row: &Row, took: Option<Duration>) -> Value {
             let measured = took.map(|took| took.as_millis() as u64);
             json!({"pod": pod, "node": node, "predictedMs": seconds * 1000, "measuredMs": measured})
         }
-        PodOutcome::Down(reason) => json!({"pod": pod, "reason": reason}),
+        PodOutcome::Down(reason) => json!({"pod": pod, "reason": reason.to_string()}),
     }
 }

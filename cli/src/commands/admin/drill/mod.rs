@@ -122,7 +122,7 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
     for (n, row) in rows.iter().enumerate() {
         let (when, place) = match &row.outcome {
             PodOutcome::Moves(to, seconds) => (format!("after {seconds} s"), format!("on {to}")),
-            PodOutcome::Down(reason) => (format!("with {node}"), reason.clone()),
+            PodOutcome::Down(reason) => (format!("with {node}"), reason.to_string()),
         };
         let took = measured.map(|all| match (&row.outcome, all[n]) {
             (PodOutcome::Moves(..), Some(took)) => format!("{:<8}  ", format!("{:.1} s", took.as_secs_f64())),

@@ -28,7 +28,54 @@ pub(crate) enum PodOutcome {
     /// A replacement serves on this node, about this many seconds after the loss.
     Moves(String, i64),
     /// The pod or its replacement is down until the node returns.
-    Down(String),
+    Down(DownReason),
+}
+
+/// Why a pod stays down while its node is lost.
+#[derive(Debug, PartialEq)]
+pub(crate) enum DownReason {
+    Policy(Wait),
+    UnconfirmedLease,
+    MostNodesSilent,
+    /// The error of the quota that rejects its replacement.
+    Quota(String),
+    /// The scheduler's message.
+    Unschedulable(String),
+    OtherScheduler,
+    NoQuorum,
+    PinnedByVolume,
+}
+
+impl DownReason {
+    pub(super) fn cause(&self) -> String {
+        match self {
+            DownReason::Policy(wait) => wait.cause(),
+            DownReason::UnconfirmedLease => "its node has not confirmed a lease for it".into(),
+            DownReason::MostNodesSilent => "no pod is replaced while more than half of the nodes are silent".into(),
+            DownReason::Quota(error) => format!("its replacement is rejected: {error}"),
+            DownReason::Unschedulable(message) => format!("no other node takes it: {message}"),
+            DownReason::OtherScheduler => "another scheduler places it".into(),
+            DownReason::NoQuorum => "it needs the API to move".into(),
+            DownReason::PinnedByVolume => "its volume is only here".into(),
+        }
+    }
+
+    /// `None` if there is no single one.
+    pub(super) fn fix(&self) -> Option<String> {
+        match self {
+            DownReason::Policy(wait) => wait.fix(),
+            DownReason::NoQuorum => Some("Run three servers, or a replica elsewhere".into()),
+            DownReason::PinnedByVolume => Some("move the volume, as above".into()),
+            _ => None,
+        }
+    }
+}
+
+impl std::fmt::Display for DownReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.cause())?;
+        self.fix().map_or(Ok(()), |fix| write!(f, ". {fix}"))
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -76,20 +123,20 @@ pub(super) fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>>
 }
 
 /// Returns why the pod would not be replaced, or `None` if it would.
-fn no_replacement_reason(cluster: &WhatIf, pod: &Pod) -> anyhow::Result<Option<String>> {
+fn no_replacement_reason(cluster: &WhatIf, pod: &Pod) -> anyhow::Result<Option<DownReason>> {
     let view = &cluster.view;
     // The lease already reflects the servers' flag and the namespace annotation.
     match policy(view, Failover::Wait, pod) {
         _ if pod.lease == Lease::Armed => {}
-        Policy::Spare if is_pinned_by_template(view, pod) => return Ok(Some(Wait::Stays.to_string())),
+        Policy::Spare if is_pinned_by_template(view, pod) => return Ok(Some(DownReason::Policy(Wait::Stays))),
         Policy::Spare => {}
-        Policy::Fence => return Ok(Some("its node has not confirmed a lease for it".into())),
-        Policy::Wait(reason) => return Ok(Some(reason.to_string())),
+        Policy::Fence => return Ok(Some(DownReason::UnconfirmedLease)),
+        Policy::Wait(reason) => return Ok(Some(DownReason::Policy(reason))),
     }
 
     let silent = view.nodes.values().filter(|node| suspicion::is_silent(node) || is_unreachable(node)).count();
     if silent > 1 && silent * 2 > view.nodes.len() {
-        return Ok(Some("no pod is replaced while more than half of the nodes are silent".into()));
+        return Ok(Some(DownReason::MostNodesSilent));
     }
 
     quota_rejection(view, cluster.object(&pod.identity.key)?)
@@ -110,7 +157,7 @@ fn is_pinned_by_template(view: &View, pod: &Pod) -> bool {
 }
 
 /// Returns why a quota would reject the pod's replacement although the pod itself no longer counts.
-fn quota_rejection(view: &View, pod: &Value) -> anyhow::Result<Option<String>> {
+fn quota_rejection(view: &View, pod: &Value) -> anyhow::Result<Option<DownReason>> {
     let kind = skiff_api::kinds::by_resource("", "v1", "pods").context("the kind Pod is unknown")?;
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
 
@@ -123,7 +170,7 @@ fn quota_rejection(view: &View, pod: &Value) -> anyhow::Result<Option<String>> {
         }
 
         if let Err(error) = quota::charge(&released, &kind, pod, None) {
-            return Ok(Some(format!("its replacement is rejected: {error}")));
+            return Ok(Some(DownReason::Quota(error.to_string())));
         }
     }
     Ok(None)
@@ -144,9 +191,9 @@ fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, delay: Duration) -> Pod
         }
         Some(Decision::Unschedulable { message, .. } | Decision::Failed { message, .. }) => {
             let reason = message.split(" no new claims").next().unwrap_or(message);
-            PodOutcome::Down(format!("no other node takes it: {reason}"))
+            PodOutcome::Down(DownReason::Unschedulable(reason.into()))
         }
-        None => PodOutcome::Down("another scheduler places it".into()),
+        None => PodOutcome::Down(DownReason::OtherScheduler),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `skiff drill` without a node: what would not survive the loss of each machine, and how to fix that.
 
-use super::predict::{POLICY_RESOURCES, PodOutcome, plan};
+use super::predict::{DownReason, POLICY_RESOURCES, PodOutcome, plan};
 use crate::commands::cluster::items;
 use crate::commands::shared::health::{self, Part};
 use crate::commands::shared::storage;
@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 const ADD_VIRTUAL_IP: &str = "restart one server with --virtual-ip ADDRESS, an unused address of the servers' subnet";
+const FIND_ANOTHER_NODE: &str = "let another node run it: check its selectors, requests and quota, or add a node";
 
 /// The objects that publish addresses: their kind, their list, and where the first address is.
 const PUBLISHERS: [(&str, &str, &str); 3] = [
@@ -208,17 +209,13 @@ impl Facts {
             let Some(pod) = view.pods.get(&row.pod).filter(|pod| !is_dispensable(view, pod)) else { continue };
             let reason = match row.outcome {
                 PodOutcome::Moves(..) if has_quorum => continue,
-                PodOutcome::Moves(..) => "it needs the API to move. Run three servers, or a replica elsewhere".into(),
+                _ if view.pinning_volume(pod).is_some() => DownReason::PinnedByVolume,
+                PodOutcome::Moves(..) => DownReason::NoQuorum,
                 PodOutcome::Down(reason) => reason,
             };
 
-            // Where a reason has a second sentence, that is its fix.
-            let (cause, fix) = match reason.split_once(". ") {
-                _ if view.pinning_volume(pod).is_some() => ("its volume is only here", "move the volume, as above"),
-                Some(parts) if !reason.contains("nodes are available") => parts,
-                _ => (&*reason, "let another node run it: check its selectors, requests and quota, or add a node"),
-            };
-            risks.push(risk(format!("pod {} stays down: {cause}", row.pod), fix));
+            let fix = reason.fix().unwrap_or_else(|| FIND_ANOTHER_NODE.into());
+            risks.push(risk(format!("pod {} stays down: {}", row.pod, reason.cause()), fix));
         }
         Ok(risks)
     }
