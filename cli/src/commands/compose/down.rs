@@ -3,10 +3,11 @@
 use super::containers::specs;
 use super::lifecycle::{self, StopArgs};
 use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, claims_of, service, template};
+use super::removal::{self, Fate, Purpose, Removal};
 use super::{helper, record::StoredRecord};
-use skiff_compose::{holds_bind_mount, is_named_volume};
 use skiff_json::Value;
 use skiff_types::meta;
+use std::collections::BTreeMap;
 
 /// Stop and remove the project's services; volumes are kept
 #[derive(clap::Args, Debug)]
@@ -41,8 +42,6 @@ pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>
     // For a project of an earlier release, only the workloads show where its data is.
     let mut stored = StoredRecord::load(objects, &all).await?;
     stored.save(objects).await?;
-    let (binds, mut claims): (Vec<_>, Vec<_>) =
-        claims.into_iter().partition(|claim| holds_bind_mount(&stored.record, claim));
 
     // The NetworkPolicies protect the pods until they are gone.
     lifecycle::halt(objects, &workloads, timeout, waiting).await?;
@@ -50,34 +49,21 @@ pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>
     waiting.remove_quietly(objects, &helper::leftovers(objects).await?).await?;
     waiting.remove(objects, &parts).await?;
 
-    let names = |claims: &[Value]| claims.iter().map(meta::name).collect::<Vec<_>>().join(", ");
-    let is_declared =
-        |claim: &Value| declared.as_ref().is_none_or(|all| all.iter().any(|name| name == meta::name(claim)));
-    let released: Vec<_> = claims.extract_if(.., |claim| is_named_volume(claim) && !is_declared(claim)).collect();
-    if !released.is_empty() {
-        eprintln!("kept the volumes {}, which are external or unused in the file", names(&released));
+    let mounted = if args.volumes { mounted_claims(objects).await? } else { Vec::new() };
+    let removal = Removal { deletes_volumes: args.volumes, declared, mounted };
+    let mut by_fate = BTreeMap::<Fate, Vec<Value>>::new();
+    for claim in claims {
+        let fate = removal.fate(meta::name(&claim), Purpose::of(&stored.record, &claim));
+        by_fate.entry(fate).or_default().push(claim);
     }
-    if args.volumes {
-        // Another project of the namespace may share a volume.
-        let mut others = Vec::new();
-        for kind in WORKLOADS {
-            others.extend(objects.items(kind, &objects.collection(kind)).await?);
+
+    for (fate, claims) in by_fate {
+        if fate == Fate::Deleted {
+            waiting.remove(objects, &claims).await?;
         }
-        let (used, unused): (Vec<_>, Vec<_>) =
-            claims.into_iter().partition(|claim| others.iter().any(|other| mounts(other, claim)));
-        waiting.remove(objects, &unused).await?;
-        if !used.is_empty() {
-            eprintln!("kept the volumes {}, which other services use", names(&used));
+        if let Some(line) = removal::explain(fate, &claims, &objects.api.namespace) {
+            eprintln!("{line}");
         }
-    } else if !claims.is_empty() {
-        eprintln!("kept the volumes {}; -v deletes them", names(&claims));
-    }
-    if !binds.is_empty() {
-        let namespace = &objects.api.namespace;
-        eprintln!(
-            "kept the data of bind mounts in {}; `skiff delete -n {namespace} pvc NAME` deletes it",
-            names(&binds)
-        );
     }
 
     // As in Docker, the next containers get new anonymous volumes.
@@ -85,4 +71,14 @@ pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>
         stored.record.anonymous.remove(meta::str_at(container, &["name"]));
     }
     stored.save(objects).await
+}
+
+/// Another project of the namespace may share a volume.
+async fn mounted_claims(objects: &Objects) -> anyhow::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for kind in WORKLOADS {
+        let workloads = objects.items(kind, &objects.collection(kind)).await?;
+        names.extend(workloads.iter().flat_map(|workload| claims_of(template(workload))).map(String::from));
+    }
+    Ok(names)
 }

@@ -22,6 +22,7 @@ mod project;
 mod ps;
 mod record;
 mod refresh;
+mod removal;
 mod run;
 mod sites;
 mod state;

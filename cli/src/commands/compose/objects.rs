@@ -1,6 +1,6 @@
 //! Reads, applies and deletes the objects of a project.
 
-use crate::commands::shared::{encode, is_missing, query};
+use crate::commands::shared::{Denial, encode, is_missing, query};
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use skiff_client::{Api, ApiConnection, ApiError};
@@ -181,8 +181,7 @@ impl Objects {
         loop {
             match self.call("POST", &path, "application/json", Some(pod)).await {
                 Err(error)
-                    if error.to_string().contains("looking up service account")
-                        && begun.elapsed() < ACCOUNT_TIMEOUT =>
+                    if Denial::of(&error) == Some(Denial::NoServiceAccount) && begun.elapsed() < ACCOUNT_TIMEOUT =>
                 {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

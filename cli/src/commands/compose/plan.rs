@@ -8,6 +8,7 @@ use super::objects::{
 use super::state::is_finished;
 use super::survey::Survey;
 use super::{ports, writers};
+use crate::commands::shared::Denial;
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
@@ -287,11 +288,7 @@ async fn admit(objects: &Objects, workload: &Value) -> anyhow::Result<Value> {
     pod["metadata"]["generateName"] = format!("{}-", service(workload)).into();
     match objects.create_pod(&pod, true).await {
         // The pods that it replaces still count, and a controller may create what the user may not.
-        Err(error)
-            if ["exceeded quota", "cannot create resource"].iter().any(|text| format!("{error:#}").contains(text)) =>
-        {
-            Ok(pod)
-        }
+        Err(error) if matches!(Denial::of(&error), Some(Denial::QuotaExceeded | Denial::Unauthorized)) => Ok(pod),
         result => result.with_context(|| format!("the pods of {} would be rejected", service(workload))),
     }
 }

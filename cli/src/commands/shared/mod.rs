@@ -2,6 +2,7 @@
 
 pub mod backup_flags;
 pub mod debug;
+mod denial;
 pub mod deploy;
 pub mod discovery;
 mod errors;
@@ -17,6 +18,7 @@ pub mod terminal;
 pub mod volumes;
 pub mod whatif;
 
+pub use denial::Denial;
 pub use errors::{exit_code, format_error, is_missing};
 pub use lines::LineReader;
 pub use print::{JsonArgs, print_bytes, print_data, print_text};

@@ -1,0 +1,54 @@
+//! Tells apart the reasons for which the API forbids a write.
+//!
+//! Kubernetes gives all of them the code 403 and the reason `Forbidden`. Its messages have fixed forms, which clients
+//! rely on and Skiff's server keeps, and only this file reads them.
+
+use skiff_client::ApiError;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Denial {
+    /// The user's roles do not allow it.
+    Unauthorized,
+    QuotaExceeded,
+    /// The pod's ServiceAccount does not exist, as in a namespace that has just been created.
+    NoServiceAccount,
+    Other,
+}
+
+impl Denial {
+    /// `None` for any other error.
+    pub fn of(error: &anyhow::Error) -> Option<Denial> {
+        let error = error.downcast_ref::<ApiError>().filter(|error| error.code == 403)?;
+        let message = error.status["message"].as_str().unwrap_or_default();
+        let cause = message.split_once("forbidden: ").map_or(message, |(_, cause)| cause);
+
+        Some(match cause {
+            _ if cause.starts_with("User \"") => Denial::Unauthorized,
+            _ if cause.starts_with("exceeded quota: ") => Denial::QuotaExceeded,
+            _ if cause.starts_with("error looking up service account ") => Denial::NoServiceAccount,
+            _ => Denial::Other,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_api::status::Status;
+    use skiff_json::json;
+
+    #[test]
+    fn only_the_start_of_a_cause_counts() {
+        for (name, cause, expected) in [
+            ("", "User \"ci\" cannot create resource \"pods\" in API group \"\"", Denial::Unauthorized),
+            ("web-", "exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1", Denial::QuotaExceeded),
+            ("web", "error looking up service account shop/default: not found", Denial::NoServiceAccount),
+            ("web", "violates PodSecurity: the annotation \"exceeded quota: \"", Denial::Other),
+        ] {
+            let status = json!({"message": Status::forbidden("", "pods", name, cause).message});
+            let error = anyhow::Error::new(ApiError { code: 403, status: status.clone() }).context("creating a pod");
+            assert_eq!(Denial::of(&error), Some(expected), "{cause}");
+            assert_eq!(Denial::of(&ApiError { code: 422, status }.into()), None);
+        }
+    }
+}
