@@ -5,7 +5,7 @@ use crate::observations::Observations;
 use crate::workloads::Group;
 use k8s_openapi::api::core::v1::ContainerPort;
 use skiff_health::{Subject, SubjectKind};
-use skiff_reconcile::sites::{Clients, Site, node_address, with_port};
+use skiff_reconcile::sites::{Clients, Obstacle, Site, has_address, node_address, with_port};
 use skiff_view::Pod;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,6 +16,8 @@ pub(crate) struct HostSite<'r, 'o> {
     pub spec: Site,
     pub group: &'r Group<'o>,
     pub endpoints: Vec<Endpoint<'o>>,
+    /// False for a `hostIP` that its pods' nodes do not report, and may or may not have.
+    pub is_address_known: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,10 +81,26 @@ fn site<'r, 'o>(
         (port.number.to_string(), with_port(&host, port.number))
     };
 
+    let host_ip = port.ip.filter(|ip| !ip.is_loopback()).map(|ip| ip.to_string());
+    let holder = host_ip.as_ref().and_then(|ip| seen.view.nodes.iter().find(|(_, node)| has_address(node, ip)));
+    let pod_nodes: BTreeSet<_> = endpoints.iter().filter_map(|endpoint| endpoint.pod.node.as_deref()).collect();
+    let without_pod =
+        holder.map(|(key, _)| &key.name).filter(|name| !pod_nodes.is_empty() && !pod_nodes.contains(name.as_str()));
+    let obstacle = without_pod.map(|name| {
+        Obstacle::new(format!(
+            "its `hostIP` belongs to the node {name}, which runs none of its pods; add a `nodeSelector`"
+        ))
+    });
+
     let name = format!("{}:{name}{suffix}", group.reference());
-    let spec =
-        Site { address: address + &suffix, clients: Clients::Outside, resource: "pods".into(), ..Site::default() };
-    HostSite { subject: Subject::new(SubjectKind::Site, &group.subject.namespace, &name), spec, group, endpoints }
+    let address = address + &suffix;
+    HostSite {
+        subject: Subject::new(SubjectKind::Site, &group.subject.namespace, &name),
+        spec: Site { address, clients: Clients::Outside, resource: "pods".into(), obstacle, ..Site::default() },
+        group,
+        is_address_known: host_ip.is_none() || holder.is_some(),
+        endpoints,
+    }
 }
 
 fn endpoint<'o>(pod: &'o Pod, port: HostPort<'_>, checks: &PortChecks<'_>) -> Option<Endpoint<'o>> {

@@ -67,7 +67,8 @@ impl<'o> PodRules<'o> {
             let fault = fault.filter(|fault| fault.is_total());
             let known = faults.entry(&pod.identity.uid).or_insert(fault);
             *known = fault.and(*known);
-            reachable.extend((fault.is_none() && denial.is_none()).then_some(pod.identity.uid.as_str()));
+            let is_open = denial.as_ref().is_none_or(|denial| denial.admitted_nodes.is_some());
+            reachable.extend((fault.is_none() && is_open).then_some(pod.identity.uid.as_str()));
         }
 
         let unserving = faults.into_iter().filter_map(|(uid, fault)| Some((uid, fault?))).collect();

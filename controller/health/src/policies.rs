@@ -1,53 +1,90 @@
-//! Finds the ports of pods that NetworkPolicies close to everything but other pods.
+//! Finds the ports of pods that NetworkPolicies close to nodes, or to all addresses.
 //!
 //! A pod sees a site's requests come from the client or from a node. Neither matches a selector, so a rule must have an
-//! `ipBlock` or no peers at all. Any block counts, since Skiff does not know where the clients are.
+//! `ipBlock` or no peers at all. Skiff does not know where the clients are, so any block counts for them.
 
+use k8s_openapi::api::core::v1::Node;
 use skiff_api::network_policy::trace::{self, Direction, Target, TraceEndpoint, Verdict};
 use skiff_api::network_policy::{NetworkPolicy, Peer, Rule};
+use skiff_types::cidr::parse_network;
 use skiff_view::{Pod, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
-/// By namespace, the policies with their names. Each `ipBlock` is widened to all sources.
-pub(crate) struct Policies<'o>(BTreeMap<&'o str, Vec<(&'o str, NetworkPolicy)>>);
+pub(crate) struct Policies<'o> {
+    view: &'o View,
+    by_namespace: BTreeMap<&'o str, Vec<Policy<'o>>>,
+}
 
-/// A port of a pod at which no address is admitted.
+struct Policy<'o> {
+    name: &'o str,
+    exact: &'o NetworkPolicy,
+    /// Each `ipBlock` admits all sources.
+    widened: NetworkPolicy,
+}
+
+/// A port of a pod that is not open to every address.
 pub(crate) struct Denial {
     pub port: u16,
     /// The policies that isolate the pod.
     pub policies: Vec<String>,
+    /// The nodes that an `ipBlock` admits. `None` if no address at all is admitted.
+    pub admitted_nodes: Option<BTreeSet<String>>,
 }
 
 impl<'o> Policies<'o> {
     pub fn new(view: &'o View) -> Policies<'o> {
-        let mut all = BTreeMap::<_, Vec<_>>::new();
+        let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
         for (key, policy) in view.network_policies.iter() {
             let Some(rules) = &policy.compiled.ingress else { continue };
             let ingress = Some(rules.iter().filter_map(widened).collect());
-            let policy = NetworkPolicy { pods: policy.compiled.pods.clone(), ingress, ..NetworkPolicy::default() };
-            all.entry(key.namespace.as_str()).or_default().push((key.name.as_str(), policy));
+            let widened = NetworkPolicy { pods: policy.compiled.pods.clone(), ingress, ..NetworkPolicy::default() };
+
+            let policy = Policy { name: &key.name, exact: &policy.compiled, widened };
+            by_namespace.entry(key.namespace.as_str()).or_default().push(policy);
         }
-        Policies(all)
+        Policies { view, by_namespace }
     }
 
     pub fn denial(&self, pod: &Pod, protocol: &str, port: u16) -> Option<Denial> {
-        let policies = self.0.get(pod.identity.key.namespace.as_str()).filter(|_| !pod.spec.host_network)?;
-
-        let declared = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|one| &one.ports);
-        let ports = declared.filter_map(|port| {
-            let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            Some((protocol.to_owned(), port.name.clone()?, u16::try_from(port.container_port).ok()?))
-        });
-        let traced = trace::Pod { labels: (*pod.labels).clone(), ports: ports.collect(), ..trace::Pod::default() };
-        let to = TraceEndpoint { ip: None, pod: Some(traced) };
-
-        let named = policies.iter().map(|(name, policy)| (*name, policy));
+        let all = self.by_namespace.get(pod.identity.key.namespace.as_str()).filter(|_| !pod.spec.host_network)?;
+        let to = endpoint_of(pod);
         let target = Target { port, protocol: protocol.into() };
-        match trace::verdict(named, Direction::Ingress, &TraceEndpoint::default(), &to, &target) {
-            Verdict::Denied(policies) => Some(Denial { port, policies }),
-            Verdict::Open | Verdict::Allowed(..) => None,
-        }
+
+        let verdict_for = |ip| {
+            let exact = all.iter().map(|policy| (policy.name, policy.exact));
+            trace::verdict(exact, Direction::Ingress, &TraceEndpoint { ip, pod: None }, &to, &target)
+        };
+        let Verdict::Denied(policies) = verdict_for(None) else { return None };
+
+        let widened = all.iter().map(|policy| (policy.name, &policy.widened));
+        let for_any = trace::verdict(widened, Direction::Ingress, &TraceEndpoint::default(), &to, &target);
+        let admitted_nodes = matches!(for_any, Verdict::Allowed(..)).then(|| {
+            let is_admitted = |ip| matches!(verdict_for(Some(ip)), Verdict::Allowed(..));
+            let admitted = self.view.nodes.iter().filter(|(_, node)| source_addresses(node).any(is_admitted));
+            admitted.map(|(key, _)| key.name.clone()).collect()
+        });
+        Some(Denial { port, policies, admitted_nodes })
     }
+}
+
+fn endpoint_of(pod: &Pod) -> TraceEndpoint {
+    let declared = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|container| &container.ports);
+    let ports = declared.filter_map(|port| {
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        Some((protocol.to_owned(), port.name.clone()?, u16::try_from(port.container_port).ok()?))
+    });
+
+    let traced = trace::Pod { labels: (*pod.labels).clone(), ports: ports.collect(), ..trace::Pod::default() };
+    TraceEndpoint { ip: None, pod: Some(traced) }
+}
+
+/// The addresses from which a node may connect to another's pods: its own, or through a tunnel one of its pod range.
+fn source_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
+    let own = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let ranges = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
+    let in_ranges = ranges.filter_map(|range| parse_network(range)?.hosts().next());
+    own.filter_map(|own| own.address.parse().ok()).chain(in_ranges)
 }
 
 /// `None` for a rule that admits only pods.

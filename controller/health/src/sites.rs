@@ -91,7 +91,7 @@ impl<'o> SiteRules<'_, 'o> {
             self.conclude(subject, spec, verdict, progress, report, findings);
         }
 
-        for HostSite { subject, spec, group, endpoints } in host_sites {
+        for HostSite { subject, spec, group, endpoints, is_address_known } in host_sites {
             let mut progress = Progress::new(subject, spec, findings);
             let pool = Pool {
                 namespace: &subject.namespace,
@@ -101,6 +101,11 @@ impl<'o> SiteRules<'_, 'o> {
                 includes_unready: true,
             };
             let verdict = self.of_pool(&pool, &mut progress, findings).unwrap_or(Verdict::of(SiteState::Stopped));
+            let verdict = match &spec.obstacle {
+                Some(obstacle) => Verdict::of_obstacle(SiteState::Down, obstacle),
+                None if verdict.state == SiteState::Up && !is_address_known => Verdict::of(SiteState::Unknown),
+                None => verdict,
+            };
 
             progress.services.insert(group.subject.name.clone());
             self.conclude(subject.clone(), spec, verdict, progress, report, findings);
@@ -301,14 +306,19 @@ impl<'o> SiteRules<'_, 'o> {
             return (state, None);
         };
 
-        let nodes = self.seen.view.nodes.iter().filter(|(_, node)| match clients {
+        let is_outside = matches!(clients, Clients::Outside | Clients::OutsideThroughNodes);
+        let blocks_clients = is_outside && denial.admitted_nodes.is_none();
+        let senders = self.seen.view.nodes.iter().filter(|(_, node)| match clients {
             Clients::Proxies => !skiff_api::ingress::ports(node).is_empty(),
-            Clients::Nodes => true,
+            Clients::Nodes | Clients::OutsideThroughNodes => true,
             Clients::Outside => false,
         });
-        let (own, others): (Vec<_>, Vec<_>) =
-            nodes.partition(|(key, _)| pod.node.as_deref() == Some(key.name.as_str()));
-        if !own.is_empty() && others.is_empty() {
+        let is_admitted = |node: &String| {
+            pod.node.as_deref() == Some(node.as_str())
+                || denial.admitted_nodes.as_ref().is_some_and(|all| all.contains(node))
+        };
+        let (admitted, blocked): (Vec<_>, Vec<_>) = senders.partition(|(key, _)| is_admitted(&key.name));
+        if !blocks_clients && blocked.is_empty() {
             return (state, None);
         }
         if self.seen.report_of(pod).is_some_and(|report| report.uses_cni) {
@@ -316,17 +326,25 @@ impl<'o> SiteRules<'_, 'o> {
         }
 
         let key = &pod.identity.key;
-        let source = if clients == Clients::Outside { "clients outside the cluster" } else { "other nodes" };
+        let source = if blocks_clients { "clients outside the cluster" } else { "other nodes" };
+        let needed = match clients {
+            Clients::Proxies | Clients::Nodes => "the nodes",
+            Clients::Outside => "the clients",
+            Clients::OutsideThroughNodes => "the clients and the nodes",
+        };
         let policies = names(denial.policies.iter().map(String::as_str));
         let reason = Reason {
             evidence: format!("NetworkPolicy {policies} closes port {} of pod {} to {source}", denial.port, key.name),
             next_step: format!(
-                "add an ingress rule for port {} with an `ipBlock`, or without `from`, to a NetworkPolicy of the pod",
+                "give a NetworkPolicy of the pod an ingress rule for port {} without `from`, or with an `ipBlock` that \
+                 holds the addresses of {needed}",
                 denial.port
             ),
             cause: None,
         };
-        let state = if own.is_empty() { PodState::Idle { reason: reason.clone(), is_starting: false } } else { state };
+
+        let is_closed = blocks_clients || admitted.is_empty();
+        let state = if is_closed { PodState::Idle { reason: reason.clone(), is_starting: false } } else { state };
         (state, Some(reason))
     }
 

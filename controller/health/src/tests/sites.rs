@@ -28,6 +28,14 @@ fn publish_on_hosts(world: &mut World, spec: &Value) {
     }
 }
 
+/// From 192.0.2.1, in the order a1, a2, s1, s2, s3.
+fn address_nodes(world: &mut World) {
+    for (name, number) in ["a1", "a2", "s1", "s2", "s3"].into_iter().zip(1..) {
+        let address = json!({"type": "InternalIP", "address": format!("192.0.2.{number}")});
+        world.node(name, json!({"status": {"addresses": [address]}}));
+    }
+}
+
 fn publish_node_port(world: &mut World) {
     remove_ingress(world);
     let ports = json!([{"port": 80, "targetPort": 8080, "nodePort": 30080}]);
@@ -58,7 +66,7 @@ fn a_host_port_is_a_site_of_its_workload() {
         (json!({"hostIP": "0.0.0.0"}), "deployment/web:81", "192.0.2.1:81"),
         (json!({"protocol": "UDP"}), "deployment/web:81/udp", "192.0.2.1:81/udp"),
         (json!({"hostIP": "127.0.0.1"}), "deployment/web:127.0.0.1:81", "127.0.0.1:81"),
-        (json!({"hostIP": "2001:db8::1"}), "deployment/web:[2001:db8::1]:81", "[2001:db8::1]:81"),
+        (json!({"hostIP": "192.0.2.1"}), "deployment/web:192.0.2.1:81", "192.0.2.1:81"),
     ];
     for (port, name, address) in cases {
         let report = check(|world| publish_on_hosts(world, &with_host_port(&port)), &[]);
@@ -120,8 +128,60 @@ fn a_service_on_one_address_is_a_site() {
 }
 
 #[test]
+fn an_address_that_leads_elsewhere_is_not_up() {
+    let state = |change: &dyn Fn(&mut World)| {
+        let mut world = World::healthy();
+        remove_ingress(&mut world);
+        address_nodes(&mut world);
+        change(&mut world);
+        world.evaluate().sites.last().unwrap().state
+    };
+    let expose = |world: &mut World, name: &str, ips: &[&str]| {
+        world.service("shop", name, json!({"spec": {"externalIPs": ips}}))
+    };
+
+    assert_eq!(state(&|world| expose(world, "web", &["192.0.2.3"])), Down);
+    assert_eq!(state(&|world| expose(world, "web", &["192.0.2.3", "198.51.100.1"])), Degraded);
+    assert_eq!(
+        state(&|world| ["first", "web"].into_iter().for_each(|name| expose(world, name, &["198.51.100.1"]))),
+        Down
+    );
+
+    for (host_ip, expected) in [("192.0.2.2", Up), ("192.0.2.3", Down), ("2001:db8::1", Unknown)] {
+        let spec = with_host_port(&json!({"hostIP": host_ip}));
+        assert_eq!(state(&|world| publish_on_hosts(world, &spec)), expected, "{host_ip}");
+    }
+}
+
+#[test]
+fn a_block_must_hold_the_nodes_that_pass_requests_on() {
+    fn keep_client_address(world: &mut World) {
+        remove_ingress(world);
+        let ports = json!([{"port": 80, "targetPort": 8080, "nodePort": 30080}]);
+        let spec = json!({"type": "NodePort", "ports": ports, "externalTrafficPolicy": "Local"});
+        world.service("shop", "web", json!({"spec": spec}));
+    }
+    let cases: [(fn(&mut World), _, _); 6] = [
+        (|_| {}, "203.0.113.7/32", Degraded),
+        (|_| {}, "192.0.2.0/30", Degraded),
+        (|_| {}, "192.0.2.0/24", Up),
+        (publish_node_port, "203.0.113.7/32", Degraded),
+        (publish_node_port, "0.0.0.0/0", Up),
+        (keep_client_address, "203.0.113.7/32", Up),
+    ];
+
+    for (publish, cidr, expected) in cases {
+        let mut world = World::healthy();
+        address_nodes(&mut world);
+        publish(&mut world);
+        isolate(&mut world, "office", &json!({"ingress": [{"from": [{"ipBlock": {"cidr": cidr}}]}]}));
+        assert_eq!(world.evaluate().sites[0].state, expected, "{cidr}");
+    }
+}
+
+#[test]
 fn a_port_that_admits_no_address_is_down() {
-    let block = json!([{"ipBlock": {"cidr": "203.0.113.0/24"}}]);
+    let block = json!([{"ipBlock": {"cidr": "192.0.2.0/24"}}]);
     let cases = [
         (json!({}), Down),
         (json!({"ingress": [{"from": [{"podSelector": {}}, {"namespaceSelector": {}}]}]}), Down),
@@ -141,6 +201,7 @@ fn a_port_that_admits_no_address_is_down() {
             let spec = json!({"containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]});
             [1, 2].into_iter().for_each(|number| world.pod(number, json!({"spec": spec})));
             publish_node_port(world);
+            address_nodes(world);
             isolate(world, "closed", &policy);
         };
         let expected: &[&str] = if state == Down { &["Critical SiteDown Site shop/service/web:80"] } else { &[] };

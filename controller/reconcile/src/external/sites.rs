@@ -4,7 +4,7 @@
 use super::ingress_problems::missing_class;
 use super::ports::{Grants, PortConflict, grants, ingress_points};
 use super::{addresses, claims, condition, gateway, harmless, ingresses, is_local, nodes_with_pods};
-use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use skiff_api::ingress::{READY, is_pooled, ports};
 use skiff_api::meta::{list_at, str_at};
@@ -30,7 +30,7 @@ pub struct Site {
     pub secrets: BTreeSet<Key>,
     /// Why requests do not reach the backends.
     pub obstacle: Option<Obstacle>,
-    /// Whether other rules of its host have no obstacle.
+    /// Whether other rules of its host, or other addresses of its Service, have no obstacle.
     pub has_open_rule: bool,
     /// Why a Service is at its node port instead of the port that it requests.
     pub detour: Option<Obstacle>,
@@ -44,8 +44,10 @@ pub enum Clients {
     Proxies,
     /// Programs on any node.
     Nodes,
-    /// Clients whose packets a node forwards.
+    /// Clients outside the cluster, whose address the pods see.
     Outside,
+    /// Clients outside the cluster. A node that forwards them to another replaces their address with its own.
+    OutsideThroughNodes,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -56,7 +58,7 @@ pub struct Obstacle {
 }
 
 impl Obstacle {
-    fn new(message: impl Into<String>) -> Obstacle {
+    pub fn new(message: impl Into<String>) -> Obstacle {
         Obstacle { message: message.into(), redacted: None }
     }
 
@@ -336,19 +338,60 @@ fn on_all_nodes(
     let host = point.filter(|_| node_port.is_none()).unwrap_or_else(|| node_address_of(view, key, service));
 
     let address = with_port(&host, node_port.unwrap_or(port.port).try_into().ok()?);
-    Some(Site { address, clients: Clients::Outside, obstacle, detour, ..Site::default() })
+    Some(Site { address, clients: outside_clients(service), obstacle, detour, ..Site::default() })
+}
+
+fn outside_clients(service: &Service) -> Clients {
+    if is_local(service) { Clients::Outside } else { Clients::OutsideThroughNodes }
+}
+
+fn external_ips(service: &Service) -> impl Iterator<Item = &String> {
+    service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten())
 }
 
 fn on_external_ip(view: &View, (key, service): (&Key, &Service), port: &ServicePort) -> Option<Site> {
-    let ip = service.spec.as_ref()?.external_ips.as_ref()?.first()?;
-    let has_it = |other: &Service| ingress_points(other).iter().any(|point| point.ip.as_ref() == Some(ip));
+    let judged: Vec<_> = external_ips(service).map(|ip| (ip, external_ip_obstacle(view, key, ip, port))).collect();
+    let served = judged.iter().find(|(_, obstacle)| obstacle.is_none());
+    let (ip, _) = served.or(judged.first())?;
+
+    Some(Site {
+        address: with_port(ip, port.port.try_into().ok()?),
+        clients: outside_clients(service),
+        obstacle: judged.iter().find_map(|(_, obstacle)| obstacle.clone()),
+        has_open_rule: served.is_some(),
+        ..Site::default()
+    })
+}
+
+/// Why the nodes do not send this port of an external IP to the Service `key`.
+fn external_ip_obstacle(view: &View, key: &Key, ip: &str, port: &ServicePort) -> Option<Obstacle> {
+    if view.nodes.values().any(|node| has_address(node, ip)) {
+        let advice = "use the type LoadBalancer, or a host port";
+        return Some(Obstacle::new(format!("{ip} is the address of a node, which is never an external IP; {advice}")));
+    }
+
+    let has_it = |other: &Service| ingress_points(other).iter().any(|point| point.ip.as_deref() == Some(ip));
     let holders = view.services.iter().filter(|(_, other)| has_it(other));
     let owners: BTreeSet<_> = holders.map(|(holder, _)| &holder.namespace).collect();
+    if let Some(owner) = owners.first().filter(|_| !owners.contains(&key.namespace)) {
+        return Some(Obstacle::of_owner("its address", owner));
+    }
 
-    let owner = owners.first().filter(|_| !owners.contains(&key.namespace));
-    let obstacle = owner.map(|owner| Obstacle::of_owner("its address", owner));
-    let address = with_port(ip, port.port.try_into().ok()?);
-    Some(Site { address, clients: Clients::Outside, obstacle, ..Site::default() })
+    // The API rejects such a duplicate in another namespace.
+    let has_both = |other: &Service| {
+        let mut ports = other.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+        external_ips(other).any(|own| own == ip)
+            && ports.any(|own| own.port == port.port && own.protocol == port.protocol)
+    };
+    let mut earlier = view.services.namespace(&key.namespace).filter(|(other, _)| other.name < key.name);
+    let (twin, _) = earlier.find(|(_, other)| has_both(other))?;
+    Some(Obstacle::new(format!("the Service {} has the same port on {ip}", twin.name)))
+}
+
+/// Whether a node reports this address as one of its own.
+pub fn has_address(node: &Node, ip: &str) -> bool {
+    let mut all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    all.any(|own| own.type_ == "InternalIP" && own.address == ip)
 }
 
 fn on_loopback(service: &Service, port: &ServicePort) -> Option<Site> {
