@@ -38,9 +38,6 @@ pub struct Request {
 /// Why a receiver did not accept a request. No variant holds any part of the URL.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Rejection {
-    /// Nothing was sent, so another server can try without repeating a message.
-    #[error("{0}")]
-    NoConnection(String),
     #[error("{0}")]
     Unreachable(String),
     #[error("the receiver responded with a redirect (HTTP {0}), which Skiff does not follow; use the final URL")]

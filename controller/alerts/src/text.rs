@@ -5,7 +5,8 @@
 //! visibly, as in `shop(.)example(.)com`.
 
 use crate::message::{Message, Status, truncated};
-use skiff_health::Severity;
+use skiff_health::{Kind, Problem, Severity};
+use std::collections::BTreeSet;
 
 /// Discord takes 2,000 characters, ntfy 4,096 bytes, and Slack splits a text at about 4,000 characters.
 const BYTES_MAX: usize = 1900;
@@ -82,10 +83,16 @@ pub fn label(message: &Message) -> &'static str {
 }
 
 pub fn summary(message: &Message) -> String {
-    match message.problems.first() {
-        Some(first) => short(&first.summary, SUMMARY_BYTES_MAX),
-        None => "Skiff's alerts reach this receiver".into(),
-    }
+    let Some(first) = message.problems.first() else { return "Skiff's alerts reach this receiver".into() };
+
+    let is_other_machine = |problem: &&Problem| {
+        let is_outage = matches!(problem.kind, Kind::MachineLost | Kind::ServerDown | Kind::NodeNotReady);
+        is_outage && first.subject.is_machine() && problem.subject != first.subject
+    };
+    let others: BTreeSet<_> = message.problems.iter().filter(is_other_machine).map(|other| &other.subject).collect();
+    let suffix = if others.is_empty() { String::new() } else { format!(" ({} machines in all)", others.len() + 1) };
+
+    short(&first.summary, SUMMARY_BYTES_MAX - suffix.len()) + &suffix
 }
 
 /// The lines below the summary. Each starts with Skiff's own words.
@@ -140,7 +147,7 @@ fn short(text: &str, bytes_max: usize) -> String {
 mod tests {
     use super::*;
     use jiff::Timestamp;
-    use skiff_health::{Kind, Problem, Subject};
+    use skiff_health::Subject;
 
     #[test]
     fn nothing_mentions_links_or_formats() {
@@ -185,6 +192,13 @@ mod tests {
 
         let resolved = Message { status: Status::Resolved, ..firing };
         assert_eq!(full(&resolved), "Resolved: x\nOther problems that ended with it: 1\nFrom the server x");
+    }
+
+    #[test]
+    fn the_summary_counts_the_machines_that_failed_together() {
+        let mut both = message("a is lost", 2);
+        both.problems[1].subject = Subject::machine("b");
+        assert_eq!(summary(&both), "a is lost (2 machines in all)");
     }
 
     #[test]

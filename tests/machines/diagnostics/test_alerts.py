@@ -302,12 +302,13 @@ def test_a_server_that_is_cut_off_is_one_incident(bench, receiver):
 
 @pytest.mark.long
 @pytest.mark.alone
-def test_a_leader_that_cannot_reach_the_receiver_sends_through_another_server(bench, receiver):
+@pytest.mark.parametrize("lost", ["", "meta length > 100"], ids=["no-route", "mtu-black-hole"])
+def test_a_leader_that_cannot_reach_the_receiver_sends_through_another_server(bench, receiver, lost):
     cluster = Cluster(bench, servers=3, agents=1)
     leader = leader_of(cluster)
     receiver.add_to(cluster)
 
-    chain = f"chain out {{ type filter hook output priority 0; tcp dport {receiver.port} drop; }}"
+    chain = f"chain out {{ type filter hook output priority 0; tcp dport {receiver.port} {lost} drop; }}"
     leader.run("nft", f"table inet offline {{ {chain}; }}")
     cluster["a1"].power_off()
     wait_for(receiver, "firing", "a1")

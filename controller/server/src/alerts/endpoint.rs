@@ -133,15 +133,14 @@ fn innermost(error: &reqwest::Error) -> String {
 
 fn unreachable(error: reqwest::Error, url: &Url) -> Rejection {
     const NETWORK: &str = "check the address, and that firewalls and the proxy let the servers reach it";
-    let rejection = if error.is_connect() { Rejection::NoConnection } else { Rejection::Unreachable };
     if error.is_timeout() {
-        return rejection(format!("the receiver did not respond in time; {NETWORK}"));
+        return Rejection::Unreachable(format!("the receiver did not respond in time; {NETWORK}"));
     }
 
     let cause = innermost(&error.without_url()).replace(url.host_str().unwrap_or(url.as_str()), "HOST");
     let advice =
         if cause.contains("certificate") { "for a private CA, add the receiver with --ca-file" } else { NETWORK };
-    rejection(format!("cannot reach the receiver: {cause}; {advice}"))
+    Rejection::Unreachable(format!("cannot reach the receiver: {cause}; {advice}"))
 }
 
 #[cfg(test)]

@@ -42,10 +42,10 @@ pub struct Forwarded {
     messages: Vec<Message>,
 }
 
-/// Sends the messages, through another server if this one cannot connect to the receiver.
+/// Sends the messages, through another server if this one gets no response. Like any retry, that may repeat one.
 pub async fn deliver(server: &ServerState, endpoint: &Endpoint, messages: &[Message]) -> Result<(), Rejection> {
     let outcome = endpoint.send(messages).await;
-    if !matches!(outcome, Err(Rejection::NoConnection(_))) {
+    if !matches!(outcome, Err(Rejection::Unreachable(_))) {
         return outcome;
     }
 
