@@ -90,7 +90,7 @@ def test_access_follows_pods_log_and_ends_with_the_namespace(cluster):
     cluster.kubectl("delete", "namespace", "shop")
     cluster.kubectl("create", "namespace", "shop")
     s1.skiff("kubeconfig", "create", "ann", "--admin", "--file=/run/admin")
-    assert as_ann("-n", "kube-system", "-l", "none").stderr.endswith("no node keeps the logs of earlier ones\n")
+    assert as_ann("-n", "kube-system", "-l", "none").stderr.endswith("keeps the logs of earlier ones\n")
     for arguments in (["open"], ["-l", "app=bare"]):
         inherited = logs(cluster, "-n", "shop", *arguments, check=False)
         assert (inherited.returncode, inherited.stdout) == (1, "")

@@ -113,7 +113,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         (pods, _) => {
             let subject = options.selector.as_deref().unwrap_or(word);
             let with = if options.container.is_empty() { "" } else { " with that container" };
-            ensure!(pods? > 0, "{subject} has no pods{with}, and no node keeps the logs of earlier ones");
+            ensure!(pods? > 0, "{subject} has no pods{with}, and no node that responds keeps the logs of earlier ones");
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -139,7 +139,8 @@ async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
 
     let object = api.get(&resource.path(Some(&api.namespace), name)).await;
     if object.as_ref().is_err_and(is_missing) {
-        eprintln!("For a deleted workload, select its pods by label, as in `skiff logs -l app={name}`.");
+        let label = if resource.kind == "Job" { "job-name" } else { "app" };
+        eprintln!("For a deleted workload, select its pods by label, as in `skiff logs -l {label}={name}`.");
     }
 
     let object = object?;
