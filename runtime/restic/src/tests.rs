@@ -195,7 +195,8 @@ fn a_prune_frees_only_what_no_snapshot_needs() {
 
 #[test]
 fn damaged_metadata_is_named_and_a_backup_rebuilds_it_once_it_is_removed() {
-    let damages: [fn(&[u8]) -> Vec<u8>; 4] = [
+    type Damaging = fn(&[u8]) -> Vec<u8>;
+    let damages: [Damaging; 4] = [
         |_| Vec::new(),
         |_| b"a few bytes of a text".into(),
         |bytes| bytes[..bytes.len() - 1].into(),

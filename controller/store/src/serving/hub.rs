@@ -79,10 +79,6 @@ struct Sink {
     batch: FeedBatch,
 }
 
-fn lock(index: &Mutex<Index>) -> parking_lot::MutexGuard<'_, Index> {
-    index.lock()
-}
-
 impl Index {
     fn join(&mut self, feed: u64, range: &KeyRange) -> Option<RangeToken> {
         let sink = self.feeds.get_mut(&feed)?;
@@ -157,7 +153,7 @@ impl Index {
 impl Hub {
     /// Publishes the events of complete revisions up to `revision`. Called while the machine is locked for writing.
     pub fn publish(&self, revision: Revision, events: &[Arc<Event>]) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         let Index { keys, ranges, feeds, .. } = &mut *index;
         let mut touched = Vec::new();
 
@@ -203,7 +199,7 @@ impl Hub {
 
     /// Drops every feed as lagged, because a snapshot replaced the machine and the events in between are unknown.
     pub fn interrupt(&self) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         let published = index.published;
         for sink in index.feeds.values() {
             sink.lagged.store(published + 1, Ordering::Release);
@@ -214,14 +210,14 @@ impl Hub {
 
     /// Closes every feed permanently.
     pub fn close(&self) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         let next_feed = index.next_feed;
         *index = Index { next_feed, ..Default::default() };
     }
 
     /// Number of watched ranges, counted once per feed.
     pub fn watches(&self) -> usize {
-        lock(&self.index).feeds.values().map(|sink| sink.joined.len()).sum()
+        self.index.lock().feeds.values().map(|sink| sink.joined.len()).sum()
     }
 
     /// A feed that has joined nothing yet.
@@ -229,7 +225,7 @@ impl Hub {
         let (queue, incoming) = mpsc::channel(QUEUE_MAX);
         let lagged = Arc::new(AtomicU64::new(0));
 
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         let id = index.next_feed;
         index.next_feed += 1;
         let sink =
@@ -261,7 +257,7 @@ impl Hub {
         }
 
         let feed = self.feed(published);
-        lock(&self.index).join(feed.id, &request.range);
+        self.index.lock().join(feed.id, &request.range);
         Ok(Watcher { backlog, feed, delivered: start - 1, start })
     }
 }
@@ -338,7 +334,7 @@ impl Feed {
         }
 
         found.next = from.max(kv.revision() + 1);
-        found.joined = lock(&self.index).join(self.id, range);
+        found.joined = self.index.lock().join(self.id, range);
         match found.joined {
             Some(_) => Ok(found),
             None => Err(WatchError::Lagged { delivered: from - 1 }),
@@ -347,13 +343,13 @@ impl Feed {
 
     /// Unsubscribes from a range.
     pub fn leave(&self, range: &KeyRange) {
-        lock(&self.index).leave(self.id, range);
+        self.index.lock().leave(self.id, range);
     }
 }
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        lock(&self.index).drop_feed(self.id);
+        self.index.lock().drop_feed(self.id);
     }
 }
 
