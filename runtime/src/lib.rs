@@ -17,6 +17,25 @@
 //!
 //! The crate deliberately has no Kubernetes types and no networking (it only exposes the path of a pod's network
 //! namespace). It runs no external program where a system call suffices.
+//!
+//! # Invariants
+//!
+//! - Helpers run a copy of the binary that no container can write, because a container can obtain a descriptor of its
+//!   parent's executable (CVE-2019-5736). So does the data plane. See `docs/decisions/0053-binary-copy.md`.
+//! - The path from fork to exec is single-threaded and has no async code, because a child inherits the locks of other
+//!   threads but not the threads that would release them.
+//! - Container and build mounts exist only in their own mount namespaces, so the kernel removes them however their
+//!   processes exit. The agent also mounts volumes under the kubelet directory, for drivers and backup tools.
+//! - Pod cgroups are outside the agent's service, so that stopping the service leaves the pods running.
+//! - A device's hooks never run in the pod's helper, whose one thread serves all of the pod's containers.
+//! - A removed pod's files are deleted in the background, because freeing them can wait for the disk. The backlog is
+//!   bounded: when it is full, the caller deletes its own tree.
+//! - No file records the host IDs of a user namespace. Images and volumes use ID-mapped mounts, so a pod can get
+//!   another range at each start.
+//! - A data directory's format version is checked before anything in it changes, so that an older binary cannot damage
+//!   data that it would misread.
+//! - Nodes share only layers that needed no credentials, and verify a layer's digest before they parse it. A
+//!   compromised node must neither obtain private images nor inject files.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

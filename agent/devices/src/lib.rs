@@ -12,6 +12,12 @@
 //!
 //! Source: Kubernetes documentation, "Device Plugins" and "Dynamic Resource Allocation". This crate does not manage
 //! containers.
+//!
+//! # Invariants
+//!
+//! - A node never prepares one device for two claims. The cluster considers a force-deleted pod's devices free while
+//!   the pod may still run, so the scheduler alone cannot ensure this.
+//! - A device's hooks come only from files that root owns and nobody else can write, because hooks run as root.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

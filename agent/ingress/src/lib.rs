@@ -36,6 +36,11 @@
 //! | `sockets` | listening sockets, inherited from the previous process and passed to the next |
 //!
 //! Requests go directly to pods, bypassing Service addresses and NAT.
+//!
+//! # Invariants
+//!
+//! - The regular expression work of a request is metered, because tenants write the expressions and the proxy's threads
+//!   serve everyone. See `docs/decisions/0050-work-for-tenants.md`.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

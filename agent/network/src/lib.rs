@@ -23,6 +23,15 @@
 //! neighbour entry. The node has a /32 route to each pod, with no bridge and no ARP. A connection's first packet passes
 //! through the `services` chain, where one map lookup finds the Service port and another an endpoint, regardless of the
 //! number of Services. Conntrack handles the rest.
+//!
+//! # Invariants
+//!
+//! - A pod's link carries no traffic until its NetworkPolicies are in force, so a new pod is never unprotected.
+//! - With WireGuard, no pod packet for another node leaves the host unencrypted. A missing route would fall back to the
+//!   default route, so a separate table drops such packets, even while the agent is down.
+//! - One object costs a bounded number of rules, because all tenants share the node's tables. Past the limit only that
+//!   object fails, and a NetworkPolicy fails closed.
+//! - There is no bridge, because its netfilter behaviour differs between kernels.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

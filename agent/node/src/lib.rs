@@ -10,6 +10,18 @@
 //!
 //! The pods and the data plane process outlive the agent: a restarted agent adopts them before any server responds.
 //! `wiring` lists everything that runs.
+//!
+//! # Invariants
+//!
+//! - A node takes pods, calls and fencing leases only from the cluster whose ID it has stored. A restored cluster has
+//!   the same CA as the original, and would stop every pod that it does not know.
+//! - A node acknowledges a revision only after the data plane has applied it, because the servers take that as proof
+//!   that the node sends no more requests to a removed endpoint.
+//! - A connection that a node opens for a tenant passes one destination filter, with that namespace's rights. The
+//!   kernel sees the node as the source, so NetworkPolicies would not apply. See
+//!   `docs/decisions/0050-work-for-tenants.md`.
+//! - In a cluster with a virtual IP, the nodes of servers probe other nodes and avoid the endpoints of dead ones.
+//!   Without a quorum there is no leader to withdraw those endpoints.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

@@ -14,6 +14,23 @@
 //! injected through traits. After a restart, the agent recovers from a small record per pod and the runtime's state.
 //!
 //! This crate does not talk to the API server and knows nothing about other nodes.
+//!
+//! # Invariants
+//!
+//! - A fenced pod runs only under a lease that heartbeats renew, so it has stopped before the leader starts its
+//!   replacement. `skiff_storage` has a second way to renew it, for pods with a replicated volume.
+//! - A pod gets no sandbox while another one holds its name or its exclusive volume. Only the node can enforce this:
+//!   after a forced deletion or a restore, a pod's processes outlive its object.
+//! - A container's start is recorded before it happens, so that a container that must run once is not started again
+//!   after a crash. Records are not synced, which would delay every start; the pod's status fills in what a power cut
+//!   loses.
+//! - The data of a `local-path` volume goes to the trash before it is deleted, so that a mistake can be undone. A full
+//!   disk or a retention of zero skips the trash.
+//! - Eviction for disk space waits until the files of removed pods are deleted, since that may free enough.
+//! - Image garbage collection never removes an image that a container or a pod of the node uses, because a restart
+//!   would then depend on the registry.
+//! - The logs of a removed pod and of older runs move to a directory of bounded size, so that they outlive the pod but
+//!   cannot fill the disk.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

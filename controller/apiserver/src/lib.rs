@@ -20,6 +20,16 @@
 //!
 //! [`Client`] is the in-process client for the same API. Per-object logic (defaults, validation, patches, tables) is in
 //! `skiff_api`. This crate combines it with users, resource versions and the store.
+//!
+//! # Invariants
+//!
+//! - By default, anonymous requests reach only health and version. Every other request passes authentication,
+//!   authorization and admission, including the control plane's own, so that no second path needs its own checks.
+//! - A request is parsed once, into the value that is both authorized and served. Two parsers could disagree, and serve
+//!   something other than what was authorized.
+//! - Webhooks and policies cost nothing where none is configured, because every write passes admission.
+//! - A Service's cluster IP and its IPAddress object are written in one transaction. Two servers therefore never
+//!   allocate the same address, and no repair loop is needed.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 #![allow(

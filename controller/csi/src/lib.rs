@@ -10,6 +10,11 @@
 //! Their decisions are still pure functions.
 //!
 //! Source of names and rules: the CSI specification; the Kubernetes CSI developer documentation.
+//!
+//! # Invariants
+//!
+//! - A volume stays attached to a node that reports it in use, unless the node is fenced or an operator declares it
+//!   gone. A silent node may still be writing, so a timeout alone could give the volume two writers.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

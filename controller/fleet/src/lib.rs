@@ -9,6 +9,14 @@
 //!
 //! Agents send heartbeats to every server and accept calls from all of them, so a new leader already has their history.
 //! The state stream goes to one server.
+//!
+//! # Invariants
+//!
+//! - Heartbeats are never written to the Raft log, so failure detection never waits for a disk.
+//! - A server uses only the protocol capabilities that an agent listed when it registered, so versions can be mixed
+//!   during an upgrade.
+//! - A node learns of a pod's deletion only after every live node has removed the pod's endpoint, or after 30 s.
+//!   Otherwise requests would reach a pod that is already stopping. A pod without a grace period does not wait.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

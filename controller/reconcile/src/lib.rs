@@ -32,6 +32,17 @@
 //! | `events` | deletes expired events |
 //! | `tokens` | deletes expired join tokens |
 //! | `credentials` | populates ServiceAccount token Secrets |
+//!
+//! # Invariants
+//!
+//! - Suspicion of a node is a condition of Skiff's own. The standard conditions and taints change only after the grace
+//!   period, because other software takes irreversible steps on them, such as promoting a database replica.
+//! - Only a heartbeat ends a node's suspicion. A new leader measures silence from the start of its term, and would
+//!   otherwise send traffic to a dead node again.
+//! - If more than half of the nodes are unreachable, nothing is evicted, because the fault is more likely in the server
+//!   or the network. Failed network probes never evict either, since they depend on other nodes.
+//! - A fenced pod moves only after its lease must have expired, because the leader cannot know whether a silent node
+//!   still runs it. See `docs/decisions/0026-self-fencing.md`.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

@@ -26,6 +26,11 @@
 //! Rules come from the Kubernetes documentation: "Assigning Pods to Nodes", "Taints and Tolerations", "Pod Topology
 //! Spread Constraints", and the API reference. See [`storage`] for PVC constraints and [`devices`] for device
 //! allocation. The crate uses no tokio, clock or files: time and randomness are parameters.
+//!
+//! # Invariants
+//!
+//! - A device that the scheduler chose for a ResourceClaim stays reserved until the view shows another version of the
+//!   claim, because a write that got no response may still be applied.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

@@ -7,6 +7,19 @@
 //! ```
 //!
 //! `startup/tasks.rs` lists the background tasks.
+//!
+//! # Invariants
+//!
+//! - A joining server requests its vote last, once its API and its node are ready. A second voter that then failed to
+//!   start would stop the cluster, while a learner can fail without any effect on the quorum.
+//! - A restore or a recovery continues at a revision taken from the clock. The lost servers may have reached later
+//!   revisions than the data has, and a client must never see one revision with two contents.
+//! - Servers elect the virtual IP's holder outside Raft, so that the sites outlive the quorum. The address expires
+//!   unless it is renewed, because a killed or paused server cannot release it. See
+//!   `docs/decisions/0047-virtual-ip.md`.
+//! - A moving volume has one current copy: that on the node which its PersistentVolume names. One write switches it, so
+//!   any process can die during a move. See `docs/decisions/0045-volume-moves.md`.
+//! - Servers store images packed, because they only serve them. Nodes store them unpacked.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 #![allow(clippy::result_large_err, reason = "a Status is created only on failure")]

@@ -20,6 +20,21 @@
 //! The core logic (state machine, replica, retries, lease expiry) is synchronous and takes the time as an argument, if
 //! at all. I/O is in thin layers: threads (`raft`), gRPC (`peers`) and tasks (`group`). The store is independent of
 //! Kubernetes and HTTP.
+//!
+//! # Invariants
+//!
+//! - An acknowledged write is on the disks of a majority, so it survives the loss of any minority.
+//! - A retried command is applied once. Otherwise a retry after a leader change would fail its own compare-and-swap.
+//! - The state machine has no clock and no randomness, so that all members compute the same state. A lease therefore
+//!   expires only through a log entry. Renewals are not logged, so a new leader restarts every lease's time.
+//! - A member serves reads locally only while no other member can be the leader: as the only voter, or for 350 ms after
+//!   it sent heartbeats that a majority acknowledged. A deposed leader would otherwise serve stale data.
+//! - Members exchange addresses under their keys, without a quorum, because the log cannot advance once a majority has
+//!   moved.
+//! - A follower responds to heartbeats during a sync, so that a slow disk does not cost the leader its lease. Votes and
+//!   acknowledgements of entries wait for the disk, because a crash must not undo them.
+//! - A full disk pauses the member, because members store the same data and often fill up together. Any other disk
+//!   error stops it, because the state of the disk is then unknown.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

@@ -14,6 +14,11 @@
 //! | `tracker` | follows the pods and endpoints of one workload |
 //! | `rollouts` | the rollout state of Deployments, StatefulSets and DaemonSets |
 //! | `traffic` | Ingress rates around an incident |
+//!
+//! # Invariants
+//!
+//! - The history is bounded, because it is in the store, which every server holds in memory.
+//! - No decision reads the history, because a leader's death loses the steps that it had not stored.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

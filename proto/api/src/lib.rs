@@ -36,6 +36,16 @@
 //! A write passes through them in this order: [`schema::TypeDef::type_error`] and [`schema::TypeDef::prune`],
 //! [`defaults::apply_defaults`], [`apply::track_update`] (or [`apply::apply`]), admission and allocation, [`strategy`],
 //! and finally [`validate`].
+//!
+//! # Invariants
+//!
+//! - No behaviour follows from a kind's name alone, because a CRD can take any name. A `Deployment` in another group
+//!   shares nothing with the built-in one.
+//! - The cost of a write is proportional to its size. Most updates change a small part of a large object, so an update
+//!   skips the parts that it shares with the stored object.
+//! - Every CEL expression is metered, and finishes in bounded time, memory and stack, because users write expressions
+//!   and the API server runs them. Types and costs are checked when the expression is written, so that its author gets
+//!   the error.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 #![allow(

@@ -8,8 +8,13 @@
 //!   lists      tags, repositories, referrers
 //! ```
 //!
-//! Authentication and name storage ([`NameStore`]) are external. A repository contains only what its names reference
-//! and what was recently uploaded to it ([`PendingBlobs`]), so a digest alone grants no access.
+//! Authentication and name storage ([`NameStore`]) are external.
+//!
+//! # Invariants
+//!
+//! - A name resolves only to a complete image, so that a pull never fails on a blob that was not pushed.
+//! - A digest alone grants no access, because all repositories share one blob store. A repository contains only what
+//!   its names reference and what was recently uploaded to it ([`PendingBlobs`]).
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

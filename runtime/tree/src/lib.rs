@@ -11,6 +11,11 @@
 //! with [`pack`] and [`unpack`].
 //!
 //! Neither the tree nor the stream is trusted. Every path is resolved one name at a time, without following links.
+//!
+//! # Invariants
+//!
+//! - No walk of a pod's or an image's files recurses, because a tenant can nest directories deeply enough to overflow
+//!   the stack. Code on a node uses [`remove_dir_all`] in place of the standard library's, which `tests/tidy` checks.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
