@@ -150,8 +150,8 @@ impl Context {
 
     /// The addresses of a host-network pod.
     pub fn host_ips(&self) -> Option<PodIps> {
-        Some(PodIps(self.config.host_ips.iter().filter_map(|one| one.parse().ok()).collect()))
-            .filter(|all| !all.0.is_empty())
+        let ips = PodIps(self.config.host_ips.iter().filter_map(|ip| ip.parse().ok()).collect());
+        Some(ips).filter(|ips| !ips.0.is_empty())
     }
 
     /// The runtime values for a pod's downward API fields.
@@ -202,6 +202,7 @@ impl Context {
                 .any(|container| container.name == name)
         };
         let ephemeral = |name: &str| pod.spec.as_ref().is_some_and(|spec| ephemeral::find(spec, name).is_some());
+
         let field_path = container.map_or(String::new(), |name| {
             let list = match name {
                 name if init(name) => "initContainers",
@@ -210,6 +211,7 @@ impl Context {
             };
             format!("spec.{list}{{{name}}}")
         });
+
         let occurrence = Occurrence { pod: id, field_path, warning, reason: reason.to_owned(), message };
         if let Some(event) = self.correlate(occurrence) {
             let _ = self.reports.send(Report::Event(event)).await;

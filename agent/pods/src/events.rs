@@ -28,9 +28,15 @@ impl EventRecorder {
     /// Returns the event to report, or `None` if the pod is rate-limited.
     pub fn record(&mut self, happened: Occurrence, now_ms: u64) -> Option<PodEvent> {
         let Occurrence { pod: PodIdentity { namespace, name, uid }, field_path, warning, reason, message } = happened;
-        let (of, path, reason_key) = (uid.clone(), field_path.clone(), reason.clone());
-        let about = EventKey { uid: of, name: name.clone(), field_path: path, warning, reason: reason_key };
-        let correlated = self.correlated.take(about, message, now_ms)?;
+        let key = EventKey {
+            uid: uid.clone(),
+            name: name.clone(),
+            field_path: field_path.clone(),
+            warning,
+            reason: reason.clone(),
+        };
+        let correlated = self.correlated.take(key, message, now_ms)?;
+
         Some(PodEvent {
             namespace,
             name,

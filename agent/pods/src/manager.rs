@@ -203,6 +203,7 @@ impl Manager {
         for recovered in self.ctx.deps.runtime.recover().await? {
             found.insert(recovered.pod.spec().id.clone(), (recovered.pod, recovered.alive));
         }
+
         let entries = std::fs::read_dir(&self.ctx.config.root_dir)?.flatten();
         for dir in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
             let Some(record) = PodRecord::load(&dir.path()) else { continue };
@@ -215,6 +216,7 @@ impl Manager {
                 }
                 None => None,
             };
+
             tracing::info!(pod = %name(&record.pod), alive = sandbox.is_some(), "adopted a pod of the previous agent");
             let (input, receiver) =
                 watch::channel(PodInput { pod: Arc::new(record.pod.clone()), ..PodInput::default() });
@@ -223,6 +225,7 @@ impl Manager {
             let actor = PodActor::adopt(self.ctx.clone(), self.directory.clone(), receiver, record, sandbox);
             self.spawn(uid, actor);
         }
+
         for (uid, (pod, _)) in found {
             tracing::warn!(pod = %pod.spec().name, %uid, "removing a sandbox that has no pod record");
             if let Err(error) = self.ctx.deps.network.detach(uid).await {
@@ -279,7 +282,9 @@ impl Manager {
         let pod = input.borrow().pod.clone();
         let dir = PodPaths::new(&self.ctx.config.root_dir, &self.ctx.config.log_dir, &identity(&pod)).dir;
         let sandbox = self.ctx.deps.runtime.recover_pod(&uid).await.filter(|found| found.alive).map(|found| found.pod);
-        let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
+
+        let ctx = self.ctx.clone();
+        let directory = self.directory.clone();
         let actor = match PodRecord::load(&dir) {
             Some(record) => PodActor::adopt(ctx, directory, input, record, sandbox),
             None => PodActor::new(ctx, directory, input),
@@ -332,6 +337,7 @@ impl Manager {
             if self.finished.contains(&uid) || self.waits_for_predecessor(pod, &uid) {
                 continue;
             }
+
             let managed = self.pods.get_mut(&uid);
             let has_same_spec = |known: &Arc<Pod>| Arc::ptr_eq(known, pod) || known.spec == pod.spec;
             let same = managed.as_ref().filter(|managed| has_same_spec(&managed.input.borrow().pod));
@@ -339,6 +345,7 @@ impl Manager {
             let reads = reads.unwrap_or_else(|| Arc::new(reads::of_pod(&skiff_json::json!(**pod))));
             let objects = objects(pod, &reads, state);
             let lacks_volumes = objects.contains(&ReferencedObject::Volume(None));
+
             match managed {
                 Some(managed) => {
                     managed.reads = Some(reads);
@@ -362,11 +369,14 @@ impl Manager {
                 }
             }
         }
+
         self.finished.retain(|uid| !state.synced || wanted.contains(uid));
         for (_, managed) in self.pods.iter().filter(|(uid, _)| !wanted.contains(*uid)) {
             // Static pods are known without a server.
             managed.input.send_if_modified(|input| {
-                (state.synced || is_static(&input.pod)) && !std::mem::replace(&mut input.removed, true)
+                let is_newly_removed = (state.synced || is_static(&input.pod)) && !input.removed;
+                input.removed |= is_newly_removed;
+                is_newly_removed
             });
         }
     }

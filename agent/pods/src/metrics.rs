@@ -19,8 +19,10 @@ static STORAGE: Durations = Durations::new("storage_operation_duration_seconds",
 
 /// Records a runtime operation, named like its CRI call.
 pub async fn runtime<T, E>(operation: &str, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-    let (begun, labels) = (Instant::now(), [("operation_type", operation)]);
+    let begun = Instant::now();
+    let labels = [("operation_type", operation)];
     let result = work.await;
+
     OPERATIONS.add(&labels, 1);
     ERRORS.add(&labels, result.is_err().into());
     DURATIONS.observe(&labels, begun.elapsed());

@@ -53,7 +53,9 @@ impl PodActor {
         let by_shutdown =
             self.observed.end.as_ref().is_some_and(|end| [TERMINATED, REJECTED].contains(&end.reason.as_str()));
         if by_shutdown && is_static(self.pod()) {
-            (self.observed.end, self.observed.disruption, self.observed.grace_seconds_max) = (None, None, None);
+            self.observed.end = None;
+            self.observed.disruption = None;
+            self.observed.grace_seconds_max = None;
             if self.observed.sandbox == Sandbox::None {
                 self.start_over(now_ms());
             }

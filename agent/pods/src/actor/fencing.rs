@@ -17,7 +17,7 @@ impl PodActor {
     pub(super) fn start_lease_task(&mut self) {
         let Some(sandbox) = self.sandbox.clone().filter(|_| self.fencing.lease_holder.is_none()) else { return };
         let state = sandbox.state();
-        let may_have_one = match state.lease {
+        let may_have_lease = match state.lease {
             Some(lease) => lease.armed,
             // Older agents leased all StatefulSet pods, including those started without a lease.
             None => {
@@ -25,9 +25,11 @@ impl PodActor {
                 state.synced && (sandbox.spec().leased || owners.any(|owner| owner.kind == "StatefulSet"))
             }
         };
+
         let is_requested = lease::request(self.pod()).is_some() && (state.lease.is_some() || !self.fencing.released);
-        if is_requested || may_have_one && !self.fencing.released {
-            let (renewer, sender) = (self.ctx.lease_holder(self.pod()), self.sender.clone());
+        if is_requested || may_have_lease && !self.fencing.released {
+            let renewer = self.ctx.lease_holder(self.pod());
+            let sender = self.sender.clone();
             let confirm = move |request| {
                 let sender = sender.clone();
                 async move { drop(sender.send(Event::Leased(request)).await) }
@@ -62,9 +64,11 @@ impl PodActor {
             }
             return;
         }
+
         let Some(lease) = state.lease else { return };
         let (was_frozen, freezes) = self.fencing.seen.unwrap_or((false, lease.freezes - u32::from(lease.frozen)));
         self.fencing.seen = Some((lease.frozen, lease.freezes));
+
         if lease.freezes > freezes {
             self.suspend_probes();
             let message = "Froze the pod: its fencing lease expired. It resumes here unless it was moved";

@@ -74,11 +74,13 @@ impl PodActor {
         let written = current.pod.status.clone().unwrap_or_default();
         let over = matches!(written.phase.as_deref(), Some("Succeeded" | "Failed"));
         let mut observed = ObservedPod { start_ms: now_ms(), ..ObservedPod::default() };
+
         if over {
             let failed = written.phase.as_deref() == Some("Failed");
             observed.end =
                 Some(PodOutcome { failed, reason: written.reason.clone().unwrap_or_default(), message: String::new() });
         }
+
         let allocation = PodAllocation::new(&ctx.ledger, identity(&current.pod).uid);
         let occupant = Occupant::new(ctx.occupancy.clone(), identity(&current.pod).uid);
         let pressure_state = ctx.strain.subscribe();
@@ -132,11 +134,13 @@ impl PodActor {
         actor.observed = record.observed;
         actor.reported = record.status;
         actor.skip_status = false;
+
         let alive = sandbox.is_some();
         if let Some(sandbox) = sandbox {
             actor.ctx.running.adopt(actor.pod());
             actor.set_sandbox(sandbox);
         }
+
         actor.resume(alive);
         actor.publish_logs();
         actor.restart_static_after_shutdown();
@@ -161,6 +165,7 @@ impl PodActor {
         if self.observed.volumes != Volumes::Ready {
             self.observed.volumes = Volumes::None;
         }
+
         let sandbox = self.sandbox.clone();
         let mut running = Vec::new();
         for (name, seen) in &mut self.observed.containers {
@@ -176,6 +181,7 @@ impl PodActor {
                 running.push((name.clone(), *started_ms));
             }
         }
+
         if alive && self.observed.sandbox != Sandbox::Lost {
             for (name, started_ms) in running {
                 self.start_probes(&name, Duration::from_millis(now_ms().saturating_sub(started_ms)));
@@ -192,6 +198,7 @@ impl PodActor {
         tracing::debug!(uid = self.pod().metadata.uid, "the pod is assigned to this node");
         let mut clock = ClockSteps::subscribe();
         recover_from_status(&self.current.pod, &mut self.observed, now_ms());
+
         self.admit().await;
         self.init_allocation();
         // The pod's record may be lost, or older than its volume records.
@@ -199,18 +206,21 @@ impl PodActor {
             self.observed.sandbox = Sandbox::Lost;
         }
         self.handle_disruption().await;
+
         loop {
             let begun = std::time::Instant::now();
             self.observe().await;
             if let Some(step_ms) = clock.take() {
                 self.follow_clock(step_ms);
             }
+
             let now = now_ms();
             self.resize(now).await;
             let input = self.current.clone();
             let PodInput { pod, removed, lacks_volumes, .. } = &input;
             let desired = DesiredPod { pod, removed: *removed, lacks_volumes: *lacks_volumes };
             let plan = plan(desired, &self.observed, now);
+
             let mut again = false;
             for action in plan.actions {
                 again |= self.act(action, now).await;
@@ -218,14 +228,17 @@ impl PodActor {
             if again {
                 continue;
             }
+
             self.publish(now).await;
             crate::metrics::POD_WORKER.observe(&[("operation_type", "sync")], begun.elapsed());
             if self.observed.cleaned {
                 return;
             }
+
             let retry_ms = [self.resize_retry_ms, self.replace_ms].into_iter().filter(|at_ms| *at_ms > now);
             let wake_ms = plan.wake_ms.into_iter().chain(retry_ms).chain(self.report_ms).fold(self.renew_ms, u64::min);
             let resize_is_pending = self.observed.resize.pending.is_some();
+
             tokio::select! {
                 changed = self.input.changed() => match changed {
                     Ok(()) => self.take_input(),
@@ -243,6 +256,7 @@ impl PodActor {
                     }
                 }
             }
+
             while let Ok(event) = self.events.try_recv() {
                 self.handle(event).await;
             }
@@ -272,11 +286,15 @@ impl PodActor {
         let objects_changed = next.objects != self.current.objects;
         let labels_changed = next.pod.metadata.labels != self.current.pod.metadata.labels
             || next.pod.metadata.annotations != self.current.pod.metadata.annotations;
-        if containers(&next.pod).map(|one| &one.image).ne(containers(self.pod()).map(|one| &one.image)) {
+        let next_images = containers(&next.pod).map(|container| &container.image);
+        let current_images = containers(self.pod()).map(|container| &container.image);
+        if next_images.ne(current_images) {
             self.replace_ms = now_ms() + REPLACE_AFTER_MS;
         }
+
         self.current = next;
         recover_from_status(&self.current.pod, &mut self.observed, now_ms());
+
         if objects_changed {
             // A missing object may exist now.
             for seen in self.observed.containers.values_mut() {
@@ -293,6 +311,7 @@ impl PodActor {
                 *retry_ms = 0;
             }
         }
+
         if (objects_changed || labels_changed) && prepare::follows_objects(&self.current.pod) {
             self.refresh(false);
         }
@@ -344,11 +363,15 @@ impl PodActor {
 
     fn set_sandbox(&mut self, sandbox: RuntimePod) {
         self.states = Some(sandbox.watch());
-        self.storage = StorageLimits::of(self.pod()).filter(|_| !is_static(self.pod())).map(|limits| {
-            let (sandbox, paths, sender) = (sandbox.clone(), self.paths.clone(), self.sender.clone());
+
+        let limits = StorageLimits::of(self.pod()).filter(|_| !is_static(self.pod()));
+        self.storage = limits.map(|limits| {
+            let sandbox = sandbox.clone();
+            let paths = self.paths.clone();
+            let sender = self.sender.clone();
             AbortOnDropHandle::new(spawn_step(async move {
-                let restart_reason = limits.wait_until_exceeded(sandbox, paths).await;
-                let _ = sender.send(Event::Evicted(restart_reason)).await;
+                let message = limits.wait_until_exceeded(sandbox, paths).await;
+                let _ = sender.send(Event::Evicted(message)).await;
             }))
         });
         self.sandbox = Some(sandbox);
@@ -403,16 +426,19 @@ impl PodActor {
 
     fn create_sandbox(&mut self) {
         self.observed.sandbox = Sandbox::Creating;
-        let (ctx, pod, paths, sender) =
-            (self.ctx.clone(), self.allocated_pod(), self.paths.clone(), self.sender.clone());
+        let ctx = self.ctx.clone();
+        let pod = self.allocated_pod();
+        let paths = self.paths.clone();
+        let sender = self.sender.clone();
+
         self.tokens = self.blocked.is_none().then(|| prepare::request_tokens(&ctx, &pod));
         let lease_holder = lease::request(&pod).map(|_| ctx.lease_holder(&pod));
         spawn_step(async move {
             if let Some(lease_holder) = lease_holder
                 && !log_if_slow("a fencing lease", lease_holder.may_mount()).await
             {
-                let restart_reason = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
-                return drop(sender.send(Event::Sandbox(Err(("Fenced", restart_reason)))).await);
+                let message = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
+                return drop(sender.send(Event::Sandbox(Err(("Fenced", message)))).await);
             }
 
             let state = ctx.now();
@@ -424,9 +450,9 @@ impl PodActor {
             let result = catch_panic("sandbox", &identity(&pod).uid, work).await;
             let result = match result {
                 Ok(result) => result,
-                Err(restart_reason) => {
+                Err(message) => {
                     prepare::clear(&ctx, &pod).await;
-                    Err(("FailedCreatePodSandBox", restart_reason))
+                    Err(("FailedCreatePodSandBox", message))
                 }
             };
             if let Err(mpsc::error::SendError(Event::Sandbox(Ok((sandbox, _))))) =
@@ -441,13 +467,19 @@ impl PodActor {
         self.observed.sandbox = Sandbox::TearingDown;
         self.live.values().for_each(|live| live.cancel.cancel());
         self.live.clear();
-        (self.states, self.fencing, self.storage) = (None, Default::default(), None);
+        self.states = None;
+        self.fencing = Default::default();
+        self.storage = None;
+
         // A terminal pod's volumes are no longer read and may have filled the disk.
         let unused = self.observed.end.is_some().then(|| self.paths.volumes());
         let lacks_space = self.pressure_state.borrow().pressure.disk;
         let is_evicted_for_storage = lacks_space && self.observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
-        let (ctx, pod, sandbox, sender) =
-            (self.ctx.clone(), self.pod().clone(), self.sandbox.take(), self.sender.clone());
+
+        let ctx = self.ctx.clone();
+        let pod = self.pod().clone();
+        let sandbox = self.sandbox.take();
+        let sender = self.sender.clone();
         spawn_step(async move {
             let down = async || {
                 let work = prepare::tear_down(&ctx, &pod, sandbox.clone());
@@ -457,6 +489,7 @@ impl PodActor {
                 ctx.log_failure(&pod, None, "FailedKillPod", &format!("cannot tear the pod down: {error}"));
                 tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
             }
+
             kept_layers::release(&ctx, &pod, is_evicted_for_storage);
             if let Some(dir) = unused {
                 let discarded =
@@ -494,10 +527,14 @@ impl PodActor {
         if self.refreshing || (!first && self.observed.volumes != Volumes::Ready) {
             return;
         }
+
         self.refreshing = true;
         let tokens = self.tokens.take();
-        let (ctx, pod, paths, ip, sender) =
-            (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.ip(), self.sender.clone());
+        let ctx = self.ctx.clone();
+        let pod = self.pod().clone();
+        let paths = self.paths.clone();
+        let ip = self.ip();
+        let sender = self.sender.clone();
         spawn_step(async move {
             let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, first, tokens);
             let result = catch_panic("files", &identity(&pod).uid, work).await.flatten();
@@ -508,7 +545,8 @@ impl PodActor {
     /// Reattaches the pod to the network after an agent restart.
     fn reattach(&self) {
         let (Some(sandbox), Some(PodIps(known))) = (self.sandbox.clone(), self.ip()) else { return };
-        let (ctx, pod) = (self.ctx.clone(), self.pod().clone());
+        let ctx = self.ctx.clone();
+        let pod = self.pod().clone();
         let sender = self.sender.clone();
         spawn_step(async move {
             match prepare::attach(&ctx, &pod, &sandbox).await {
@@ -528,10 +566,12 @@ impl PodActor {
         let pod_level = self.observed.given.get(POD).cloned();
         container.resources = given.as_ref().map(|own| with_pod_limits(own, pod_level.as_ref()));
         let restarts = self.seen(name).restarts;
+
         let is_like_docker = crate::spec::docker::keeps_files(self.pod());
         let is_requested = crate::spec::docker::requested_restart(self.pod(), name, restarts).is_some();
         let seen = self.seen(name);
-        (seen.resources, seen.inherited) = (given, pod_level);
+        seen.resources = given;
+        seen.inherited = pod_level;
         let replaced = std::mem::take(&mut seen.replaced);
         if let Stage::Exited(exit) = &seen.stage {
             seen.last = Some(exit.clone());
@@ -545,11 +585,14 @@ impl PodActor {
                 seen.backoff.attempt(now);
             }
         }
+
         seen.stage = Stage::Starting;
         seen.image = container.image.clone().unwrap_or_default();
         let attempt = seen.attempt;
+
         // Persist first, or a restarted agent would start the container twice.
         self.save(self.reported.clone());
+
         let processes_of = self.processes_of(name);
         self.stopping_since_ms = None;
         let live = ContainerTasks::default();
@@ -563,11 +606,13 @@ impl PodActor {
             cancel: live.cancel.clone(),
         };
         self.live.insert(name.to_owned(), live);
-        let (name, sender) = (name.to_owned(), self.sender.clone());
+
+        let name = name.to_owned();
+        let sender = self.sender.clone();
         spawn_step(async move {
             let work = starter.start(&container, attempt);
             let result = catch_panic("start", &identity(&starter.pod).uid, work).await;
-            let result = result.unwrap_or_else(|restart_reason| Err(StartError::Config(restart_reason)));
+            let result = result.unwrap_or_else(|message| Err(StartError::Config(message)));
             let _ = sender.send(Event::Started { name, attempt, result }).await;
         });
     }
@@ -630,10 +675,13 @@ impl PodActor {
     fn start_probes(&mut self, name: &str, age: Duration) {
         let (Some(container), Some(sandbox)) = (self.container(name), self.sandbox.clone()) else { return };
         let seen = self.seen(name);
-        let (attempt, restored) = (seen.attempt, (seen.started, seen.ready));
+        let attempt = seen.attempt;
+        let restored = (seen.started, seen.ready);
         let target = target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref());
+
         let (sender, mut update) = mpsc::channel(4);
-        let (events, owner) = (self.sender.clone(), name.to_owned());
+        let events = self.sender.clone();
+        let owner = name.to_owned();
         let task = spawn_step(async move {
             let forward = async {
                 while let Some(update) = update.recv().await {

@@ -41,6 +41,7 @@ impl PodActor {
     pub(super) async fn observe(&mut self) {
         let Some(sandbox) = self.sandbox.clone() else { return self.mark_exited_without_sandbox().await };
         let state = sandbox.state();
+
         let running: Vec<(String, u32)> = self
             .observed
             .containers
@@ -69,6 +70,7 @@ impl PodActor {
                     ..Exit::default()
                 }),
             };
+
             if let Some(exit) = exit {
                 if exit.reason == "OOMKilled" {
                     let cause = format!("Container {name} was killed because it ran out of memory");
@@ -85,6 +87,7 @@ impl PodActor {
                 }
             }
         }
+
         if state.gone && matches!(self.observed.sandbox, Sandbox::Ready { .. }) {
             self.observed.sandbox = Sandbox::Lost;
             self.event(None, false, "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.".into())
@@ -132,12 +135,15 @@ impl PodActor {
             (false, 0) => "Completed",
             _ => "Error",
         };
+
         let fallback = self
             .container(name)
             .is_some_and(|c| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
         let log = (fallback && ended.exit_code != 0).then(|| self.paths.log(name, attempt));
         let mut message = termination_message(&self.paths.termination(name, attempt), log.as_deref());
-        message.truncate(message.floor_char_boundary(MESSAGES_BYTES_MAX / containers(self.pod()).count().max(1)));
+        let bytes_max = MESSAGES_BYTES_MAX / containers(self.pod()).count().max(1);
+        message.truncate(message.floor_char_boundary(bytes_max));
+
         Exit {
             id: ended.id.clone(),
             code: ended.exit_code,
@@ -161,7 +167,8 @@ impl PodActor {
 
         let seen = self.seen(name);
         seen.stage = Stage::Exited(exit);
-        (seen.started, seen.ready) = (false, false);
+        seen.started = false;
+        seen.ready = false;
         let waits = seen.backoff.wait_ms > 0;
         if waits && again && self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none() {
             let id = identity(self.pod());
@@ -274,6 +281,7 @@ impl PodActor {
         if seen.attempt != attempt || !matches!(seen.stage, Stage::Starting) {
             return;
         }
+
         let waiting = |reason: &str, message: String, retry_ms: u64| Stage::Waiting {
             reason: reason.into(),
             message,
@@ -329,6 +337,7 @@ impl PodActor {
         if is_frozen || seen.attempt != attempt || !matches!(seen.stage, Stage::Running { .. }) {
             return;
         }
+
         match update {
             ProbeUpdate::Started => {
                 tracing::debug!(container = name, "the container has started up: no startup probe is pending");

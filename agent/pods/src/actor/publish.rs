@@ -33,9 +33,11 @@ impl PodActor {
         if self.skip_status {
             return;
         }
+
         let situation = self.ctx.situation(self.observed.shown_ip.as_ref());
         let mut status = status(self.pod(), &self.observed, &situation, &self.reported, now);
         keep_old_ids(&mut status, &self.reported);
+
         let is_pending = |status: &PodStatus| status.phase.as_deref().is_none_or(|phase| phase == "Pending");
         if is_pending(&self.reported) && status.phase.as_deref() == Some("Running") {
             metrics::POD_START.observe(&[], Duration::from_millis(now.saturating_sub(self.observed.start_ms)));
@@ -44,6 +46,7 @@ impl PodActor {
             // The scheduler may reassign its resources as soon as it sees this status.
             self.occupant.release();
         }
+
         let changed = status != self.reported;
         if changed || self.saved.as_ref() != Some(&self.observed) {
             self.save(status.clone());
@@ -54,12 +57,16 @@ impl PodActor {
                 && is_passing(self.pod(), &self.observed.sandbox, &self.reported, &status)
                 && (self.has_reported || self.report_ms.is_some() || self.reported.phase.is_none());
             self.report_ms = is_passing.then(|| self.report_ms.unwrap_or(now + HOLD_MS));
-            (self.reported, self.has_reported) = (status, false);
+            self.reported = status;
+            self.has_reported = false;
         }
+
         // A restarted agent reports every status once, because the control plane may have changed it meanwhile.
         if !self.has_reported && self.report_ms.is_none_or(|due_ms| due_ms <= now) {
-            (self.has_reported, self.report_ms) = (true, None);
-            let (id, status) = (identity(self.pod()), self.reported.clone());
+            self.has_reported = true;
+            self.report_ms = None;
+            let id = identity(self.pod());
+            let status = self.reported.clone();
             tracing::debug!(phase = status.phase, "reporting the pod's status");
             let report =
                 Report::PodStatus { namespace: id.namespace, name: id.name, uid: id.uid, status: Box::new(status) };
@@ -89,6 +96,7 @@ impl PodActor {
         let spec = self.pod().spec.clone().unwrap_or_default();
         let lasting = spec.containers.iter().chain(spec.init_containers.iter().flatten()).cloned();
         let once = spec.ephemeral_containers.iter().flatten().map(ephemeral::container);
+
         let show = |container: &Container| {
             let seen = self.observed.containers.get(&container.name).cloned().unwrap_or_default();
             let started_ms = match &seen.stage {
@@ -101,6 +109,7 @@ impl PodActor {
             let log = |attempt: Option<u32>| attempt.map(|attempt| self.paths.log(&container.name, attempt));
             let again = seen.exit().is_none_or(|exit| restarts(&spec, &container.name, exit.code))
                 && self.observed.end.is_none();
+
             ContainerSnapshot {
                 running: running.then(|| container_id(&container.name, seen.attempt)),
                 started_ms,
@@ -111,6 +120,7 @@ impl PodActor {
                 is_live: running || (again && self.pod().metadata.deletion_timestamp.is_none()),
             }
         };
+
         let visible = PodSnapshot {
             object: self.pod().clone(),
             start_ms: self.observed.start_ms,
@@ -136,11 +146,13 @@ impl PodActor {
 
         let reason = self.removal_reason().unwrap_or_else(|| "the pod has no spec".into());
         tracing::info!("removing the pod with its files and logs: {reason}");
-        let (ctx, paths) = (self.ctx.clone(), self.paths.clone());
+        let ctx = self.ctx.clone();
+        let paths = self.paths.clone();
         let removed = spawn_blocking_step(move || {
             exposed::remove(&ctx.deps.mounts.dir, &paths.dir);
             let discard = |dir: &Path| ctx.deps.runtime.trash().discard(dir);
-            let (files, logs) = (discard(&paths.dir), ctx.config.var_log.remove(&paths.logs, discard));
+            let files = discard(&paths.dir);
+            let logs = ctx.config.var_log.remove(&paths.logs, discard);
             for (dir, removed) in [(&paths.dir, files), (&paths.logs, logs)] {
                 if let Err(error) = removed {
                     tracing::error!(dir = %dir.display(), "failed to remove pod files: {error}");
@@ -148,6 +160,7 @@ impl PodActor {
             }
         });
         let _ = removed.await;
+
         self.observed.cleaned = true;
         let _ = self.ctx.reports.send(Report::PodGone { namespace: id.namespace, name: id.name, uid: id.uid }).await;
     }

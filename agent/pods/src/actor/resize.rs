@@ -20,6 +20,7 @@ impl PodActor {
         if self.observed.end.is_some() {
             return;
         }
+
         if self.observed.given.is_empty() {
             self.observed.given = requested_resources(self.pod());
         }
@@ -30,12 +31,14 @@ impl PodActor {
             );
             self.observed.in_force = self.observed.given.clone();
         }
+
         for (name, seen) in &mut self.observed.containers {
             // An earlier agent that did not record this did not support resize.
             if seen.resources.is_none() {
                 seen.resources = self.observed.given.get(name).cloned();
             }
         }
+
         let pod = with_allocated(self.pod(), &self.observed.given);
         self.allocation.set(Requests::of(&pod));
         self.occupant.set(Footprint::of(&pod));
@@ -53,12 +56,14 @@ impl PodActor {
             self.observed.resize = Resize::default();
             return;
         }
+
         if is_allocated(self.pod(), &self.observed.given) {
             self.allocation.cancel_change();
             self.observed.resize.pending = None;
         } else {
             self.request_allocation().await;
         }
+
         if self.observed.resize.progress.is_some() && self.resize_retry_ms <= now {
             match self.enforce().await.and_then(|()| self.finish_resize()) {
                 Ok(true) => {
@@ -102,8 +107,9 @@ impl PodActor {
     /// Applies the allocated resources to each container.
     async fn enforce(&mut self) -> Result<(), String> {
         self.widen_pod()?;
-        let (spec, pod_resources_spec) =
-            (self.pod().spec.clone().unwrap_or_default(), self.observed.given.get(POD).cloned());
+        let spec = self.pod().spec.clone().unwrap_or_default();
+        let pod_resources_spec = self.observed.given.get(POD).cloned();
+
         let mut result = Ok(());
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
             let own = self.observed.given.get(&container.name).cloned().unwrap_or_default();
@@ -111,6 +117,7 @@ impl PodActor {
             if !matches!(seen.stage, Stage::Running { killing: false, .. }) {
                 continue;
             }
+
             let has = with_pod_limits(&seen.resources.clone().unwrap_or_default(), seen.inherited.as_ref());
             let given = with_pod_limits(&own, pod_resources_spec.as_ref());
             if needs_restart(container, &has, &given) {
@@ -119,11 +126,13 @@ impl PodActor {
                 self.kill(&container.name, grace_seconds(self.pod()), Some(cause)).await;
                 continue;
             }
+
             let id = container_id(&container.name, seen.attempt);
             let limited = if has == given { Ok(()) } else { self.limit(&container.name, &id, &has, &given) };
             if limited.is_ok() {
                 let seen = self.seen(&container.name);
-                (seen.resources, seen.inherited) = (Some(own), pod_resources_spec.clone());
+                seen.resources = Some(own);
+                seen.inherited = pod_resources_spec.clone();
             }
             result = result.and(limited);
         }
@@ -147,7 +156,8 @@ impl PodActor {
     /// Updates a running container's limits.
     fn limit(&self, name: &str, id: &str, has: &Amounts, given: &Amounts) -> Result<(), String> {
         let Some(sandbox) = &self.sandbox else { return Err("the pod has no sandbox".into()) };
-        let (before, mut limits) = (kernel_resources(has), kernel_resources(given));
+        let before = kernel_resources(has);
+        let mut limits = kernel_resources(given);
         limits.memory_high_bytes = self.ctx.config.bounds.memory_high_bytes(given, self.ctx.config.capacity);
         let used = sandbox.container_stats(id).memory_bytes;
         check_decrease(&format!("container {name:?}"), before.memory_bytes, limits.memory_bytes, used)?;
@@ -168,12 +178,14 @@ impl PodActor {
         if !done {
             return Ok(false);
         }
+
         if let Some(sandbox) = &self.sandbox {
             let [old, new] =
                 [&self.observed.in_force, given].map(|all| pod_resources(&with_allocated(self.pod(), all)));
             check_decrease("pod", old.memory_bytes, new.memory_bytes, sandbox.stats().memory_bytes)?;
             sandbox.resize(&new).map_err(|error| error.to_string())?;
         }
+
         self.observed.in_force = given.clone();
         Ok(true)
     }

@@ -223,7 +223,8 @@ impl Reader {
                 self.growing.extend(newest);
             }
             let query = &self.request.query;
-            self.expects_more |= pod.containers.iter().any(|(name, one)| one.is_live && query.selects_container(name));
+            self.expects_more |=
+                pod.containers.iter().any(|(name, container)| container.is_live && query.selects_container(name));
         }
 
         for dir in store::entries(&kept_dir)? {

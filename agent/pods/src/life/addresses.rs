@@ -17,7 +17,7 @@ impl PodIps {
 
 impl From<String> for PodIps {
     fn from(text: String) -> PodIps {
-        PodIps(text.split(',').filter_map(|one| one.parse().ok()).collect())
+        PodIps(text.split(',').filter_map(|ip| ip.parse().ok()).collect())
     }
 }
 

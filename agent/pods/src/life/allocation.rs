@@ -82,19 +82,23 @@ impl AllocationLedger {
     fn check(&self, uid: &str, wanted: &Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
         let reject = |reason: &str, message: String| Err(ResizeRejection { reason: reason.into(), message });
         let capacity = Requests { cpu_millis: node.cpu_millis, memory_bytes: node.memory_bytes };
+
         for (name, of) in [MEMORY, CPU] {
-            let (requested, capacity) = (of(wanted), of(&capacity));
+            let requested = of(wanted);
+            let capacity = of(&capacity);
             if requested > capacity {
                 let detail =
                     format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}");
                 return reject("Infeasible", detail);
             }
         }
+
         let has = self.allocated.get(uid).copied().unwrap_or_default();
         for (name, of) in [CPU, MEMORY] {
             let others = self.allocated.iter().filter(|(other, _)| *other != uid);
             let used = others.map(|(_, requests)| of(requests)).fold(0, i64::saturating_add);
-            let (requested, capacity) = (of(wanted), of(&capacity));
+            let requested = of(wanted);
+            let capacity = of(&capacity);
             if requested > of(&has) && requested.saturating_add(used) > capacity {
                 let detail = format!(
                     "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
@@ -102,6 +106,7 @@ impl AllocationLedger {
                 return reject("Deferred", detail);
             }
         }
+
         Ok(())
     }
 
@@ -140,7 +145,8 @@ impl AllocationLedger {
             Some(now) => self.allocated.insert(uid.to_owned(), now),
             None => self.allocated.remove(uid),
         };
-        let (before, now) = (before.unwrap_or_default(), now.unwrap_or_default());
+        let before = before.unwrap_or_default();
+        let now = now.unwrap_or_default();
         before.cpu_millis > now.cpu_millis || before.memory_bytes > now.memory_bytes
     }
 }

@@ -32,18 +32,22 @@ pub struct Footprint {
 
 impl Footprint {
     pub fn of(pod: &Pod) -> Footprint {
-        let (id, list) = (identity(pod), pod_requests(pod));
+        let id = identity(pod);
+        let list = pod_requests(pod);
         let amounts = list.keys().filter_map(|name| Some((name.clone(), amount(Some(&list), name)?)));
         let mut footprint =
             Footprint { key: (id.namespace, id.name), requests: amounts.collect(), ..Footprint::default() };
         footprint.requests.insert("pods".into(), 1);
+
         // A ResourceClaim provides these.
         let claimed = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
         for mapping in claimed.iter().flat_map(|claimed| &claimed.request_mappings) {
             footprint.requests.remove(&mapping.resource_name);
         }
+
         let lasting = pod.spec.iter().flat_map(|spec| {
-            spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|one| is_sidecar(one)))
+            let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
+            spec.containers.iter().chain(sidecars)
         });
         for port in lasting.flat_map(|container| container.ports.iter().flatten()) {
             let Some(number @ 1..) = port.host_port else { continue };
@@ -51,6 +55,7 @@ impl Footprint {
             let ip = port.host_ip.clone().filter(|ip| ip != "0.0.0.0").unwrap_or_default();
             footprint.ports.entry((number, protocol)).or_default().insert(ip);
         }
+
         footprint
     }
 
@@ -103,8 +108,8 @@ fn required_terms(pod: &Pod) -> Option<impl Iterator<Item = NodeTerm>> {
 }
 
 fn matches(pod: &Pod, node: &Node) -> bool {
-    let (name, labels) =
-        (node.metadata.name.as_deref().unwrap_or_default(), node.metadata.labels.clone().unwrap_or_default());
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let labels = node.metadata.labels.clone().unwrap_or_default();
     let mut selector = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
     selector.all(|(key, value)| labels.get(key) == Some(value))
         && required_terms(pod).is_none_or(|mut terms| terms.any(|term| term.matches(name, &labels)))
@@ -115,10 +120,12 @@ fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &NodeAllo
     let end = |reason: &str, detail: &str| {
         Some(PodOutcome { failed: true, reason: reason.into(), message: format!("Pod was rejected: {detail}") })
     };
+
     if pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os")).is_some_and(|os| os != "linux") {
         let detail = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
         return end("PodOSSelectorNodeLabelDoesNotMatch", detail);
     }
+
     let names = BUILTIN_RESOURCES
         .into_iter()
         .chain(own.requests.keys().map(String::as_str).filter(|name| !BUILTIN_RESOURCES.contains(name)));
@@ -136,6 +143,7 @@ fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &NodeAllo
             return end(&format!("OutOf{name}"), &detail);
         }
     }
+
     if offer.node.is_some_and(|node| !matches(pod, node)) {
         return end("NodeAffinity", "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector");
     }
@@ -168,7 +176,9 @@ impl Occupant {
 
     /// Registers the pod if it fits, or returns the rejection.
     pub fn admit(&self, pod: &Pod, offer: &NodeAllocatable<'_>, desired: &DesiredState) -> Option<PodOutcome> {
-        let (own, mut all) = (Footprint::of(pod), self.all());
+        let own = Footprint::of(pod);
+        let mut all = self.all();
+
         // The scheduler no longer counts a pod whose object is gone or terminal, though its containers may still be
         // stopping.
         let exists = |uid: &str, other: &Footprint| {
@@ -177,6 +187,7 @@ impl Occupant {
             phase.map_or(!desired.synced, |phase| !matches!(phase, Some("Succeeded" | "Failed")))
         };
         let others = all.iter().filter(|(uid, other)| **uid != self.uid && exists(uid, other));
+
         let end = rejection(pod, &own, &others.map(|(_, other)| other).collect::<Vec<_>>(), offer);
         if end.is_none() {
             all.insert(self.uid.clone(), own);

@@ -13,6 +13,7 @@ pub fn recover_from_status(pod: &Pod, observed: &mut ObservedPod, now_ms: u64) {
     if observed.containers.values().any(ContainerObserved::active) {
         return;
     }
+
     let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
     let ms = |time: Option<&Time>| time.map_or(now_ms, |time| (time.0.as_millisecond().max(0) as u64).min(now_ms));
     let mut has_recovered = false;
@@ -21,11 +22,12 @@ pub fn recover_from_status(pod: &Pod, observed: &mut ObservedPod, now_ms: u64) {
         else {
             continue;
         };
-        let (seen, attempt) =
-            (observed.containers.entry(reported.name.clone()).or_default(), reported.restart_count.max(0) as u32);
+        let seen = observed.containers.entry(reported.name.clone()).or_default();
+        let attempt = reported.restart_count.max(0) as u32;
         if seen.attempt > attempt || !matches!(seen.stage, Stage::Waiting { .. }) {
             continue;
         }
+
         let ended = state.terminated.as_ref();
         seen.stage = Stage::Exited(Exit {
             id: container_id(&reported.name, attempt),
@@ -35,8 +37,11 @@ pub fn recover_from_status(pod: &Pod, observed: &mut ObservedPod, now_ms: u64) {
             finished_ms: ms(ended.and_then(|ended| ended.finished_at.as_ref())),
             ..Exit::default()
         });
-        (seen.attempt, seen.restarts, has_recovered) = (attempt, attempt, true);
+        seen.attempt = attempt;
+        seen.restarts = attempt;
+        has_recovered = true;
     }
+
     if has_recovered {
         start_over(spec, observed, now_ms);
     }

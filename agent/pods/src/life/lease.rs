@@ -147,6 +147,7 @@ impl LeaseHolder {
     pub async fn run<F: Future<Output = ()>>(mut self, sandbox: RuntimePod, confirm: impl Fn(Option<String>) -> F) {
         let is_old_helper =
             sandbox.watch().wait_for(|state| state.synced || state.gone).await.is_ok_and(|s| s.lease.is_none());
+
         // The state and deadline last sent to the helper.
         let mut sent = (LeaseIntent::Unknown, 0);
         loop {
@@ -155,6 +156,7 @@ impl LeaseHolder {
             // is not fenced until it is recreated.
             let intent =
                 if is_old_helper && matches!(intent, LeaseIntent::Hold { .. }) { LeaseIntent::Release } else { intent };
+
             let is_new = intent != sent.0;
             let is_armed = sandbox.state().lease.map_or(sent.0 != LeaseIntent::Release, |lease| lease.armed);
             let is_due = |deadline_ms: u64| is_new || deadline_ms >= sent.1 + RENEWAL_STEP_MS;
@@ -171,6 +173,7 @@ impl LeaseHolder {
                     continue;
                 }
             };
+
             match (result, &intent) {
                 (Ok(()), LeaseIntent::Hold { request, .. }) if is_new => confirm(Some(request.clone())).await,
                 (Ok(()), LeaseIntent::Release) => return confirm(None).await,

@@ -102,6 +102,7 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
     if observed.cleaned {
         return plan;
     }
+
     let deleted = desired.removed || desired.pod.metadata.deletion_timestamp.is_some();
     if !deleted
         && observed.end.is_none()
@@ -114,10 +115,12 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
             return plan;
         }
     }
+
     if deleted || observed.end.is_some() {
         stop(&mut plan, desired, spec, observed, deleted);
         return plan;
     }
+
     match &observed.sandbox {
         // Volumes are provisioned after the pod is scheduled, and normally appear quickly.
         Sandbox::None
@@ -198,6 +201,7 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
         {
             plan.actions.push(Action::NotePullBackOff { name: name.to_owned() });
         }
+
         match (requested_restart(pod, name, state.restarts).filter(|_| restarts(spec, name, 0)), &state.stage) {
             (Some(grace_seconds), Stage::Running { killing: false, .. }) => {
                 return plan.actions.push(Action::Replace { name: name.to_owned(), grace_seconds });
@@ -212,10 +216,12 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
             plan.actions.push(Action::Start { name: name.to_owned() });
         }
     };
+
     // Ephemeral containers start first, so that they can debug a failing initialization.
     for container in spec.ephemeral_containers.iter().flatten() {
         start(plan, &container.name);
     }
+
     let has_main_started = main_started(spec, observed);
     for container in spec.init_containers.iter().flatten() {
         let state = seen(container);
@@ -242,6 +248,7 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
         start(plan, &container.name);
         return;
     }
+
     for container in &spec.containers {
         replace_if_changed(plan, spec, container, seen(container));
         start(plan, &container.name);
@@ -289,6 +296,7 @@ fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &Obs
         None if evicted => EVICTED_GRACE_SECONDS,
         None => grace_seconds(desired.pod),
     };
+
     let active = |name: &&String| observed.containers.get(*name).is_some_and(ContainerObserved::active);
     let kill = |plan: &mut Plan, name: &String| {
         plan.actions.push(Action::Kill { name: name.clone(), grace_seconds });
@@ -296,6 +304,7 @@ fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &Obs
     let init = || spec.init_containers.iter().flatten();
     let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| &container.name);
     let main = spec.containers.iter().chain(init().filter(|container| !is_sidecar(container)));
+
     let mut waiting = false;
     for name in main.map(|container| &container.name).chain(ephemeral).filter(active) {
         waiting = true;
@@ -309,6 +318,7 @@ fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &Obs
     if waiting {
         return;
     }
+
     match observed.sandbox {
         Sandbox::None => {}
         Sandbox::Ready { .. } | Sandbox::Failed { .. } | Sandbox::Lost => {

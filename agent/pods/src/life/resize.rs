@@ -15,7 +15,8 @@ pub const POD: &str = "";
 
 /// The resources in the pod spec.
 pub fn requested_resources(pod: &Pod) -> ByContainer {
-    let own = containers(pod).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()));
+    let own =
+        containers(pod).map(|container| (container.name.clone(), container.resources.clone().unwrap_or_default()));
     own.chain(pod_level(pod).map(|pod_level_resources| (POD.to_owned(), pod_level_resources.clone()))).collect()
 }
 
@@ -23,7 +24,8 @@ pub fn requested_resources(pod: &Pod) -> ByContainer {
 pub fn is_allocated(pod: &Pod, allocated: &ByContainer) -> bool {
     let nothing = ResourceRequirements::default();
     allocated.get(POD) == pod_level(pod)
-        && containers(pod).all(|one| allocated.get(&one.name) == Some(one.resources.as_ref().unwrap_or(&nothing)))
+        && containers(pod)
+            .all(|container| allocated.get(&container.name) == Some(container.resources.as_ref().unwrap_or(&nothing)))
 }
 
 /// The pod with its resources replaced by the allocation.
@@ -31,8 +33,8 @@ pub fn with_allocated(pod: &Pod, allocated: &ByContainer) -> Pod {
     let mut pod = pod.clone();
     if let Some(spec) = pod.spec.as_mut().filter(|_| !allocated.is_empty()) {
         spec.resources = allocated.get(POD).cloned();
-        for one in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
-            one.resources = allocated.get(&one.name).cloned().or(one.resources.take());
+        for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+            container.resources = allocated.get(&container.name).cloned().or(container.resources.take());
         }
     }
     pod
@@ -51,29 +53,30 @@ pub fn needs_restart(container: &Container, from: &ResourceRequirements, to: &Re
 /// `Pod resize started: {"containers":[...],"generation":2}`: the message of events about a resize.
 pub fn message(pod: &Pod, what: &str, error: &str) -> String {
     #[derive(Serialize)]
-    struct One<'a> {
+    struct ContainerSummary<'a> {
         name: &'a str,
         resources: Option<&'a ResourceRequirements>,
     }
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
-    struct All<'a> {
+    struct PodSummary<'a> {
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        init_containers: Vec<One<'a>>,
-        containers: Vec<One<'a>>,
+        init_containers: Vec<ContainerSummary<'a>>,
+        containers: Vec<ContainerSummary<'a>>,
         #[serde(skip_serializing_if = "Option::is_none")]
         resources: Option<&'a ResourceRequirements>,
         generation: i64,
         #[serde(skip_serializing_if = "str::is_empty")]
         error: &'a str,
     }
-    fn one(container: &Container) -> One<'_> {
-        One { name: &container.name, resources: container.resources.as_ref() }
+    fn summary(container: &Container) -> ContainerSummary<'_> {
+        ContainerSummary { name: &container.name, resources: container.resources.as_ref() }
     }
+
     let Some(spec) = &pod.spec else { return what.to_owned() };
-    let all = All {
-        init_containers: spec.init_containers.iter().flatten().map(one).collect(),
-        containers: spec.containers.iter().map(one).collect(),
+    let all = PodSummary {
+        init_containers: spec.init_containers.iter().flatten().map(summary).collect(),
+        containers: spec.containers.iter().map(summary).collect(),
         resources: spec.resources.as_ref(),
         generation: pod.metadata.generation.unwrap_or(0),
         error,

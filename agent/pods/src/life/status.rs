@@ -59,6 +59,7 @@ pub fn status(
     let unseen = ContainerObserved::default();
     let ready_to_start = matches!(observed.sandbox, Sandbox::Ready { .. });
     let init_done = initialized(spec, observed);
+
     // In a pod with init containers, the kubelet reports `PodInitializing` for every container that is not yet created.
     let has_init = spec.init_containers.iter().flatten().next().is_some();
     let list = |containers: &[Container], init: bool| -> Vec<ContainerStatus> {
@@ -76,6 +77,7 @@ pub fn status(
     };
     let containers = list(&spec.containers, false);
     let init_containers = list(spec.init_containers.as_deref().unwrap_or_default(), true);
+
     let phase = phase(spec, observed, pod, &containers);
     let mut status = PodStatus {
         phase: Some(phase.to_owned()),
@@ -94,6 +96,7 @@ pub fn status(
         status.reason = Some(end.reason.clone()).filter(|reason| !reason.is_empty());
         status.message = Some(end.message.clone()).filter(|message| !message.is_empty() && status.reason.is_some());
     }
+
     let over = matches!(phase, "Succeeded" | "Failed") || observed.end.is_some();
     let conditions = Conditions { pod, before, now_ms, over, phase };
     let mut all = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
@@ -102,6 +105,7 @@ pub fn status(
     all.extend(conditions.leased(observed.lease.as_deref()));
     conditions.disrupted(observed.disruption.as_deref(), &mut all);
     status.conditions = Some(all);
+
     // A pod that was rejected before anything started has no container statuses, so that tools show the pod's reason.
     let has_started = observed.end.is_none() || !observed.containers.is_empty();
     status.container_statuses = Some(containers).filter(|_| has_started);
@@ -140,9 +144,9 @@ fn pod_resources(
 /// Ephemeral containers never report ready or started.
 fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &ObservedPod) -> Option<Vec<ContainerStatus>> {
     let has_init = spec.init_containers.iter().flatten().next().is_some();
-    let all = spec.ephemeral_containers.iter().flatten().map(|one| {
-        let seen = observed.containers.get(&one.name).cloned().unwrap_or_default();
-        let status = container_status(id, &ephemeral::container(one), &seen, &|_| false, has_init, false);
+    let all = spec.ephemeral_containers.iter().flatten().map(|container| {
+        let seen = observed.containers.get(&container.name).cloned().unwrap_or_default();
+        let status = container_status(id, &ephemeral::container(container), &seen, &|_| false, has_init, false);
         ContainerStatus { ready: false, started: None, ..status }
     });
     Some(all.collect()).filter(|all: &Vec<_>| !all.is_empty())
@@ -154,6 +158,7 @@ fn phase(spec: &PodSpec, observed: &ObservedPod, pod: &Pod, containers: &[Contai
     if let Some(end) = observed.end.as_ref().filter(|_| !lingers) {
         return if end.failed { "Failed" } else { "Succeeded" };
     }
+
     let all_ended = spec
         .containers
         .iter()
@@ -165,6 +170,7 @@ fn phase(spec: &PodSpec, observed: &ObservedPod, pod: &Pod, containers: &[Contai
         let failed = observed.containers.values().filter_map(ContainerObserved::exit).any(|exit| exit.code != 0);
         return if failed { "Failed" } else { "Succeeded" };
     }
+
     let state = |status: &ContainerStatus| status.state.clone().unwrap_or_default();
     let never_ran = |status: &ContainerStatus| {
         state(status).waiting.is_some() && status.last_state.as_ref().is_none_or(|last| last.terminated.is_none())
@@ -191,6 +197,7 @@ fn container_status(
         (Some(_), _) => waiting("CrashLoopBackOff", &back_off(id, container, seen.backoff.wait_ms)),
         (None, stage) => container_state(uid, stage, has_init),
     };
+
     let running = matches!(seen.stage, Stage::Running { .. });
     let known = running || seen.exit().is_some() || seen.last.is_some();
     let attempt_id = format!("skiff://{}", public_id(uid, &container_id(&container.name, seen.attempt)));
@@ -198,6 +205,7 @@ fn container_status(
     let ordinary_init = init && !is_sidecar(container);
     let completed_init = ordinary_init && seen.exit().is_some_and(|exit| exit.code == 0);
     let resources = seen.resources.as_ref().or(container.resources.as_ref()).filter(|_| running);
+
     ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
@@ -306,6 +314,7 @@ impl Conditions<'_> {
             .map(|container| container.name.as_str())
             .collect();
         let unready: Vec<&str> = sidecars.into_iter().chain(unready).collect();
+
         let gates: Vec<&str> = spec
             .readiness_gates
             .iter()
@@ -313,6 +322,7 @@ impl Conditions<'_> {
             .map(|gate| gate.condition_type.as_str())
             .filter(|gate| !self.others().any(|condition| condition.type_ == *gate && condition.status == "True"))
             .collect();
+
         let containers_ready = match (self.over, unready.is_empty()) {
             (true, _) => Err(self.over_reason()),
             (false, true) => Ok(()),
@@ -332,6 +342,7 @@ impl Conditions<'_> {
                     .join(", "),
             )),
         };
+
         let incomplete: Vec<&str> =
             init.iter().filter(|status| !status.ready).map(|status| status.name.as_str()).collect();
         let initialized = match (init_done, self.phase) {
@@ -342,6 +353,7 @@ impl Conditions<'_> {
                 format!("containers with incomplete status: [{}]", incomplete.join(" ")),
             )),
         };
+
         let mut all = vec![
             self.condition(OWNED_CONDITIONS[0], if ready_to_start { Ok(()) } else { Err(("", String::new())) }),
             self.condition(OWNED_CONDITIONS[1], initialized),

@@ -83,7 +83,8 @@ impl Pressure {
     /// The rejection for a new pod under pressure. Critical pods are always admitted. Under memory pressure alone, so
     /// are pods that are not BestEffort or that tolerate it.
     pub fn rejection(self, pod: &Pod) -> Option<PodOutcome> {
-        let active: Vec<_> = self.conditions().into_iter().filter(|one| one.holds).map(|one| one.kind).collect();
+        let active: Vec<_> =
+            self.conditions().into_iter().filter(|condition| condition.holds).map(|condition| condition.kind).collect();
         if active.is_empty() || is_critical(pod) {
             return None;
         }

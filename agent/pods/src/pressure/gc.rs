@@ -86,8 +86,9 @@ fn named_images(pod: &Pod) -> Vec<String> {
     let Some(spec) = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed"))) else {
         return Vec::new();
     };
-    let lasting = spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(|one| one.image.clone());
-    let debugging = spec.ephemeral_containers.iter().flatten().map(|one| one.image.clone());
+    let lasting =
+        spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(|container| container.image.clone());
+    let debugging = spec.ephemeral_containers.iter().flatten().map(|container| container.image.clone());
     let mounted = spec.volumes.iter().flatten().map(|volume| volume.image.as_ref()?.reference.clone());
     lasting.chain(debugging).chain(mounted).flatten().collect()
 }

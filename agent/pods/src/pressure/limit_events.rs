@@ -27,11 +27,13 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
         for (_, pod) in directory.all() {
             for (name, container) in &pod.containers {
                 let (Some(sandbox), Some(id)) = (&pod.sandbox, &container.running) else { continue };
-                let (key, forks) = ((pod.uid.clone(), id.clone()), sandbox.denied_forks(id));
+                let key = (pod.uid.clone(), id.clone());
+                let forks = sandbox.denied_forks(id);
                 if forks > before.get(&key).copied().unwrap_or(0) {
                     report_pid_limit(&ctx, &pod.object).instrument(logging::span(&pod.object)).await;
                 }
                 denied_forks.insert(key, forks);
+
                 if container.log.as_ref().is_some_and(|log| floods(log, ctx.config.bounds.log_files)) {
                     let message = format!("Container {name} logs so much that only its most recent output is retained");
                     ctx.event(&pod.object, Some(name), true, "LogFlood", message)

@@ -77,7 +77,8 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
 
 impl PressureMonitor {
     async fn poll(&mut self) {
-        let (observe, now) = (self.observer(), now_ms());
+        let observe = self.observer();
+        let now = now_ms();
         let mut observed = observe();
         if self.release_kept_logs(&observed).await {
             observed = observe();
@@ -86,6 +87,7 @@ impl PressureMonitor {
         let pressure = self.update_thresholds(&observed, now);
         let mut short = self.in_force.shortages(&observed);
         self.report_conditions(pressure).await;
+
         // Until the desired state is synced, unused images cannot be identified as an alternative to eviction.
         let is_known = self.ctx.now().synced;
         short.retain(|shortage| is_known || !shortage.signal.resource().is_disk());
@@ -93,6 +95,7 @@ impl PressureMonitor {
         if is_known && short.iter().all(|shortage| shortage.signal != Signal::Memory) {
             self.collect_images(&observed, now).await;
         }
+
         if self.retry_at_ms > now || self.is_evicting(now) {
             return;
         }
@@ -124,19 +127,24 @@ impl PressureMonitor {
     /// Updates the active thresholds, and returns the node's conditions.
     fn update_thresholds(&mut self, observed: &SignalReadings, now: u64) -> Pressure {
         let config = &self.ctx.config.pressure;
-        let (hard, soft) = (&config.eviction_hard, &config.eviction_soft);
-        let (urgent, mild) = (hard.shortages(observed), soft.thresholds.shortages(observed));
+        let hard = &config.eviction_hard;
+        let soft = &config.eviction_soft;
+        let urgent = hard.shortages(observed);
+        let mild = soft.thresholds.shortages(observed);
         let due = self.timers.update(&mild, &soft.periods, now);
         self.in_force = hard.and(&soft.thresholds, |signal| due.contains(&signal));
         self.grace_seconds = EVICTED_GRACE_SECONDS.max(if urgent.is_empty() { soft.pod_grace_seconds } else { 0 });
+
         // Shorten an eviction's grace period if the pressure has become urgent.
         self.ctx.strain.send_if_modified(|strain| {
-            let Some(slow) = strain.evicted.as_mut().filter(|one| one.grace_seconds > self.grace_seconds) else {
+            let Some(slow) = strain.evicted.as_mut().filter(|eviction| eviction.grace_seconds > self.grace_seconds)
+            else {
                 return false;
             };
             slow.grace_seconds = self.grace_seconds;
             true
         });
+
         self.transitions.update(&[urgent, mild].concat(), now, config.transition_period.as_millis() as u64)
     }
 
@@ -186,7 +194,9 @@ impl PressureMonitor {
 
     async fn remove_images(&self, is_enough: impl Fn(&SignalReadings) -> bool + Send + 'static) -> GcOutcome {
         self.ctx.deps.runtime.trash().emptied().await;
-        let (images, ctx, observe) = (self.ctx.deps.runtime.images().clone(), self.ctx.clone(), self.observer());
+        let images = self.ctx.deps.runtime.images().clone();
+        let ctx = self.ctx.clone();
+        let observe = self.observer();
         let work = move || gc::remove_images(&images, &|| ctx.now(), &|| is_enough(&observe()));
         tokio::task::spawn_blocking(work).await.unwrap_or(GcOutcome::NothingLeft)
     }
@@ -227,8 +237,10 @@ impl PressureMonitor {
         }
 
         let signal = shortage.signal;
-        let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
+        let ctx = self.ctx.clone();
+        let directory = self.directory.clone();
         let _ = tokio::task::spawn_blocking(move || gc::remove_logs(&ctx.config, &directory)).await;
+
         let in_force = self.in_force.clone();
         let is_enough =
             move |now: &SignalReadings| in_force.shortages(now).iter().all(|shortage| shortage.signal != signal);
@@ -236,6 +248,7 @@ impl PressureMonitor {
             self.busy_since_ms = None;
             return false;
         }
+
         let since = *self.busy_since_ms.get_or_insert(now);
         // Wait for the pull as long as at least half the threshold is free.
         shortage.available > shortage.threshold / 2 || now < since + PULL_WAIT_MS
@@ -244,7 +257,8 @@ impl PressureMonitor {
     /// Evicts the top-ranked pod. Returns false if there is no candidate.
     async fn evict(&mut self, shortage: &Shortage, now: u64) -> bool {
         let resource = shortage.signal.resource();
-        let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
+        let ctx = self.ctx.clone();
+        let directory = self.directory.clone();
         let measure = move || usage::candidates(&ctx.config, &directory, resource);
         let mut candidates = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
         if resource.is_disk() {

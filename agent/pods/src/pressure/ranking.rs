@@ -65,13 +65,15 @@ pub fn message(pod: &Candidate, shortage: &Shortage) -> String {
         if matches!(resource, Resource::Memory | Resource::Storage) { Format::Binary } else { Format::Decimal };
     let amount = |amount: u64| Quantity::from_units(i64::try_from(amount).unwrap_or(i64::MAX), format);
     let name = resource.name();
+
     let mut message = format!(
         "The node was low on resource: {name}. Threshold quantity: {}, available: {}. ",
         amount(shortage.threshold),
         amount(shortage.available)
     );
     for container in pod.containers.iter().filter(|container| amount(container.used) > container.requested) {
-        let (used, requested) = (amount(container.used), container.requested);
+        let used = amount(container.used);
+        let requested = container.requested;
         message += &format!(
             "Container {} was using {used}, request is {requested}, has larger consumption of {name}. ",
             container.name

@@ -44,6 +44,7 @@ impl FromStr for Reserved {
                 part.split_once('=').ok_or_else(|| format!("{part:?} is not RESOURCE=AMOUNT, as in memory=1Gi"))?;
             let amount =
                 Quantity::parse(amount).map_err(|why| format!("{amount:?} is not a valid amount of {name}: {why}"))?;
+
             let (field, value) = match name {
                 "cpu" => (&mut reserved.cpu_millis, amount.milli_value()),
                 "memory" => (&mut reserved.memory_bytes, amount.value()),

@@ -92,9 +92,11 @@ impl SignalReadings {
     pub fn read(node_dir: &Path, image_dir: &Path) -> SignalReadings {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let mut amounts = BTreeMap::new();
+
         let memory = Memory::read(&text("/proc/meminfo"));
         let available = memory.capacity_bytes.saturating_sub(memory.working_set_bytes);
         amounts.insert(Signal::Memory, Amount { available, capacity: memory.capacity_bytes });
+
         let file_systems =
             [(node_dir, Signal::NodeFs, Signal::NodeFsInodes), (image_dir, Signal::ImageFs, Signal::ImageFsInodes)];
         for (dir, bytes, inodes) in file_systems {
@@ -104,8 +106,10 @@ impl SignalReadings {
             amounts.insert(bytes, all);
             amounts.insert(inodes, Amount { available: found.files_available(), capacity: found.files() });
         }
+
         let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].map(text);
         amounts.extend(pids(&limits, &text("/proc/loadavg")).map(|amount| (Signal::Pids, amount)));
+
         // File systems with dynamic inodes report a capacity of zero.
         amounts.retain(|_, amount| amount.capacity > 0);
         let device = |dir: &Path| fs::metadata(dir).map(|metadata| metadata.dev()).ok();

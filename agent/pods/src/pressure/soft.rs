@@ -49,7 +49,9 @@ impl SoftEviction {
 impl ShortageTimers {
     /// Returns the current shortages that have outlasted their grace period.
     pub fn update(&mut self, short: &[Shortage], periods: &GracePeriods, now_ms: u64) -> Vec<Signal> {
-        self.0 = short.iter().map(|one| (one.signal, self.0.get(&one.signal).copied().unwrap_or(now_ms))).collect();
+        let short_since_ms = |signal: Signal| self.0.get(&signal).copied().unwrap_or(now_ms);
+        self.0 = short.iter().map(|shortage| (shortage.signal, short_since_ms(shortage.signal))).collect();
+
         let lasted =
             |signal| self.0.get(signal).map(|since_ms| Duration::from_millis(now_ms.saturating_sub(*since_ms)));
         periods

@@ -61,7 +61,7 @@ impl Thresholds {
 
     /// The threshold amount for a signal, or 0 if it has none.
     pub fn threshold(&self, signal: Signal, capacity: u64) -> u64 {
-        self.0.iter().find(|(one, _)| *one == signal).map_or(0, |(_, bound)| bound.of(capacity))
+        self.0.iter().find(|(other, _)| *other == signal).map_or(0, |(_, bound)| bound.of(capacity))
     }
 
     /// These thresholds, followed by those in `others` whose signal passes `counts`.
@@ -127,7 +127,8 @@ impl FromStr for Thresholds {
     type Err = InvalidThresholds;
 
     fn from_str(text: &str) -> Result<Thresholds, InvalidThresholds> {
-        let (mut all, mut named) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut named = Vec::new();
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
             let (name, bound) = part
                 .split_once('<')
@@ -139,6 +140,7 @@ impl FromStr for Thresholds {
                 return Err(format!("{name} is specified twice").into());
             }
             named.push(signal);
+
             let bound =
                 Bound::parse(bound).map_err(|why| format!("{bound:?} is not a valid threshold for {name}: {why}"))?;
             all.extend(bound.map(|bound| (signal, bound)));

@@ -38,10 +38,13 @@ fn candidate(key: Key, pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths
     let spec = pod.object.spec.clone().unwrap_or_default();
     let requested = pod_total(&json!(*pod.object), "requests").get(resource.name()).map_or(0, Quantity::value);
     let requested = requested.saturating_add(overhead(&pod.object, resource.name()));
+
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten()).filter_map(|container| {
-        let (name, used) = (container.name.clone(), *containers.get(&container.name)?);
+        let name = container.name.clone();
+        let used = *containers.get(&container.name)?;
         Some(ContainerUsage { name, used, requested: request(container, resource) })
     });
+
     Candidate {
         key,
         uid: pod.uid.clone(),
@@ -66,6 +69,7 @@ fn used(pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths, resource: Res
             usage.containers.into_iter().map(|(name, usage)| (name, part(usage))).collect(),
         )
     };
+
     match resource {
         Resource::Memory => {
             let running = pod.containers.iter().filter_map(|(name, container)| {

@@ -35,25 +35,30 @@ impl ProbeCheck {
     pub fn from_probe(probe: &Probe, container: &Container) -> Result<ProbeCheck, String> {
         if let Some(exec) = &probe.exec {
             // As with a kubelet, only variables with a literal value are expanded.
-            let env =
-                container.env.iter().flatten().map(|one| (one.name.as_str(), one.value.as_deref().unwrap_or_default()));
-            let (env, budget): (BTreeMap<_, _>, _) = (env.collect(), Budget::new("the command", EXPANDED_BYTES_MAX));
+            let variables = container.env.iter().flatten();
+            let env = variables.map(|variable| (variable.name.as_str(), variable.value.as_deref().unwrap_or_default()));
+            let env: BTreeMap<_, _> = env.collect();
+            let budget = Budget::new("the command", EXPANDED_BYTES_MAX);
             let args = exec.command.iter().flatten().map(|word| budget.expand(word, |name| env.get(name).copied()));
             return args.collect::<Result<_, _>>().map(ProbeCheck::Exec);
         }
+
         if let Some(get) = &probe.http_get {
             return HttpGet::of(get, container).map(ProbeCheck::Http);
         }
+
         if let Some(tcp) = &probe.tcp_socket {
             return Ok(ProbeCheck::Tcp {
                 host: tcp.host.clone().unwrap_or_default(),
                 port: port(&tcp.port, container)?,
             });
         }
+
         if let Some(grpc) = &probe.grpc {
             let port = u16::try_from(grpc.port).map_err(|_| format!("invalid port number: {}", grpc.port))?;
             return Ok(ProbeCheck::Grpc { port, service: grpc.service.clone().unwrap_or_default() });
         }
+
         Err("the probe has no handler".into())
     }
 
@@ -89,7 +94,9 @@ impl ProbeCheck {
 async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, String> {
     let spec = ExecSpec { container: target.container_id.clone(), args: command.to_vec(), ..ExecSpec::default() };
     let mut session = target.pod.exec(spec, false).await.map_err(|error| error.to_string())?;
-    let (stdout, stderr) = (session.io.stdout.take(), session.io.stderr.take());
+    let stdout = session.io.stdout.take();
+    let stderr = session.io.stderr.take();
+
     let read = |stream: Option<Box<dyn tokio::io::AsyncRead + Send + Unpin>>| async move {
         let mut output = Vec::new();
         let Some(mut stream) = stream else { return output };
@@ -100,6 +107,7 @@ async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, String
         }
         output
     };
+
     let (out, err) = tokio::join!(read(stdout), read(stderr));
     let text = String::from_utf8_lossy(&[out, err].concat()).trim_end().to_owned();
     match session.wait().await.map_err(|error| error.to_string())? {

@@ -21,6 +21,7 @@ pub async fn check(stream: TcpStream, ip: IpAddr, port: u16, service: &str) -> R
         .await
         .map_err(|error| fail(error.to_string()))?;
     let driver = AbortOnDrop(Mutex::new(Some(tokio::spawn(connection))));
+
     let request = Request::post(format!("http://{}/grpc.health.v1.Health/Check", std::net::SocketAddr::new(ip, port)))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -28,6 +29,7 @@ pub async fn check(stream: TcpStream, ip: IpAddr, port: u16, service: &str) -> R
         .body(Full::new(bytes::Bytes::from(encode(service))))
         .map_err(|error| fail(error.to_string()))?;
     let response = sender.send_request(request).await.map_err(|error| fail(error.to_string()))?;
+
     let early = response.headers().get("grpc-status").cloned();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
         .collect()
@@ -35,6 +37,7 @@ pub async fn check(stream: TcpStream, ip: IpAddr, port: u16, service: &str) -> R
         .map_err(|error| fail(error.to_string()))?;
     let late = body.trailers().and_then(|trailers| trailers.get("grpc-status").cloned());
     drop(driver);
+
     match late.or(early).as_ref().and_then(|status| status.to_str().ok()) {
         Some("0") => {}
         other => {

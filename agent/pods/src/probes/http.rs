@@ -48,7 +48,12 @@ impl HttpGet {
             port: port(&get.port, container)?,
             path: if path.starts_with('/') { path } else { format!("/{path}") },
             tls: get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("HTTPS")),
-            headers: get.http_headers.iter().flatten().map(|one| (one.name.clone(), one.value.clone())).collect(),
+            headers: get
+                .http_headers
+                .iter()
+                .flatten()
+                .map(|header| (header.name.clone(), header.value.clone()))
+                .collect(),
         })
     }
 
@@ -101,10 +106,12 @@ impl HttpGet {
 
     /// The request for a `Location`, resolved as in RFC 3986, section 5.2.
     fn redirected(&self, location: &str) -> Option<HttpGet> {
-        let (mut next, mut location) = (self.clone(), escape(location));
+        let mut next = self.clone();
+        let mut location = escape(location);
         if location.starts_with("//") {
             location.insert_str(0, if self.tls { "https:" } else { "http:" });
         }
+
         let base = self.path.split('?').next().unwrap_or_default();
         if location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':')) {
             let uri: Uri = location.parse().ok()?;
@@ -120,6 +127,7 @@ impl HttpGet {
         } else if !location.starts_with('/') {
             location.insert_str(0, &base[..=base.rfind('/')?]);
         }
+
         let (path, query) = location.split_at(location.find('?').unwrap_or(location.len()));
         next.path = without_dot_segments(path) + query;
         Some(next)
@@ -153,6 +161,7 @@ impl HttpGet {
             true => Box::new(tls::wrap(stream, &self.host).await.map_err(|error| fail(&error))?),
             false => Box::new(stream),
         };
+
         // Match the behaviour of Go's HTTP client.
         let mut options = hyper::client::conn::http1::Builder::new();
         options.title_case_headers(true).max_headers(1000);
@@ -160,6 +169,7 @@ impl HttpGet {
         let (mut sender, connection) = options.handshake(TokioIo::new(stream)).await.map_err(|error| fail(&error))?;
         // A timeout drops this future, and must close the connection with it.
         let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
+
         let (head, mut body) = sender.send_request(request).await.map_err(|error| fail(&error))?.into_parts();
         let mut text = Vec::new();
         while text.len() < OUTPUT_BYTES_MAX
@@ -167,6 +177,7 @@ impl HttpGet {
         {
             text.extend(frame.data_ref().into_iter().flatten().take(OUTPUT_BYTES_MAX - text.len()));
         }
+
         let location = head.headers.get(LOCATION).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         Ok(Response { status: head.status, location, body: String::from_utf8_lossy(&text).into_owned() })
     }

@@ -94,6 +94,7 @@ pub async fn run(
     if !started {
         let _ = updates.send(ProbeUpdate::Started).await;
     }
+
     let liveness = async {
         if let Some(probe) = &container.liveness_probe {
             watch(ProbeKind::Liveness, probe, &container, &target, age, None, &updates).await;
@@ -107,6 +108,7 @@ pub async fn run(
             None => drop(updates.send(ProbeUpdate::Ready(true)).await),
         }
     };
+
     join(liveness, readiness).await;
 }
 
@@ -140,11 +142,13 @@ async fn watch(
     };
     let period = Duration::from_secs(positive(probe.period_seconds, 10));
     let timeout = Duration::from_secs(positive(probe.timeout_seconds, 1));
-    let (successes, failures) =
-        (positive(probe.success_threshold, 1) as u32, positive(probe.failure_threshold, 3) as u32);
+    let successes = positive(probe.success_threshold, 1) as u32;
+    let failures = positive(probe.failure_threshold, 3) as u32;
     let grace = probe.termination_grace_period_seconds.map(i64::unsigned_abs);
+
     let delay = Duration::from_secs(probe.initial_delay_seconds.unwrap_or(0).max(0) as u64).saturating_sub(age);
     tokio::time::sleep(delay).await;
+
     let check = ProbeCheck::from_probe(probe, container);
     let mut streak = Streak::default();
     // Extra checks with increasing delays run during the first period, so that readiness is detected quickly. Their
@@ -157,6 +161,7 @@ async fn watch(
             Ok(check) => check.run(target, timeout).await,
             Err(reason) => Err(reason.clone()),
         };
+
         let success = result.is_ok();
         let counts = success || Instant::now() >= due;
         if counts {
@@ -180,6 +185,7 @@ async fn watch(
                 _ => {}
             }
         }
+
         if success || pause >= period {
             pause = period;
             tokio::time::sleep(pause).await;

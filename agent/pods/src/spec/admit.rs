@@ -50,9 +50,11 @@ pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<Po
     let end = |reason: &str, detail: String| {
         Some(PodOutcome { failed: true, reason: reason.into(), message: format!("Pod was rejected: {detail}") })
     };
+
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
         return end("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS".into());
     }
+
     // Pod Security denies these to tenants, like all that are not in the safe set.
     let mut allowed = allowed.to_vec();
     if docker::has_docker_network(pod) {
@@ -61,6 +63,7 @@ pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<Po
     if let Err(detail) = sysctls(spec, &allowed) {
         return end("SysctlForbidden", detail);
     }
+
     if !host.apparmor
         && containers(spec)
             .any(|container| matches!(apparmor::requested_profile(pod, container), ProfileRequest::Profile(_)))
@@ -68,6 +71,7 @@ pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<Po
         let detail = "Cannot enforce AppArmor: AppArmor is not enabled on the host; use type Unconfined";
         return end("AppArmor", detail.into());
     }
+
     if host.selinux && has_selinux(spec) {
         let detail = "Cannot enforce SELinux: this node's runtime sets no SELinux labels; remove seLinuxOptions";
         return end("SELinux", detail.into());
@@ -141,6 +145,7 @@ fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
     for sysctl in wanted.into_iter().flatten() {
         let name = skiff_runtime::sysctl::dotted(&sysctl.name);
         let forbidden = |detail: &str| Err(format!("forbidden sysctl: {:?} {detail}", sysctl.name));
+
         let known = SAFE_SYSCTLS.contains(&name.as_str())
             || allowed.iter().any(|pattern| match pattern.strip_suffix('*') {
                 Some(prefix) => name.starts_with(prefix),
@@ -149,6 +154,7 @@ fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
         if !known {
             return forbidden("not allowlisted");
         }
+
         match skiff_runtime::sysctl::namespace(&name) {
             Some(skiff_runtime::sysctl::Namespace::Network) if spec.host_network == Some(true) => {
                 return forbidden("not allowed with host net enabled");

@@ -26,12 +26,14 @@ pub fn environment(
         positions: BTreeMap::new(),
         budget: Budget::of_container("the environment", pod),
     };
+
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
     for service in linked_services(&desired.services, namespace, links) {
         let variables = service_variables(service).into_iter().try_for_each(|(name, value)| env.set(name, value));
         variables.map_err(|why| format!("{why}, or set enableServiceLinks: false"))?;
     }
+
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &source.config_map_ref {
@@ -59,6 +61,7 @@ pub fn environment(
             }
         }
     }
+
     for variable in container.env.iter().flatten() {
         let value = match &variable.value_from {
             Some(source) => match referenced(pod, container, source, desired, situation, node)? {
@@ -109,9 +112,11 @@ fn referenced(
     node: NodeCapacity,
 ) -> Result<Option<String>, String> {
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
+
     if let Some(reference) = &source.field_ref {
         return field(pod, &reference.field_path, situation, false).map(Some);
     }
+
     if let Some(reference) = &source.resource_field_ref {
         let other = reference.container_name.as_deref().filter(|name| !name.is_empty());
         let spec = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
@@ -125,6 +130,7 @@ fn referenced(
         let of = inherit_limits(of, pod);
         return resource_field(&of, &reference.resource, reference.divisor.as_ref(), node).map(Some);
     }
+
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional == Some(true);
         let Some(map) = desired.config_maps.get(&(namespace.clone(), reference.name.clone())) else {
@@ -136,6 +142,7 @@ fn referenced(
             None => Err(format!("couldn't find key {} in ConfigMap {namespace}/{}", reference.key, reference.name)),
         };
     }
+
     if let Some(reference) = &source.secret_key_ref {
         let optional = reference.optional == Some(true);
         let Some(secret) = desired.secrets.get(&(namespace.clone(), reference.name.clone())) else {
@@ -147,6 +154,7 @@ fn referenced(
             None => Err(format!("couldn't find key {} in Secret {namespace}/{}", reference.key, reference.name)),
         };
     }
+
     let empty = *source == EnvVarSource::default();
     if empty { Ok(Some(String::new())) } else { Err("unsupported env source".into()) }
 }
@@ -167,11 +175,13 @@ fn service_variables(service: &Service) -> Vec<(String, String)> {
     let name = service.metadata.name.as_deref().unwrap_or_default();
     let Some(spec) = &service.spec else { return variables };
     let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else { return variables };
+
     let word = |text: &str| text.to_ascii_uppercase().replace('-', "_");
     let base = word(name);
     let ports = spec.ports.as_deref().unwrap_or_default();
     let Some(first) = ports.first() else { return variables };
     let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
+
     variables.push((format!("{base}_SERVICE_HOST"), ip.to_owned()));
     variables.push((format!("{base}_SERVICE_PORT"), first.port.to_string()));
     for port in ports.iter().filter(|port| port.name.as_deref().is_some_and(|name| !name.is_empty())) {
@@ -180,6 +190,7 @@ fn service_variables(service: &Service) -> Vec<(String, String)> {
             port.port.to_string(),
         ));
     }
+
     for (index, port) in ports.iter().enumerate() {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let url = format!("{}://{host}:{}", protocol.to_ascii_lowercase(), port.port);

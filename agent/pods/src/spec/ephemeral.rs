@@ -3,31 +3,31 @@
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, PodSpec};
 
 /// Converts an ephemeral container to a regular one, without its target.
-pub fn container(one: &EphemeralContainer) -> Container {
-    let one = one.clone();
+pub fn container(ephemeral: &EphemeralContainer) -> Container {
+    let ephemeral = ephemeral.clone();
     Container {
-        name: one.name,
-        image: one.image,
-        image_pull_policy: one.image_pull_policy,
-        command: one.command,
-        args: one.args,
-        working_dir: one.working_dir,
-        env: one.env,
-        env_from: one.env_from,
-        security_context: one.security_context,
-        stdin: one.stdin,
-        stdin_once: one.stdin_once,
-        tty: one.tty,
-        termination_message_path: one.termination_message_path,
-        termination_message_policy: one.termination_message_policy,
-        volume_mounts: one.volume_mounts,
+        name: ephemeral.name,
+        image: ephemeral.image,
+        image_pull_policy: ephemeral.image_pull_policy,
+        command: ephemeral.command,
+        args: ephemeral.args,
+        working_dir: ephemeral.working_dir,
+        env: ephemeral.env,
+        env_from: ephemeral.env_from,
+        security_context: ephemeral.security_context,
+        stdin: ephemeral.stdin,
+        stdin_once: ephemeral.stdin_once,
+        tty: ephemeral.tty,
+        termination_message_path: ephemeral.termination_message_path,
+        termination_message_policy: ephemeral.termination_message_policy,
+        volume_mounts: ephemeral.volume_mounts,
         ..Container::default()
     }
 }
 
 /// Finds an ephemeral container by name.
 pub fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<&'a EphemeralContainer> {
-    spec.ephemeral_containers.iter().flatten().find(|one| one.name == name)
+    spec.ephemeral_containers.iter().flatten().find(|container| container.name == name)
 }
 
 /// The container whose PID namespace it joins.

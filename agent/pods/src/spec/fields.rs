@@ -21,6 +21,7 @@ pub fn field(pod: &Pod, path: &str, situation: &DownwardContext, volume: bool) -
         Some((base, key)) => (base, Some(key)),
         None => (path, None),
     };
+
     let meta = &pod.metadata;
     let map = match base {
         "metadata.labels" => Some(meta.labels.as_ref()),
@@ -34,6 +35,7 @@ pub fn field(pod: &Pod, path: &str, situation: &DownwardContext, volume: bool) -
             None => Err(format!("unsupported fieldPath: {path}")),
         };
     }
+
     let spec = pod.spec.as_ref();
     let text = match path {
         "metadata.name" => meta.name.clone(),

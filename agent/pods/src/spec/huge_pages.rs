@@ -48,7 +48,8 @@ pub fn limits(pod: &Pod, container: Option<&Container>, has: &[(u64, u64)]) -> V
 pub fn rejection(pod: &Pod, has: &[(u64, u64)]) -> Option<PodOutcome> {
     let capacity = |size: u64| has.iter().find(|(of, _)| *of == size).map_or(0, |(_, bytes)| *bytes);
     let (size, wanted) = total(pod).into_iter().find(|(size, wanted)| *wanted > capacity(*size))?;
-    let (name, capacity) = (format!("hugepages-{}", Quantity::from_units(size as i64, Format::Binary)), capacity(size));
+    let name = format!("hugepages-{}", Quantity::from_units(size as i64, Format::Binary));
+    let capacity = capacity(size);
     let message = format!(
         "Pod was rejected: Node didn't have enough resource: {name}, requested: {wanted}, capacity: {capacity}"
     );

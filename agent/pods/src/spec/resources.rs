@@ -63,9 +63,12 @@ pub fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
 fn totals(pod: &Pod, key: &str) -> BTreeMap<String, Parsed> {
     let Some(spec) = &pod.spec else { return BTreeMap::new() };
     let slim = |all: &[Container]| -> Vec<_> {
-        all.iter().map(|one| json!({"resources": one.resources, "restartPolicy": one.restart_policy})).collect()
+        all.iter()
+            .map(|container| json!({"resources": container.resources, "restartPolicy": container.restart_policy}))
+            .collect()
     };
-    let (main, init) = (slim(&spec.containers), slim(spec.init_containers.as_deref().unwrap_or_default()));
+    let main = slim(&spec.containers);
+    let init = slim(spec.init_containers.as_deref().unwrap_or_default());
     pod_total(&json!({"spec": {"containers": main, "initContainers": init, "resources": spec.resources}}), key)
 }
 
@@ -85,7 +88,9 @@ pub fn pod_limits(pod: &Pod) -> List {
     let has = |resources: Option<&ResourceRequirements>, name: &str| {
         resources.and_then(|resources| amount(resources.limits.as_ref(), name)).is_some_and(|limit| limit > 0)
     };
-    let holds = |name: &str| has(pod_level(pod), name) || containers(pod).all(|one| has(one.resources.as_ref(), name));
+    let holds = |name: &str| {
+        has(pod_level(pod), name) || containers(pod).all(|container| has(container.resources.as_ref(), name))
+    };
     let limits = totals(pod, "limits").into_iter().filter(|(name, _)| holds(name));
     limits.map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
 }
@@ -155,15 +160,17 @@ pub fn qos_class(pod: &Pod) -> &'static str {
             .containers
             .iter()
             .chain(spec.init_containers.iter().flatten())
-            .map(|one| one.resources.as_ref())
+            .map(|container| container.resources.as_ref())
             .collect(),
     };
+
     let set =
         |list: Option<&List>| ["cpu", "memory"].iter().any(|name| amount(list, name).is_some_and(|amount| amount > 0));
     let any = all.iter().flatten().any(|r| set(r.requests.as_ref()) || set(r.limits.as_ref()));
     if !any {
         return "BestEffort";
     }
+
     let guaranteed = all.iter().all(|resources| {
         resources.is_some_and(|wanted| {
             ["cpu", "memory"].iter().all(|name| {
@@ -183,7 +190,9 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i3
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
-            let own = |one: &Container| one.resources.as_ref().and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
+            let own = |container: &Container| {
+                container.resources.as_ref().and_then(|wanted| of(wanted, "memory").0).unwrap_or(0)
+            };
             // Pod-level requests in excess of the containers' requests are shared equally among the containers.
             let overall = pod_level(pod).and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
             let rest = containers(pod).map(own).fold(overall, i64::saturating_sub).max(0);
@@ -211,11 +220,13 @@ pub fn resource_field(
         other if other.starts_with("hugepages-") => 0,
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
+
     let value = match kind {
         "limits" => wanted.and_then(|wanted| amount(wanted.limits.as_ref(), name)).unwrap_or(overall),
         "requests" => wanted.and_then(|wanted| of(wanted, name).0).unwrap_or(0),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
+
     let divisor =
         match divisor.map(|divisor| Parsed::parse(&divisor.0)).transpose().map_err(|error| error.to_string())? {
             Some(divisor) if !divisor.is_zero() => divisor,

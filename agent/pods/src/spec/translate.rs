@@ -33,6 +33,7 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[ResolvedVolume], pids_max: 
         .and_then(|spec| spec.security_context.as_ref())
         .and_then(|context| context.sysctls.clone())
         .unwrap_or_default();
+
     PodSpec {
         id: id.uid,
         name: format!("{}/{}", id.namespace, id.name),
@@ -129,12 +130,15 @@ pub struct ContainerInputs<'a> {
 impl ContainerInputs<'_> {
     /// Builds the runtime's container spec.
     pub fn spec(&self) -> Result<ContainerSpec, String> {
-        let (container, image) = (self.container, &self.image.config);
+        let container = self.container;
+        let image = &self.image.config;
+
         let own: BTreeMap<&str, &str> = self.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let budget = Budget::of_container("the command, arguments and subPathExpr", self.pod);
         let expanded = |argv: &[String]| -> Result<Vec<String>, String> {
             argv.iter().map(|word| budget.expand(word, |name| own.get(name).copied())).collect()
         };
+
         let command = container.command.as_deref().filter(|argv| !argv.is_empty());
         let args = container.args.as_deref().filter(|argv| !argv.is_empty());
         let argv = match (command, args) {
@@ -145,6 +149,7 @@ impl ContainerInputs<'_> {
         if argv.is_empty() {
             return Err("no command specified".into());
         }
+
         let env = merge_env(image.env_pairs().into_iter().chain(self.env.iter().cloned()));
         Ok(ContainerSpec {
             id: container_id(&container.name, self.attempt),
@@ -179,10 +184,12 @@ impl ContainerInputs<'_> {
     fn volume_devices(&self) -> Result<Vec<Device>, String> {
         let privileged = self.container.security_context.as_ref().and_then(|context| context.privileged) == Some(true);
         let each = self.container.volume_devices.iter().flatten().map(|wanted| {
-            let (name, target) = (&wanted.name, wanted.device_path.clone());
+            let name = &wanted.name;
+            let target = wanted.device_path.clone();
             let place = self.places.iter().find(|place| place.name == *name && place.is_device());
             let place = place
                 .ok_or_else(|| format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))?;
+
             if privileged && target.starts_with("/dev/") {
                 return Err(format!(
                     "a privileged container uses the node's /dev: give {name} a devicePath outside it"
@@ -204,6 +211,7 @@ impl ContainerInputs<'_> {
             if place.is_device() {
                 return Err(format!("volume {} has volumeMode Block, but is specified in volumeMounts", wanted.name));
             }
+
             let sub_path = match wanted.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
                 Some(text) => budget.expand(text, |name| env.get(name).copied())?,
                 None => wanted.sub_path.clone().unwrap_or_default(),
@@ -211,6 +219,7 @@ impl ContainerInputs<'_> {
             if sub_path.starts_with('/') || sub_path.split('/').any(|part| part == "..") {
                 return Err(format!("subPath {sub_path:?} must be relative and without '..'"));
             }
+
             let bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
             if bidirectional && (!privileged || (place.is_ephemeral() && !is_shared(self.pod, place))) {
                 return Err(format!(
@@ -218,6 +227,7 @@ impl ContainerInputs<'_> {
                     wanted.name
                 ));
             }
+
             let image = match &place.content {
                 VolumeContent::Image(id) => id.clone(),
                 _ => String::new(),
@@ -244,6 +254,7 @@ impl ContainerInputs<'_> {
             mount_options::apply(&place.options, &mut mount);
             mounts.push(mount);
         }
+
         // Parent mounts must precede nested ones.
         mounts.sort_by_key(|mount| mount.target.split('/').filter(|part| !part.is_empty()).count());
         Ok(self.with_own_files(mounts))
@@ -271,11 +282,13 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
     let none = SecurityContext::default();
     let own = container.security_context.as_ref().unwrap_or(&none);
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
+
     let number = |id: Option<i64>| {
         id.map(|id| u32::try_from(id).map_err(|_| format!("the user or group id {id} is out of range"))).transpose()
     };
     let uid = number(own.run_as_user.or(shared.run_as_user))?;
     let gid = number(own.run_as_group.or(shared.run_as_group))?;
+
     let annotated = pod.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::IMAGE_USER));
     let image_user = docker::setting(pod, skiff_types::compose::IMAGE_USERS, &container.name)
         .unwrap_or(annotated.unwrap_or(&image.user));
@@ -296,10 +309,12 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
             }
         }
     }
+
     let mut groups = Vec::new();
     for group in shared.supplemental_groups.iter().flatten().copied().chain(shared.fs_group) {
         groups.extend(number(Some(group))?);
     }
+
     let seccomp = own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref());
     let capabilities = own.capabilities.clone().unwrap_or_default();
     let privileged = own.privileged.unwrap_or(false);

@@ -15,13 +15,17 @@ pub async fn fill(
     let Some(names) = pod.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::COPY_UP)) else {
         return Ok(());
     };
+
     for mount in container.volume_mounts.iter().flatten() {
         let is_whole = mount.sub_path.iter().chain(&mount.sub_path_expr).all(String::is_empty);
         let is_wanted = is_whole && names.split(',').any(|name| name.trim() == mount.name);
         let Some(place) = places.iter().find(|place| is_wanted && place.name == mount.name) else { continue };
+
         if matches!(place.content, VolumeContent::Persistent | VolumeContent::Mounted(_)) && !place.read_only {
-            let (images, image, path, dir) =
-                (images.clone(), image.to_owned(), mount.mount_path.clone(), place.path.clone());
+            let images = images.clone();
+            let image = image.to_owned();
+            let path = mount.mount_path.clone();
+            let dir = place.path.clone();
             let copied = tokio::task::spawn_blocking(move || images.copy_up(&image, &path, &dir)).await;
             copied.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         }

@@ -50,6 +50,7 @@ impl RegistryImages {
             .map_err(|error| ImageError::InvalidName { image: image.clone(), why: error.to_string() })?;
         let known: Vec<Credentials> =
             pull_configs.iter().flat_map(|config| Credentials::all_from_docker_config(config, &name)).collect();
+
         let present = self.store.resolve(&image);
         match (policy, present) {
             (PullPolicy::Never, None) => return Err(ImageError::NeverPull { image }),
@@ -60,12 +61,14 @@ impl RegistryImages {
             (PullPolicy::Never, Some(_)) => return Err(ImageError::OtherCredentials { image }),
             (PullPolicy::IfNotPresent, _) | (PullPolicy::Always, _) => {}
         }
+
         let _guard = self.pulls.lock(&image).await;
         if policy == PullPolicy::IfNotPresent
             && let Some(record) = self.store.resolve(&image).filter(|record| record.is_accessible_to(&name, &known))
         {
             return Ok(ensured(record, &name, true));
         }
+
         let mut last = None;
         let report = |now| progress.send_modify(|current| *current = now);
         for credentials in known.iter().map(Some).chain([None]) {

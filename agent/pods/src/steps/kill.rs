@@ -36,18 +36,23 @@ impl ContainerStop {
             let _ = self.target.pod.signal(id, libc::SIGKILL, true).await;
             return;
         }
+
         let hook = self.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
         if let Some(hook) = hook.filter(|_| self.hook)
             && let Err(message) = run_hook(hook, &self.container, &self.target, self.grace).await
         {
             report_hook_failure(&self.ctx, &self.pod, &self.container.name, "PreStopHook", hook, &message).await;
         }
+
         let left = self.grace.saturating_sub(started.elapsed()).max(MIN_GRACE_AFTER_HOOK.min(self.grace));
         tracing::debug!(container = self.container.name, signal = self.signal, "sending the stop signal");
         // An error means that it has already exited.
         let _ = self.target.pod.signal(id, self.signal, false).await;
+
         if tokio::time::timeout(left, self.target.pod.wait_exit(id)).await.is_err() {
-            let (ctx, pod, name) = (self.ctx, self.pod, self.container.name);
+            let ctx = self.ctx;
+            let pod = self.pod;
+            let name = self.container.name;
             let message = format!(
                 "Container {name} did not exit within its grace period of {:?} and is being killed",
                 self.grace

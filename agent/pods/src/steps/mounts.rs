@@ -27,6 +27,7 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Resu
     if places.iter().any(|place| place.path.starts_with(&dir.0)) {
         dir.share()?;
     }
+
     for place in places {
         let ignored = mount_options::apply(&place.options, &mut Default::default()).join(",");
         if !ignored.is_empty() {
@@ -36,14 +37,16 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Resu
             );
             ctx.event(pod, None, true, "IgnoredMountOptions", message).await;
         }
+
         let VolumeContent::Mounted(wanted) = &place.content else { continue };
         let setup_error = |reason: &str| format!("MountVolume.SetUp failed for volume {:?} : {reason}", wanted.name);
+
         // A pod may reference one PVC twice.
         let same: Vec<_> = places.iter().filter(|other| other.path == place.path).collect();
         if same.iter().any(|other| other.content != place.content) {
             return Err(setup_error("another volume of the pod has the same name; rename it"));
         }
-        let place = ResolvedVolume { read_only: same.iter().all(|one| one.read_only), ..place.clone() };
+        let place = ResolvedVolume { read_only: same.iter().all(|other| other.read_only), ..place.clone() };
         let plugin = if matches!(wanted.source, Source::Nfs(..)) { "kubernetes.io/nfs" } else { "kubernetes.io/csi" };
 
         let span = tracing::error_span!("mount", volume = wanted.name);
@@ -72,10 +75,13 @@ async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, place: ResolvedVolu
 /// Unmounts volumes and unprepares claims, once nothing in the pod runs.
 pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let uid = identity(pod).uid;
-    let (kubelet, dir) = (ctx.deps.mounts.dir.clone(), ctx.config.root_dir.join(&uid));
+    let kubelet = ctx.deps.mounts.dir.clone();
+    let dir = ctx.config.root_dir.join(&uid);
     let _ = tokio::task::spawn_blocking(move || exposed::remove(&kubelet, &dir)).await;
+
     let (unmounted, unprepared) = tokio::join!(ctx.deps.mounts.tear_down(&uid), ctx.deps.claims.unprepare(&uid));
-    let (unmounted, unprepared) = (unmounted.map_err(String::from), unprepared.map_err(String::from));
+    let unmounted = unmounted.map_err(String::from);
+    let unprepared = unprepared.map_err(String::from);
     for (reason, outcome) in [("FailedUnmount", &unmounted), ("FailedUnprepareDynamicResources", &unprepared)] {
         if let Err(why) = outcome {
             ctx.report_event(pod, None, true, reason, why.clone()).await;

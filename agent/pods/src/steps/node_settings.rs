@@ -23,11 +23,14 @@ pub fn confine(
 ) -> Result<(), String> {
     let bounds = ctx.config.bounds;
     if let Some(log) = &mut spec.log {
-        (log.max_bytes, log.max_files) = (bounds.log_bytes, bounds.log_files);
+        log.max_bytes = bounds.log_bytes;
+        log.max_files = bounds.log_files;
     }
+
     let given = container.resources.clone().unwrap_or_default();
     spec.resources.memory_high_bytes = bounds.memory_high_bytes(&given, ctx.config.capacity);
     spec.resources.huge_pages = huge_pages::limits(pod, Some(container), ctx.deps.runtime.huge_pages());
+
     let request = apparmor::requested_profile(pod, container);
     // A pod created before AppArmor support gets no default profile.
     if request != ProfileRequest::Unspecified || sandbox.supports_apparmor() {
@@ -50,6 +53,7 @@ pub async fn devices(ctx: &Context, pod: &Pod, container: &Container, spec: &mut
     if names.is_empty() {
         return Ok(());
     }
+
     let dirs = ctx.config.cdi_dirs.clone();
     let all =
         tokio::task::spawn_blocking(move || cdi::resolve(&dirs, &names)).await.map_err(|error| error.to_string())??;
@@ -67,6 +71,7 @@ fn edit(container: &Container, edits: Edits, spec: &mut ContainerSpec) -> Result
             spec.env.push((name.into(), value.into()));
         }
     }
+
     for given in edits.mounts {
         let mut mount = Mount {
             source: given.host_path.into(),
@@ -84,16 +89,19 @@ fn edit(container: &Container, edits: Edits, spec: &mut ContainerSpec) -> Result
             spec.mounts.push(mount);
         }
     }
+
     for node in edits.device_nodes {
         let [read, write] = ['r', 'w'].map(|letter| node.permissions.is_empty() || node.permissions.contains(letter));
         spec.devices.retain(|other| other.target != node.path);
         spec.devices.push(Device { source: node.source()?, target: node.path, read, write });
     }
+
     for cdi::Hook { hook_name, path, args, env, timeout } in edits.hooks {
         let stage = skiff_json::from_value(hook_name.into())
             .map_err(|error| format!("the CDI hook {} has an invalid hookName: {error}", path.display()))?;
         spec.hooks.push(Hook { stage, path, args, env, timeout_seconds: timeout });
     }
+
     // The CDI specification excludes GID 0.
     spec.security.groups.extend(edits.additional_gids.into_iter().filter(|gid| *gid != 0));
     Ok(())
@@ -110,18 +118,22 @@ async fn allocate_plugin_devices(
     let Some(limits) = container.resources.as_ref().and_then(|resources| resources.limits.as_ref()) else {
         return Ok(names);
     };
+
     let init = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
-    let is_init = init.iter().any(|one| one.name == container.name) && !is_sidecar(container);
+    let is_init = init.iter().any(|other| other.name == container.name) && !is_sidecar(container);
     let holder = DeviceOwner { pod: identity(pod).uid, container: container.name.clone(), is_init };
+
     for resource in limits.keys() {
         let Some(count @ 1..) = amount(Some(limits), resource) else { continue };
         let given = ctx.deps.devices.allocate(&holder, resource, count as usize).await;
         let Some(given) = given.map_err(|why| format!("cannot allocate {resource}: {why}"))? else { continue };
+
         names.extend(cdi::device_names(&given));
         let is_own = |name: &String| container.env.iter().flatten().any(|own| own.name == *name);
         spec.env.extend(given.envs.into_iter().filter(|(name, _)| !is_own(name)));
         for mount in given.mounts {
-            let (source, target) = (mount.host_path.into(), mount.container_path);
+            let source = mount.host_path.into();
+            let target = mount.container_path;
             if spec.mounts.iter().all(|own| own.target != target) {
                 spec.mounts.push(Mount {
                     source,

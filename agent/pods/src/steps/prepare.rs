@@ -149,7 +149,8 @@ pub type TokenTask = AbortOnDropHandle<Result<Tokens, String>>;
 
 /// Requests the pod's tokens ahead of [`files`].
 pub fn request_tokens(ctx: &Arc<Context>, pod: &Arc<Pod>) -> TokenTask {
-    let (ctx, pod) = (ctx.clone(), pod.clone());
+    let ctx = ctx.clone();
+    let pod = pod.clone();
     AbortOnDropHandle::new(spawn_step(async move { tokens(&ctx, &pod).await }))
 }
 
@@ -161,6 +162,7 @@ async fn tokens(ctx: &Context, pod: &Pod) -> Result<Tokens, String> {
         if tokens.contains_key(&key) {
             continue;
         }
+
         let life_ms = (request.expiration_seconds.max(0) as u64).saturating_mul(1000);
         let token = ctx
             .deps
@@ -188,6 +190,7 @@ pub async fn files(
     // A restarted agent finds its pods before it receives the objects that they reference. The channel closes when the
     // agent stops.
     let _ = ctx.desired.clone().wait_for(|state| state.synced || is_static(pod)).await;
+
     let early = match early {
         Some(task) => task.await.ok().and_then(Result::ok).filter(|(_, renew_ms)| *renew_ms > now_ms()),
         None => None,
@@ -196,16 +199,23 @@ pub async fn files(
         Some(tokens) => tokens,
         None => tokens(ctx, pod).await?,
     };
+
     let texts = small_files(ctx, pod, ip);
     let sized = sizes::enforce(ctx, pod, first);
-    let (pod, runtime_pod, paths, ctx) = (pod.clone(), runtime_pod.clone(), paths.clone(), ctx.clone());
-    let (desired, situation, capacity) = (ctx.now(), ctx.situation(ip), ctx.config.capacity);
+    let pod = pod.clone();
+    let runtime_pod = runtime_pod.clone();
+    let paths = paths.clone();
+    let ctx = ctx.clone();
+    let desired = ctx.now();
+    let situation = ctx.situation(ip);
+    let capacity = ctx.config.capacity;
     let written = spawn_blocking_step(move || {
         write_small(&paths.dir, &texts)?;
         let sources = Sources { pod: &pod, desired: &desired, situation: &situation, node: capacity, tokens: &tokens };
         let own = paths.volumes();
         let at = ctx.places(&own, &desired);
         volume_files::write(&sources, &runtime_pod, at, first)?;
+
         let places = volumes::resolve_all(&pod, at).unwrap_or_default();
         if ctx.config.exposes_volumes
             && let Err(error) = exposed::add_pod(at.kubelet, &identity(&pod).uid, &paths.dir)
@@ -217,8 +227,10 @@ pub async fn files(
                 tracing::warn!(volume = %place.path.display(), "backup tools will not find this volume: {error}");
             }
         }
+
         if first { apply_fs_group(&pod, &desired, at) } else { Ok(()) }
     });
+
     log_if_slow("the file systems of the pod's volumes", written)
         .await
         .map_err(|error| format!("the file writing task failed: {error}"))??;

@@ -57,7 +57,9 @@ impl ImagePull<'_> {
         if !matches!(outcome, Err(ImageError::NoSpace { .. })) {
             return outcome;
         }
-        let (images, needed) = (self.ctx.deps.runtime.images(), progress.borrow().bytes_total);
+
+        let images = self.ctx.deps.runtime.images();
+        let needed = progress.borrow().bytes_total;
         let stored = images.list().iter().map(|image| image.size_bytes).fold(0, u64::saturating_add);
         for bytes in space_targets(needed, stored, |bytes| images.has_space(bytes)) {
             if matches!(outcome, Err(ImageError::NoSpace { .. })) && self.free_space(bytes).await {

@@ -16,7 +16,9 @@ pub async fn enforce(ctx: &Context, pod: &Pod, first: bool) {
         let Some((local, spec)) = bound.and_then(|bound| LocalVolume::of(bound).zip(bound.spec.as_ref())) else {
             continue;
         };
-        let (path, size) = (ctx.config.volumes_dir.join(local.directory), size_bytes(spec).unsigned_abs());
+
+        let path = ctx.config.volumes_dir.join(local.directory);
+        let size = size_bytes(spec).unsigned_abs();
         if let Ok(Err(why)) = tokio::task::spawn_blocking(move || quota::limit(&path, size)).await
             && first
         {

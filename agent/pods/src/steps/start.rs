@@ -139,6 +139,7 @@ impl ContainerStarter {
         if will_pull && ImageName::parse(&image).is_ok() {
             self.event(container, false, "Pulling", format!("Pulling image {image:?}")).await;
         }
+
         let pull_start = Instant::now();
         let configs = self.pull_configs();
         let pull =
@@ -148,6 +149,7 @@ impl ContainerStarter {
             ensured = metrics::runtime(if will_pull { "pull_image" } else { "image_status" }, log_if_slow(&what, pull.run())) => ensured,
             () = self.cancel.cancelled() => return Err(StartError::Cancelled),
         };
+
         match ensured {
             Ok((found, progress)) => {
                 let message = if found.present {
@@ -203,12 +205,16 @@ impl ContainerStarter {
     async fn run(&self, container: &Container, attempt: u32, image: &EnsuredImage) -> Result<Started, StartError> {
         let config = &self.ctx.config;
         admit::unsupported_container(&self.pod, container).map_err(StartError::Unsupported)?;
+
         let situation = self.ctx.situation(self.ip.clone().or(self.ctx.host_ips()).as_ref());
         let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
             .map_err(StartError::Config)?;
-        let (own, now) = (self.paths.volumes(), self.ctx.now());
+
+        let own = self.paths.volumes();
+        let now = self.ctx.now();
         let mut places = volumes::resolve_all(&self.pod, self.ctx.places(&own, &now)).map_err(StartError::Config)?;
         self.volume_images(container, &mut places).await?;
+
         let parts = ContainerInputs {
             pod: &self.pod,
             container,
@@ -223,6 +229,7 @@ impl ContainerStarter {
         let mut spec = parts.spec().map_err(StartError::Config)?;
         self.add_node_settings(container, &mut spec).await?;
         spec.processes_of = self.processes_of.clone().map_err(StartError::Config)?;
+
         let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
         // A container that continues with its files has filled its volumes, and may have emptied them since.
         if !docker::keeps_files(&self.pod) || kept_files::image_id(&self.sandbox, container).is_none() {
@@ -230,19 +237,23 @@ impl ContainerStarter {
                 .await
                 .map_err(failed)?;
         }
+
         if let Some(old) = attempt.checked_sub(2) {
             let name = container.name.clone();
             keep_logs(&self.ctx, &self.pod, &self.paths, move |file| file.container == name && file.attempt <= old)
                 .await;
         }
+
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
+
         self.wait_for_lease().await?;
         if docker::keeps_files(&self.pod) {
             let restored = kept_files::attach(&self.sandbox, container, attempt, &image.id).await;
             restored.map_err(|error| failed(format!("restore the container's files: {error}")))?;
         }
+
         let starting = log_if_slow("the container's mounts and process", self.sandbox.start_container(spec));
         if let Err(error) = metrics::runtime("start_container", starting).await {
             let _ = self.sandbox.remove_container(&id).await;
@@ -254,8 +265,10 @@ impl ContainerStarter {
                 error => failed(error.to_string()),
             });
         }
+
         link_log(&self.ctx, &self.pod, &self.paths, &container.name, attempt);
         self.event(container, false, "Started", format!("Started container {}", container.name)).await;
+
         let mut started = Started { image_ref: image.image_ref.clone(), hook_failure: None };
         let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
         if let Some(hook) = hook
@@ -306,12 +319,14 @@ impl ContainerStarter {
     /// Creates the termination message file, and removes logs older than the previous instance.
     fn prepare_files(&self, container: &Container, attempt: u32) -> std::io::Result<()> {
         place_logs(&self.ctx, &self.paths);
+
         let message = self.paths.termination(&container.name, attempt);
         if let Some(dir) = message.parent() {
             fs::create_dir_all(dir)?;
         }
         fs::write(&message, "")?;
         fs::set_permissions(&message, PermissionsExt::from_mode(0o666))?;
+
         if attempt >= 2 {
             let old = self.paths.log(&container.name, attempt - 2);
             let name = old.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();

@@ -24,8 +24,10 @@ type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;
 /// `first`: no container has run in this sandbox. Later calls leave the modes that containers have set.
 pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: VolumeRoots<'_>, first: bool) -> Result<(), String> {
     let places = volumes::resolve_all(sources.pod, at)?;
-    let (rendered, points) = (render(sources, &places), mount_points::by_volume(sources.pod));
+    let rendered = render(sources, &places);
+    let points = mount_points::by_volume(sources.pod);
     let group = fs_group(sources.pod);
+
     let write = |place: &ResolvedVolume| {
         if first {
             volumes::create(place, group)?;
@@ -38,13 +40,16 @@ pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: VolumeRoots<'_>, firs
         atomic::write(&dir, files.as_ref()?, group).map_err(|error| error.to_string())?;
         make_mount_points(&dir, points.get(place.name.as_str()), &rendered)
     };
+
     let named = |place: &ResolvedVolume| {
-        let (begun, written) = (Instant::now(), write(place));
+        let begun = Instant::now();
+        let written = write(place);
         if let Some(plugin) = plugin(sources.pod, place).filter(|_| first) {
             metrics::volume_mount(plugin, begun, written.is_err());
         }
         written.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", place.name))
     };
+
     places.iter().map(named).fold(Ok(()), Result::and)
 }
 
@@ -69,18 +74,17 @@ pub fn render<'a>(sources: &Sources<'a>, places: &[ResolvedVolume]) -> Rendered<
     let mut volumes: Vec<_> = volumes.zip(places).filter(|(_, place)| place.content == VolumeContent::Files).collect();
     // Tokens expire, so they come before anything that could use up the budget.
     volumes.sort_by_key(|(volume, _)| {
-        !volume
-            .projected
-            .iter()
-            .flat_map(|all| all.sources.iter().flatten())
-            .any(|one| one.service_account_token.is_some())
+        let mut projections = volume.projected.iter().flat_map(|all| all.sources.iter().flatten());
+        !projections.any(|projection| projection.service_account_token.is_some())
     });
+
     let all = Budget::new("the pod's projected files", FILES_BYTES_MAX);
     let limit = pod_limit(sources.pod, "memory").and_then(|bytes| usize::try_from(bytes).ok());
     let in_memory = Budget::new(
         "the secret and projected volumes, which must fit into the pod's memory limit,",
         limit.unwrap_or(usize::MAX),
     );
+
     let rendered = volumes.into_iter().map(|(volume, place)| {
         let files = sources.render(volume, &all).and_then(|files| {
             let bytes = files.values().map(|file| file.bytes.len()).sum();

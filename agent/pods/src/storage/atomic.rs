@@ -39,6 +39,7 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
     if old.as_ref().is_some_and(|old| has_files(&dir.join(old), files, group).unwrap_or(false)) {
         return Ok(false);
     }
+
     let name = fresh(dir);
     own_dir(dir, group)?;
     if let Err(error) = fill(&dir.join(&name), files, group) {
@@ -46,10 +47,12 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
         let _ = skiff_tree::remove_dir_all(dir.join(&name));
         return Err(error);
     }
+
     let link = dir.join("..data_tmp");
     let _ = fs::remove_file(&link);
     symlink(&name, &link)?;
     fs::rename(&link, dir.join(DATA))?;
+
     update_links(dir, files)?;
     if let Some(old) = old {
         let _ = skiff_tree::remove_dir_all(dir.join(old));
@@ -94,6 +97,7 @@ fn update_links(dir: &Path, files: &Files<'_>) -> io::Result<()> {
             symlink(Path::new(DATA).join(name), link)?;
         }
     }
+
     for entry in fs::read_dir(dir)?.flatten() {
         let name = PathBuf::from(entry.file_name());
         // Entries that are not links are mount points (`mount_points`).
@@ -120,14 +124,17 @@ fn clean(path: &str) -> PathBuf {
 fn has_files(base: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool> {
     let mut wanted: BTreeMap<PathBuf, &File<'_>> =
         files.iter().map(|(path, file)| (base.join(clean(path)), file)).collect();
+
     let mut todo = vec![base.to_owned()];
     while let Some(next) = todo.pop() {
         for entry in fs::read_dir(next)?.flatten() {
-            let (path, metadata) = (entry.path(), entry.metadata()?);
+            let path = entry.path();
+            let metadata = entry.metadata()?;
             if metadata.is_dir() {
                 todo.push(path);
                 continue;
             }
+
             let Some(file) = wanted.remove(&path) else { return Ok(false) };
             if metadata.mode() & 0o777 != file.mode_with(group) || !has_content(&path, &file.bytes) {
                 return Ok(false);

@@ -73,6 +73,7 @@ pub fn hosts(pod: &Pod, hostname: &str, domain: &str, pod_ips: &[String], host_f
             }
         }
     }
+
     for alias in spec.iter().flat_map(|spec| spec.host_aliases.iter().flatten()) {
         text.push_str(&format!(
             "{}\t{}\n",
@@ -177,6 +178,7 @@ pub fn resolver(
         "ClusterFirstWithHostNet" => true,
         _ => false,
     };
+
     let mut resolver = if cluster && !cluster_dns.is_empty() {
         let mut options = spec.dns_config.iter().flat_map(|config| config.options.iter().flatten());
         let own = match options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
@@ -199,6 +201,7 @@ pub fn resolver(
     } else {
         host.clone()
     };
+
     if let Some(config) = &spec.dns_config {
         resolver.nameservers.extend(config.nameservers.iter().flatten().cloned());
         resolver.searches.extend(config.searches.iter().flatten().cloned());
@@ -207,10 +210,12 @@ pub fn resolver(
             resolver.set_option(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
         }
     }
+
     if resolver.nameservers.is_empty() && policy != "None" {
         // The node has only loopback resolvers. A pod cannot reach them, but cluster DNS forwards to them.
         resolver.nameservers = cluster_dns.to_vec();
     }
+
     let mut seen = std::collections::BTreeSet::new();
     resolver.nameservers.retain(|server| seen.insert(server.clone()));
     resolver.searches.retain(|domain| seen.insert(domain.clone()));

@@ -53,10 +53,12 @@ pub fn add(pod: &Pod, dir: &Path, place: &ResolvedVolume, at: VolumeRoots<'_>) -
     if Some(inode(&place.path)?) == inode(&target).ok() {
         return Ok(());
     }
+
     // Sharing the directory later would cover this mount with a copy.
     at.kubelet.share().map_err(io::Error::other)?;
     record(dir, &place.name, &target)?;
     fs::create_dir_all(&target)?;
+
     let none = None::<&str>;
     mount(Some(&place.path), &target, none, MsFlags::MS_BIND, none)?;
     // As a peer of its source, it would receive the mounts that containers make in the volume.

@@ -57,6 +57,7 @@ impl StorageUsage {
             usage.containers.insert(log.file_name().to_string_lossy().into_owned(), disk_usage(&log.path()));
         }
         usage.logs = usage.containers.clone();
+
         for (name, used) in &mut usage.containers {
             *used += disk_usage(&crate::steps::kept_files::root(sandbox).join(name));
         }
@@ -66,6 +67,7 @@ impl StorageUsage {
                 *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&dir);
             }
         }
+
         let size =
             |path: PathBuf| DiskUsage { bytes: path.metadata().map_or(0, |file| file.blocks() * 512), inodes: 1 };
         for message in std::fs::read_dir(paths.dir.join("messages")).into_iter().flatten().flatten() {
@@ -73,6 +75,7 @@ impl StorageUsage {
             let name = id.rsplit_once('-').map_or("", |(name, _)| name);
             *usage.containers.entry(name.to_owned()).or_default() += size(message.path());
         }
+
         for name in ETC_FILES {
             usage.etc_files += size(paths.dir.join(name));
         }
@@ -95,12 +98,14 @@ impl StorageLimits {
             let limit = dir.size_limit.as_ref().and_then(|limit| Quantity::parse(&limit.0).ok());
             Some((volume.name.clone(), limit.filter(|limit| limit.value() > 0)))
         };
+
         let name = "ephemeral-storage";
         let containers = spec.containers.iter().filter_map(|container| {
             let limit = container.resources.as_ref()?.limits.as_ref()?.get(name)?;
             let limit = Quantity::parse(&limit.0).ok().filter(|limit| !limit.is_zero())?;
             Some((container.name.clone(), limit))
         });
+
         let limits = StorageLimits {
             volumes: spec.volumes.iter().flatten().filter_map(limit).collect(),
             containers: containers.collect(),
@@ -127,21 +132,28 @@ impl StorageLimits {
 
     /// Waits until the pod exceeds a limit, and returns the eviction message.
     pub async fn wait_until_exceeded(self, sandbox: RuntimePod, paths: PodPaths) -> String {
-        let (mut measured_us, mut pause) = (0, POLL_INTERVAL);
+        let mut measured_us = 0;
+        let mut pause = POLL_INTERVAL;
         loop {
             tokio::time::sleep(pause).await;
             let used_us = sandbox.cpu_usage_us();
             if used_us > 0 && used_us == measured_us {
                 continue;
             }
-            let (limits, sandbox, paths, started) = (self.clone(), sandbox.clone(), paths.clone(), Instant::now());
+
+            let limits = self.clone();
+            let sandbox = sandbox.clone();
+            let paths = paths.clone();
+            let started = Instant::now();
             let measure =
                 move || StorageUsage::measure(limits.volumes.iter().map(|(name, _)| name.as_str()), &sandbox, &paths);
             let usage = tokio::task::spawn_blocking(measure).await;
             if let Some(message) = self.exceeded(&usage.unwrap_or_default()) {
                 return message;
             }
-            (measured_us, pause) = (used_us, POLL_INTERVAL.max(started.elapsed() * PAUSE_FACTOR));
+
+            measured_us = used_us;
+            pause = POLL_INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
         }
     }
 }

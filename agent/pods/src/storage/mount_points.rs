@@ -32,6 +32,7 @@ pub fn by_volume(pod: &Pod) -> BTreeMap<&str, BTreeSet<MountPoint>> {
         // Normalized as in the runtime, so `..` resolves identically.
         let mounts = container.volume_mounts.iter().flatten().map(|mount| (clean(Path::new(&mount.mount_path)), mount));
         let mounts: BTreeMap<_, _> = mounts.collect();
+
         // In this order, parents precede nested mounts.
         let mut around: Vec<(&PathBuf, &VolumeMount)> = Vec::new();
         for (path, mount) in &mounts {

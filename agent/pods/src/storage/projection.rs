@@ -25,6 +25,7 @@ pub fn token_requests(pod: &Pod) -> Vec<TokenRequest> {
         .filter_map(|volume| volume.projected.as_ref())
         .flat_map(|projected| projected.sources.iter().flatten());
     let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
+
     let account = spec.service_account_name.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| "default".into());
     tokens
         .map(|token| TokenRequest {

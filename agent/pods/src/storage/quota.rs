@@ -51,11 +51,13 @@ pub fn limit(path: &Path, size_bytes: u64) -> io::Result<()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _guard = ONE_AT_A_TIME.lock();
     let dir = File::open(path)?;
+
     let mut state = [0u16; 64];
     // SAFETY: `struct fs_quota_stat` is 80 bytes, and its second 16-bit word holds the flags.
     if unsafe { quotactl(&dir, Q_XGETQSTAT, 0, &mut state) }.is_err() || state[1] & FS_QUOTA_PDQ_ENFD == 0 {
         return Err(io::Error::other("the node's agent/volumes is not on ext4 or xfs that is mounted with prjquota"));
     }
+
     let mut attributes = Attributes::default();
     // SAFETY: the argument type matches the ioctl, and the descriptor is open.
     unsafe { get_attributes(dir.as_raw_fd(), &mut attributes) }?;
@@ -68,6 +70,7 @@ pub fn limit(path: &Path, size_bytes: u64) -> io::Result<()> {
         // SAFETY: as above.
         unsafe { set_attributes(dir.as_raw_fd(), &attributes) }?;
     }
+
     let mut quota = Quota { hard_kib: size_bytes.div_ceil(1024), valid: libc::QIF_BLIMITS, ..Quota::default() };
     // SAFETY: the argument type matches the command.
     Ok(unsafe { quotactl(&dir, libc::Q_SETQUOTA, attributes.project, &mut quota) }?)
@@ -91,7 +94,8 @@ fn free_project(dir: &File) -> io::Result<u32> {
 /// # Safety
 /// `data` is at least as large as what the command reads or writes, and any bytes are valid for it.
 unsafe fn quotactl<T>(dir: &File, command: libc::c_int, project: u32, data: &mut T) -> nix::Result<()> {
-    let (command, data) = (libc::QCMD(command, PRJQUOTA), std::ptr::from_mut(data));
+    let command = libc::QCMD(command, PRJQUOTA);
+    let data = std::ptr::from_mut(data);
     // SAFETY: guaranteed by the caller.
     Errno::result(unsafe { libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), command, project, data) }).map(drop)
 }

@@ -120,6 +120,7 @@ fn claimed(
             key.1, key.1, key.0
         )
     })?;
+
     let options = bound.spec.as_ref().and_then(|spec| spec.mount_options.clone()).unwrap_or_default();
     let resolve = |path: PathBuf, content| ResolvedVolume {
         options,
@@ -129,6 +130,7 @@ fn claimed(
         content,
         read_only,
     };
+
     let name = bound.metadata.name.as_deref().unwrap_or_default();
     if let Some(local) = LocalVolume::of(bound) {
         if local.node != at.node {
@@ -136,9 +138,11 @@ fn claimed(
         }
         return Ok(resolve(at.persistent.join(local.directory), VolumeContent::Persistent));
     }
+
     if let Some(wanted) = MountSpec::of_claim(bound) {
         return Ok(mounted(pod, volume, wanted, read_only, at));
     }
+
     let spec = bound.spec.clone().unwrap_or_default();
     let typed = |path: String, kind: &str| HostPathVolumeSource { path, type_: Some(kind.into()) };
     match (is_block(&spec), spec.host_path, spec.local.map(|local| local.path)) {
@@ -173,6 +177,7 @@ fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVo
     if let Some(wanted) = MountSpec::of_pod(volume) {
         return Ok(mounted(pod, volume, wanted, false, at));
     }
+
     let path = at.own.join(&volume.name);
     let memory = |size_bytes: u64, mode: u32| Some(Tmpfs { path: path.clone(), size_bytes, mode, page_bytes: 0 });
     let (tmpfs, content) = if let Some(source) = &volume.empty_dir {
@@ -224,28 +229,29 @@ fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVo
             volume.name
         ));
     };
+
     Ok(ResolvedVolume { name: volume.name.clone(), options: Vec::new(), path, tmpfs, content, read_only: false })
 }
 
 /// Creates a volume's directory, or validates its host path.
-pub fn create(resolve: &ResolvedVolume, group: Option<u32>) -> Result<(), String> {
-    let fail = |error: io::Error| format!("{}: {error}", resolve.path.display());
-    match &resolve.content {
+pub fn create(volume: &ResolvedVolume, group: Option<u32>) -> Result<(), String> {
+    let fail = |error: io::Error| format!("{}: {error}", volume.path.display());
+    match &volume.content {
         VolumeContent::Host(source) | VolumeContent::Local(source) | VolumeContent::Device(source) => {
-            host_path(&resolve.path, source)
+            host_path(&volume.path, source)
         }
         VolumeContent::Mounted(_) => Ok(()),
         // Mounted separately for each container.
         VolumeContent::Image(_) => Ok(()),
-        VolumeContent::Empty | VolumeContent::Files if resolve.tmpfs.is_some() => Ok(()),
+        VolumeContent::Empty | VolumeContent::Files if volume.tmpfs.is_some() => Ok(()),
         // Only `LocalVolumes` may create it.
-        VolumeContent::Persistent => fs::metadata(&resolve.path).map(drop).map_err(fail),
+        VolumeContent::Persistent => fs::metadata(&volume.path).map(drop).map_err(fail),
         VolumeContent::Empty => {
-            fs::create_dir_all(&resolve.path).map_err(fail)?;
-            set_group_and_mode(&resolve.path, group, 0o777).map_err(fail)
+            fs::create_dir_all(&volume.path).map_err(fail)?;
+            set_group_and_mode(&volume.path, group, 0o777).map_err(fail)
         }
         // Its mode is set with its files.
-        VolumeContent::Files => fs::create_dir_all(&resolve.path).map_err(fail),
+        VolumeContent::Files => fs::create_dir_all(&volume.path).map_err(fail),
     }
 }
 

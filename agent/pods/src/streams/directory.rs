@@ -44,10 +44,10 @@ impl PodSnapshot {
     /// Measures the pod's ephemeral storage by walking its files.
     pub fn disk_usage(&self) -> Option<StorageUsage> {
         let volumes = self.object.spec.as_ref()?.volumes.iter().flatten();
-        let own = volumes.filter(|one| {
-            one.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref().unwrap_or_default().is_empty())
+        let own = volumes.filter(|volume| {
+            volume.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref().unwrap_or_default().is_empty())
         });
-        Some(StorageUsage::measure(own.map(|one| one.name.as_str()), self.sandbox.as_ref()?, &self.paths))
+        Some(StorageUsage::measure(own.map(|volume| volume.name.as_str()), self.sandbox.as_ref()?, &self.paths))
     }
 }
 

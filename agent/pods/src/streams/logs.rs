@@ -84,6 +84,7 @@ impl Reader {
         sender: &mpsc::Sender<io::Result<Bytes>>,
     ) -> io::Result<()> {
         let watcher = if self.range.follow { path.parent().and_then(|dir| Watcher::new(dir).ok()) } else { None };
+
         let files = files(path);
         let (first, offset) = match self.range.tail_lines {
             Some(lines) => tail_start(&files, lines)?,
@@ -96,6 +97,7 @@ impl Reader {
         if let Some(open) = &mut live {
             open.seek(SeekFrom::Start(offset))?;
         }
+
         loop {
             let ended = !self.range.follow || !is_live();
             if let Some(open) = &mut live
@@ -103,6 +105,7 @@ impl Reader {
             {
                 return Ok(());
             }
+
             if let Some(next) = successor(path, live.as_ref())? {
                 // More may have been written between the last read and the rotation.
                 if let Some(open) = &mut live
@@ -113,6 +116,7 @@ impl Reader {
                 live = Some(next);
                 continue;
             }
+
             if ended {
                 return Ok(());
             }
@@ -132,6 +136,7 @@ impl Reader {
             if count == 0 {
                 return Ok(true);
             }
+
             self.pending.extend_from_slice(&chunk[..count]);
             let complete = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
             let mut out = Vec::new();
@@ -141,9 +146,11 @@ impl Reader {
                 self.mid_line = out[before..].last().map_or(self.mid_line, |last| *last != b'\n');
             }
             self.pending.drain(..complete);
+
             if self.pending.len() > ENTRY_BYTES_MAX {
                 return Err(io::Error::other(format!("it holds an entry of more than {ENTRY_BYTES_MAX} bytes")));
             }
+
             let left = self.range.limit_bytes.map_or(u64::MAX, |limit| limit - self.sent.min(limit));
             out.truncate(usize::try_from(left).unwrap_or(usize::MAX));
             self.sent += out.len() as u64;
@@ -164,10 +171,12 @@ fn entry(line: &[u8], since: Option<&str>, timestamps: bool, out: &mut Vec<u8>) 
     else {
         return;
     };
+
     // Timestamps have a fixed width, so they sort as text.
     if since.is_some_and(|since| time < since.as_bytes()) {
         return;
     }
+
     if timestamps {
         out.extend_from_slice(time);
         out.push(b' ');
@@ -215,6 +224,7 @@ pub(crate) fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, 
         if left == 0 {
             return Ok((index, end));
         }
+
         while end > 0 {
             let start = end.saturating_sub(CHUNK_BYTES as u64);
             let mut chunk = vec![0u8; (end - start) as usize];
@@ -229,6 +239,7 @@ pub(crate) fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, 
             }
             end = start;
         }
+
         // The first line of a file has no newline before it.
         if left == 0 {
             return Ok((index, 0));
@@ -243,9 +254,11 @@ pub fn termination_message(message: &Path, log: Option<&Path>) -> String {
     if !text.is_empty() {
         return String::from_utf8_lossy(&text).into_owned();
     }
+
     let Some(log) = log else { return String::new() };
     let files = files(log);
     let Ok((first, offset)) = tail_start(&files, MESSAGE_LOG_LINES) else { return String::new() };
+
     let mut out = Vec::new();
     for (index, path) in files.iter().enumerate().skip(first) {
         let length = fs::metadata(path).map_or(0, |meta| meta.len());
@@ -255,6 +268,7 @@ pub fn termination_message(message: &Path, log: Option<&Path>) -> String {
             entry(line, None, false, &mut out);
         }
     }
+
     let from = out.len().saturating_sub(MESSAGE_LOG_BYTES);
     String::from_utf8_lossy(&out[from..]).into_owned()
 }
@@ -284,6 +298,7 @@ impl Watcher {
         }
         // SAFETY: as above.
         let fd = unsafe { OwnedFd::from_raw_fd(raw) };
+
         // SAFETY: the path lives for the call.
         if unsafe {
             libc::inotify_add_watch(

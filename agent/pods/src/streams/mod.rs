@@ -94,10 +94,13 @@ impl PodDirectory {
                 request.name
             ))
         })?;
+
         let mut range = request.range.clone();
         range.follow &= !request.previous;
-        let (directory, namespace, name, followed) =
-            (self.clone(), request.namespace.clone(), request.name.clone(), path.clone());
+        let directory = self.clone();
+        let namespace = request.namespace.clone();
+        let name = request.name.clone();
+        let followed = path.clone();
         let is_live = move || {
             let now = directory.container(&namespace, &name, &container).ok();
             now.is_some_and(|(_, _, visible)| visible.running.is_some() && visible.log.as_deref() == Some(&followed))
@@ -111,6 +114,7 @@ impl PodDirectory {
         let (Some(sandbox), Some(id)) = (pod.sandbox, visible.running) else {
             return Err(StreamError::NotRunning(format!("container not found or not running (\"{container}\")")));
         };
+
         let spec = ExecSpec {
             container: id,
             args: request.command.clone(),
@@ -120,6 +124,7 @@ impl PodDirectory {
         };
         let mut session =
             sandbox.exec(spec, request.stdin).await.map_err(|error| StreamError::Failed(error.to_string()))?;
+
         let (sender, exit) = oneshot::channel();
         let gone = CancellationToken::new();
         let stream = relay::connect(session.take_io(), request.stdin, exit, gone.clone(), Peer::Exec);
@@ -144,6 +149,7 @@ impl PodDirectory {
             )));
         };
         let attached = sandbox.attach(&id).await.map_err(|error| StreamError::Failed(error.to_string()))?;
+
         let (sender, exit) = oneshot::channel();
         // An attach succeeds when its streams close. The pod's status reports the container's exit.
         let _ = sender.send(Ok(0));

@@ -74,14 +74,17 @@ pub fn connect(
     let (sender, output) = mpsc::channel(QUEUE_MAX);
     let detached =
         if peer == Peer::Exec && io.terminal.is_none() { CancellationToken::new() } else { gone.child_token() };
+
     if let Some(stdout) = io.stdout {
         tokio::spawn(detached.clone().run_until_cancelled_owned(pump(stdout, sender.clone(), Output::Stdout)));
     }
     if let Some(stderr) = io.stderr {
         tokio::spawn(detached.clone().run_until_cancelled_owned(pump(stderr, sender, Output::Stderr)));
     }
+
     let input = io.stdin.filter(|_| stdin).map(|writer| {
-        let ((sender, receiver), gone) = (mpsc::channel(QUEUE_MAX), gone.clone());
+        let (sender, receiver) = mpsc::channel(QUEUE_MAX);
+        let gone = gone.clone();
         tokio::spawn(async move {
             let given_up = gone.cancelled().then(|()| delivery_deadline());
             tokio::select! { () = feed(writer, receiver) => {}, () = given_up => {} }
@@ -92,6 +95,7 @@ pub fn connect(
         });
         sender
     });
+
     let (resize, sizes) = mpsc::channel(QUEUE_MAX);
     if let Some(terminal) = io.terminal {
         tokio::spawn(gone.clone().run_until_cancelled_owned(follow_window(terminal, sizes)));
@@ -109,7 +113,8 @@ async fn delivery_deadline() {
 }
 
 async fn pump(mut reader: Reader, sender: mpsc::Sender<Output>, wrap: fn(Bytes) -> Output) {
-    let (mut chunk, mut discarded) = (vec![0u8; CHUNK_BYTES], 0);
+    let mut chunk = vec![0u8; CHUNK_BYTES];
+    let mut discarded = 0;
     while discarded < DISCARDED_BYTES_MAX
         && let Ok(count @ 1..) = reader.read(&mut chunk).await
     {
