@@ -73,7 +73,8 @@ pub fn correct(layers: Vec<PathBuf>, upper: &Path, root: &Path) -> io::Result<()
 
 /// Each directory that is implicit in its top layer and differs in the nearest layer with an entry for it.
 fn inherited(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
-    let (mut found, mut pending) = (Vec::new(), vec![(PathBuf::new(), layers)]);
+    let mut found = Vec::new();
+    let mut pending = vec![(PathBuf::new(), layers)];
     while let Some((path, stack)) = pending.pop() {
         let marked = stack.iter().rev().skip(1).filter(|dir| sys::attribute(dir, MARK).is_some());
         let entries = marked.flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
@@ -86,6 +87,7 @@ fn inherited(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
             if let Some((_, metadata)) = source.filter(|(_, metadata)| owner(metadata) != owner(&merged[0].1)) {
                 found.push((path.join(&name), metadata.clone()));
             }
+
             pending.push((path.join(&name), merged.into_iter().map(|(dir, _)| dir).collect()));
         }
     }

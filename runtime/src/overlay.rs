@@ -81,15 +81,18 @@ pub fn with_mounted<T: Send>(
         nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
         let none: Option<&str> = None;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
+
         overlay.mount(place, MsFlags::MS_NODEV)?;
         std::env::set_current_dir("/")?;
         let root: OwnedFd = fs::File::open(place)?.into();
         let done = work(&root);
+
         drop(root);
         // The upper layer is complete once this returns.
         umount2(place, MntFlags::empty()).or_else(|_| umount2(place, MntFlags::MNT_DETACH))?;
         Ok(done)
     };
+
     std::thread::scope(|scope| match scope.spawn(with_mounted).join() {
         Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),

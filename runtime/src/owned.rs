@@ -33,6 +33,7 @@ impl ProcessDir {
                 }
             }
         }
+
         loop {
             // A process in another PID namespace may have the same PID.
             let path = parent.join(format!("{}-{}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed)));

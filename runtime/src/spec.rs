@@ -127,7 +127,8 @@ pub struct ContainerSpec {
 
 /// Keeps one entry for each name, at its first position and with its last value.
 pub fn merge_env(variables: impl IntoIterator<Item = (String, String)>) -> Vec<(String, String)> {
-    let (mut merged, mut positions) = (Vec::<(String, String)>::new(), std::collections::HashMap::new());
+    let mut merged = Vec::<(String, String)>::new();
+    let mut positions = std::collections::HashMap::new();
     for (name, value) in variables {
         let position = *positions.entry(name.clone()).or_insert(merged.len());
         match merged.get_mut(position) {

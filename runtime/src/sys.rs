@@ -125,6 +125,7 @@ fn create_in_root_at(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         result => return result,
     }
+
     let parts: Vec<_> = path.components().collect();
     let mut prefix = PathBuf::new();
     for (index, part) in parts.iter().enumerate() {
@@ -138,6 +139,7 @@ fn create_in_root_at(
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) => {}
         }
+
         let name = part.as_os_str();
         let made = if last && kind == EntryKind::File {
             let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
@@ -296,7 +298,8 @@ pub fn is_proc(fd: &impl AsRawFd) -> io::Result<bool> {
 
 /// An extended attribute of at most 64 bytes, without following a link.
 pub fn attribute(path: &Path, name: &CStr) -> Option<Vec<u8>> {
-    let (path, mut value) = (cstring(path.as_os_str().as_encoded_bytes()).ok()?, [0u8; 64]);
+    let path = cstring(path.as_os_str().as_encoded_bytes()).ok()?;
+    let mut value = [0u8; 64];
     // SAFETY: all pointers live for the call and the length is the buffer's.
     let length = unsafe { libc::lgetxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
     Some(value[..usize::try_from(length).ok()?].to_vec())

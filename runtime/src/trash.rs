@@ -87,14 +87,16 @@ impl Worker {
     }
 
     fn delete(&self, trees: Vec<PathBuf>, slot: Option<OwnedSemaphorePermit>) {
-        let (busy, delete_all) = (self.busy.clone(), move || {
+        let busy = self.busy.clone();
+        let delete_all = move || {
             for tree in trees {
                 if let Err(error) = remove(&tree) {
                     tracing::error!(dir = %tree.display(), "failed to delete a removed pod's files: {error}");
                 }
             }
             drop(slot);
-        });
+        };
+
         self.executor.spawn(async move {
             let _busy = busy.lock().await;
             tokio::task::spawn_blocking(delete_all).await

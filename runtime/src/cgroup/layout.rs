@@ -60,6 +60,7 @@ impl Layout {
                 return Ok(Layout { root: group.clone(), base: group });
             }
         }
+
         let mut layout = Layout::default();
         for controller in V1_CONTROLLERS {
             let Some(mount) = mounts.iter().find(|mount| mount.options.iter().any(|option| option == controller))

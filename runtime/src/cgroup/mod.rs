@@ -40,6 +40,7 @@ impl Cgroup {
             Some(_) => layout.root,
             None => layout.base,
         };
+
         if group.unified {
             group.vacate()?;
         }
@@ -50,6 +51,7 @@ impl Cgroup {
             group = group.child(part);
             group.create()?;
         }
+
         if group.unified {
             group.enable_controllers()?;
         }
@@ -123,6 +125,7 @@ impl Cgroup {
             if wanted.cpu_shares > 0 && controller == "cpu" {
                 set("cpu.shares", wanted.cpu_shares.max(2).to_string())?;
             }
+
             if wanted.cpu_quota_us > 0 && controller.is_empty() {
                 set("cpu.max", format!("{} {period}", wanted.cpu_quota_us.max(1000)))?;
             }
@@ -130,6 +133,7 @@ impl Cgroup {
                 set("cpu.cfs_period_us", period.to_string())?;
                 set("cpu.cfs_quota_us", wanted.cpu_quota_us.max(1000).to_string())?;
             }
+
             if wanted.memory_bytes > 0 && controller.is_empty() {
                 set("memory.max", wanted.memory_bytes.to_string())?;
                 write_if_present(&dir.join("memory.swap.max"), "0")?;
@@ -140,6 +144,7 @@ impl Cgroup {
             if wanted.memory_high_bytes > 0 && controller.is_empty() {
                 set("memory.high", wanted.memory_high_bytes.to_string())?;
             }
+
             for (page_bytes, bytes) in wanted.huge_pages.iter().filter(|_| controller.is_empty()) {
                 // With `rsvd.max`, a program fails when it maps pages instead of getting a signal when it touches them.
                 for file in ["max", "rsvd.max"] {
@@ -150,6 +155,7 @@ impl Cgroup {
                     }
                 }
             }
+
             if wanted.pids > 0 && (controller.is_empty() || controller == "pids") {
                 set("pids.max", wanted.pids.to_string())?;
             }
@@ -171,11 +177,13 @@ impl Cgroup {
             if self.unified && wanted.memory_high_bytes == 0 {
                 lift("memory.high", "max")?;
             }
+
             match controller.as_str() {
                 "" if wanted.cpu_quota_us == 0 => lift("cpu.max", "max 100000")?,
                 "cpu" if wanted.cpu_quota_us == 0 => lift("cpu.cfs_quota_us", "-1")?,
                 _ => {}
             }
+
             match controller.as_str() {
                 "" if wanted.memory_bytes == 0 => {
                     lift("memory.max", "max")?;
@@ -267,7 +275,7 @@ impl Cgroup {
     pub fn is_frozen(&self) -> bool {
         let (file, line) = if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
         let state = self.find("freezer").and_then(|dir| fs::read_to_string(dir.join(file)).ok());
-        state.is_some_and(|state| state.lines().any(|one| one == line))
+        state.is_some_and(|state| state.lines().any(|found| found == line))
     }
 
     /// Freezes or thaws every cgroup right below this one.
@@ -358,6 +366,7 @@ impl Cgroup {
             stats.pids = read_number(&dir.join("pids.current"));
             return stats;
         }
+
         if let Some(dir) = self.find("memory") {
             stats.memory_bytes = read_number(&dir.join("memory.usage_in_bytes"));
             let inactive = read_keyed(&dir.join("memory.stat"), "total_inactive_file");
@@ -386,6 +395,7 @@ impl Cgroup {
         };
         let limit = self.find("memory").map(|dir| read_number(&dir.join(limit)));
         let swap = || self.find("memory").map_or(0, |dir| read_number(&dir.join("memory.swap.current")));
+
         DetailedStats {
             swap_bytes: if self.unified { swap() } else { stat("memory", "total_swap") },
             io_stat: self.find("io").and_then(|dir| fs::read_to_string(dir.join("io.stat")).ok()).unwrap_or_default(),
@@ -409,7 +419,8 @@ impl Cgroup {
         let pools = fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten();
         let pool = |pool: fs::DirEntry| {
             let kib: u64 = pool.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
-            let (page_bytes, count) = (kib << 10, read_number(&pool.path().join("nr_hugepages")));
+            let page_bytes = kib << 10;
+            let count = read_number(&pool.path().join("nr_hugepages"));
             let limit = self.find("")?.join(format!("hugetlb.{}.max", page_name(page_bytes)));
             (count > 0 && limit.exists()).then_some((page_bytes, count * page_bytes))
         };
@@ -448,7 +459,8 @@ fn nested_path<'a>(container: &Path, membership: &'a str) -> Option<&'a str> {
 /// Limits memory and swap together, so that swap adds nothing to the limit. `None` lifts it.
 fn limit_memory_v1(dir: &Path, bytes: Option<u64>) -> Result<()> {
     let value = bytes.map_or_else(|| "-1".to_owned(), |bytes| bytes.to_string());
-    let (memory, with_swap) = (dir.join("memory.limit_in_bytes"), dir.join("memory.memsw.limit_in_bytes"));
+    let memory = dir.join("memory.limit_in_bytes");
+    let with_swap = dir.join("memory.memsw.limit_in_bytes");
     if !with_swap.exists() {
         // Without swap accounting, only this keeps the kernel from swapping a cgroup that reaches its limit.
         if bytes.is_some() {
@@ -456,6 +468,7 @@ fn limit_memory_v1(dir: &Path, bytes: Option<u64>) -> Result<()> {
         }
         return write(&memory, &value);
     }
+
     // The kernel rejects a memory limit above the combined one, even between two writes.
     let grows = bytes.is_none_or(|bytes| bytes > read_number(&with_swap));
     let order = if grows { [with_swap, memory] } else { [memory, with_swap] };

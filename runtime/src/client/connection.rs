@@ -48,7 +48,9 @@ impl Connection {
                     reply => Ok((reply, fds)),
                 };
             }
-            let (stream, decoder) = (&self.stream, &mut self.decoder);
+
+            let stream = &self.stream;
+            let decoder = &mut self.decoder;
             let count =
                 stream.async_io(Interest::READABLE, || decoder.receive(stream.as_raw_fd())).await.map_err(&gone)?;
             if count == 0 {

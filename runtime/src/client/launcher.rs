@@ -52,6 +52,7 @@ impl Launcher {
         let context = || format!("start the helper of pod {}", config.spec.id);
         let log_path = dir.join("helper.log");
         let log = fs::OpenOptions::new().create(true).append(true).open(&log_path).context(on("open", &log_path))?;
+
         let pending = self.request(dir, config, &log);
         let prepared = meanwhile();
         let forked = pending.and_then(|pending| self.forked(pending)).or_else(|error| match error.kind() {
@@ -60,6 +61,7 @@ impl Launcher {
             _ => Err(error),
         });
         let (helper, status) = forked.context(context)?;
+
         match (prepared.and_then(|()| wait_ready(&status)), helper) {
             (Ok(()), Some(helper)) => Ok(helper),
             (outcome, helper) => {

@@ -299,6 +299,7 @@ impl Pod {
             let io = ExecIo::of_terminal(master).context(|| "open a terminal".into())?;
             return Ok(ExecSession { io, connection });
         }
+
         let (stdin_end, stdin_ours) = if stdin {
             let (end, writer) = streams::input().context(context)?;
             (end, Some(writer))
@@ -307,10 +308,12 @@ impl Pod {
         };
         let (stdout_end, stdout) = streams::output().context(context)?;
         let (stderr_end, stderr) = streams::output().context(context)?;
+
         let fds = [stdin_end.as_raw_fd(), stdout_end.as_raw_fd(), stderr_end.as_raw_fd()];
         let mut connection = self.send_request(&Request::Exec(spec), &fds).await?;
         drop((stdin_end, stdout_end, stderr_end));
         connection.reply().await?;
+
         let io = ExecIo { stdin: stdin_ours, stdout: Some(stdout), stderr: Some(stderr), terminal: None };
         Ok(ExecSession { io, connection })
     }
@@ -320,9 +323,11 @@ impl Pod {
         let context = || "create pipes".to_owned();
         let (stdout_end, stdout) = streams::output().context(context)?;
         let (stderr_end, stderr) = streams::output().context(context)?;
+
         let request = Request::Attach { container: id.to_owned() };
         let mut connection = self.send_request(&request, &[stdout_end.as_raw_fd(), stderr_end.as_raw_fd()]).await?;
         drop((stdout_end, stderr_end));
+
         let (_, fds) = connection.reply().await?;
         let mut io = ExecIo { stdin: None, stdout: Some(stdout), stderr: Some(stderr), terminal: None };
         let tty = streams::is_terminal(fds.first());
@@ -383,8 +388,11 @@ impl Pod {
             Err(Error::HelperGone { .. }) => {}
             Err(error) => return Err(error),
         }
+
         self.shared.pins.lock().remove(id);
-        let (shared, cgroup, dir) = (self.shared.clone(), self.container_cgroup(id), self.container_dir(id));
+        let shared = self.shared.clone();
+        let cgroup = self.container_cgroup(id);
+        let dir = self.container_dir(id);
         blocking(move || {
             cgroup.destroy()?;
             host_hooks::after_removal(&shared.config.spec, &dir)?;
@@ -456,16 +464,19 @@ impl Pod {
         let is_stopped = self.request_stop().await?;
         // Failing to lower the class's weight must not block the deletion.
         let _ = self.set_cpu_shares(0);
+
         let shared = self.shared.clone();
         blocking(move || {
             if !is_stopped {
                 kill_pod(&shared.dir, &shared.config);
             }
+
             // This overlaps with the helper's exit. Naming the containers saves listing every hierarchy.
             let containers = std::mem::take(&mut *shared.pins.lock());
             containers.keys().try_for_each(|id| shared.config.cgroup.child(id).destroy())?;
             shared.config.cgroup.destroy()?;
             shared.reap();
+
             for id in containers.keys() {
                 host_hooks::after_removal(&shared.config.spec, &shared.container_dir(id))?;
             }

@@ -50,6 +50,7 @@ impl Runtime {
         for dir in [&config.state_dir, &pods] {
             private::dir(dir).context(on("make", dir))?;
         }
+
         let cgroup = Cgroup::parent(&config.cgroup_parent)?;
         let record = config.state_dir.join(CGROUP_FILE);
         // Earlier cgroups stay listed, so that the sweep removes them if the owner restarts elsewhere in the hierarchy.
@@ -59,6 +60,7 @@ impl Runtime {
         }
         let text = serde_json::to_vec(&cgroups).map_err(io::Error::from).context(|| "record the cgroup".into())?;
         private::write(&record, &text).context(on("write", &record))?;
+
         cgroup.child("helpers").create()?;
         let images = ImageStore::open(&config.image_dir, &config.insecure_registries)?;
         let inner = Inner {
@@ -140,6 +142,7 @@ impl Runtime {
             }
             result => result.context(on("make", &dir))?,
         }
+
         let set_shares = |spec: &PodSpec, shares| self.inner.classes.set_cpu_shares(&self.inner.cgroup, spec, shares);
         let class = set_shares(&spec, spec.resources.cpu_shares).inspect_err(|_| drop(fs::remove_dir(&dir)))?;
         let cgroup = class.child(&format!("pod-{}", spec.id));
@@ -151,6 +154,7 @@ impl Runtime {
             knows_apparmor: true,
             knows_hooks: true,
         };
+
         let created = self.launch(&dir, &config);
         if created.is_err() {
             let _ = set_shares(&config.spec, 0);
@@ -177,14 +181,16 @@ impl Runtime {
         let runtime = self.clone();
         let found = tokio::task::spawn_blocking(move || runtime.find_pods()).await;
         let found = found.map_err(|error| Error::Helper(format!("list pods: {error}")))??;
+
         // Runs concurrently, so that a stopped helper does not delay another pod's lease renewal.
-        let revive = |one| {
+        let revive = |pod| {
             let runtime = self.clone();
-            tokio::spawn(async move { runtime.revive(one).await })
+            tokio::spawn(async move { runtime.revive(pod).await })
         };
+
         let mut pods = Vec::new();
-        for one in found.into_iter().map(revive).collect::<Vec<_>>() {
-            pods.push(one.await.map_err(|error| Error::Helper(format!("recover a pod: {error}")))?);
+        for task in found.into_iter().map(revive).collect::<Vec<_>>() {
+            pods.push(task.await.map_err(|error| Error::Helper(format!("recover a pod: {error}")))?);
         }
         Ok(pods)
     }

@@ -54,6 +54,7 @@ impl Packet {
                 Err(nix::Error::EAGAIN | nix::Error::EINTR) => return false,
                 Err(_) => return true,
             };
+
         let count = message.bytes;
         for control in message.cmsgs().into_iter().flatten() {
             if let ControlMessageOwned::ScmRights(fds) = control {
@@ -61,6 +62,7 @@ impl Packet {
                 self.fd = fds.first().map(|fd| unsafe { OwnedFd::from_raw_fd(*fd) });
             }
         }
+
         self.hook_socket = self.fd.take_if(|_| bytes[0] == b'H');
         if count > 0 && bytes[0] == b'E' {
             self.error = Some(String::from_utf8_lossy(&bytes[1..count]).into_owned());
@@ -75,6 +77,7 @@ impl Packet {
 pub fn pause(pod_dir: &Path) -> io::Result<i32> {
     let empty = pod_dir.join("empty");
     fs::create_dir_all(&empty)?;
+
     let (mut ours, theirs) = UnixStream::pair()?;
     let pid = fork_into(None, libc::CLONE_NEWPID)?;
     if pid == 0 {
@@ -83,6 +86,7 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
             // SAFETY: exits immediately; destructors and buffers belong to the parent.
             unsafe { libc::_exit(1) }
         }
+
         drop(theirs);
         let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
         let _ = nix::sys::prctl::set_name(c"skiff-pause");
@@ -93,6 +97,7 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
             while sys::reap_child().is_some() {}
         }
     }
+
     drop(theirs);
     let error = io::read_to_string(&mut ours)?;
     if error.is_empty() { Ok(pid) } else { Err(io::Error::other(error)) }

@@ -56,6 +56,7 @@ impl Container {
         let spec = &request.spec;
         let log = spec.log.as_ref().map(Log::open).transpose()?;
         let (ours, theirs) = channel()?;
+
         let mut outputs = Vec::new();
         let mut stdin = None;
         let mut stdio: Stdio = None;
@@ -76,6 +77,7 @@ impl Container {
             }
             stdio = ends.try_into().ok();
         }
+
         let own_pids = !pod.host_pid && init_of.is_none();
         let flags = libc::CLONE_NEWNS | if own_pids { libc::CLONE_NEWPID } else { 0 };
         let pid = fork_into(init_of, flags)?;
@@ -83,6 +85,7 @@ impl Container {
             let Err(error) = init::container(&request, pod, pod_dir, sandbox, stdio, &theirs);
             init::fail(&theirs, &error);
         }
+
         sys::set_nonblocking(ours.as_raw_fd())?;
         let state = ContainerState {
             id: spec.id.clone(),
@@ -146,6 +149,7 @@ impl Container {
             if !last && self.is_backpressured(index) {
                 return;
             }
+
             let Some(output) = self.outputs.get_mut(index) else { return };
             let Some(file) = &mut output.fd else { return };
             let (count, end) = match file.read(&mut buffer) {
@@ -156,6 +160,7 @@ impl Container {
                 // A terminal returns EIO once its slave side is closed.
                 Err(_) => (0, true),
             };
+
             let bytes = &buffer[..count];
             let side = usize::from(output.stream == Stream::Stderr);
             self.attached.retain_mut(|client| client.send(side, bytes));
@@ -166,6 +171,7 @@ impl Container {
                     output.pending.clear();
                 }
             }
+
             if end {
                 output.fd = None;
                 if self.outputs.iter().all(|output| output.fd.is_none()) {

@@ -42,7 +42,8 @@ impl Rule {
         let is_device = |file: &fs::Metadata| file.file_type().is_block_device() || file.file_type().is_char_device();
         let file = fs::metadata(&device.source).ok().filter(is_device);
         let file = file.ok_or_else(|| io::Error::other(format!("{} is not a device", device.source.display())))?;
-        let (major, minor) = (libc::major(file.rdev()) as i32, Some(libc::minor(file.rdev()) as i32));
+        let major = libc::major(file.rdev()) as i32;
+        let minor = Some(libc::minor(file.rdev()) as i32);
         Ok(Rule { is_block: file.file_type().is_block_device(), major, minor, read: device.read, write: device.write })
     }
 
@@ -50,7 +51,8 @@ impl Rule {
     fn line(&self) -> String {
         let kind = if self.is_block { 'b' } else { 'c' };
         let minor = self.minor.map_or("*".into(), |minor| minor.to_string());
-        let (read, write) = (if self.read { "r" } else { "" }, if self.write { "w" } else { "" });
+        let read = if self.read { "r" } else { "" };
+        let write = if self.write { "w" } else { "" };
         format!("{kind} {}:{minor} {read}{write}m", self.major)
     }
 }
@@ -96,16 +98,24 @@ fn program(rules: &[Rule]) -> Vec<Instruction> {
     const WRITE: i32 = 4;
     const BLOCK: i32 = 1;
     const CHARACTER: i32 = 2;
-    let (access, kind, major, minor) = (2, 3, 4, 5);
+
+    // The registers that hold the fields of the request.
+    let access = 2;
+    let kind = 3;
+    let major = 4;
+    let minor = 5;
+
     let load = |register: u8, word: i16| Instruction(0x61, 1 << 4 | register, 4 * word, 0);
     let shift_right = |register, bits| Instruction(0x77, register, 0, bits);
     let and = |register, mask| Instruction(0x57, register, 0, mask);
     let skip_unless = |register, value, count| Instruction(0x55, register, count, value);
     let skip_if_any = |register, mask, count| Instruction(0x45, register, count, mask);
     let verdict = |value| [Instruction(0xb7, 0, 0, value), Instruction(0x95, 0, 0, 0)];
+
     let mut all = vec![load(access, 0), load(kind, 0), load(major, 1), load(minor, 2)];
     all.extend([shift_right(access, 16), and(access, !MKNOD), and(kind, 0xffff), skip_unless(access, 0, 2)]);
     all.extend(verdict(1));
+
     for rule in rules {
         let rest = 2 + i16::from(rule.minor.is_some());
         let denied = if rule.read { 0 } else { READ } | if rule.write { 0 } else { WRITE };
@@ -117,6 +127,7 @@ fn program(rules: &[Rule]) -> Vec<Instruction> {
         all.extend(rule.minor.map(|its_minor| skip_unless(minor, its_minor, 2)));
         all.extend(verdict(1));
     }
+
     all.extend(verdict(0));
     all
 }
@@ -135,13 +146,17 @@ fn attach(dir: &Path, rules: &[Rule]) -> io::Result<()> {
         instructions: u64,
         license: u64,
     }
-    let (program, group) = (program(rules), fs::File::open(dir)?);
-    let (instructions, license) = (program.as_ptr() as u64, c"Apache-2.0".as_ptr() as u64);
+
+    let program = program(rules);
+    let group = fs::File::open(dir)?;
+    let instructions = program.as_ptr() as u64;
+    let license = c"Apache-2.0".as_ptr() as u64;
     let load = Load { kind: PROG_TYPE_CGROUP_DEVICE, count: program.len() as u32, instructions, license };
     // SAFETY: `load` and the data it points to outlive the call, and the size is that of `load`.
     let fd = sys::check(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, &load, size_of::<Load>()) })?;
     // SAFETY: the descriptor is new and ours.
     let loaded = unsafe { OwnedFd::from_raw_fd(fd as RawFd) };
+
     let attach = [group.as_raw_fd() as u32, loaded.as_raw_fd() as u32, CGROUP_DEVICE, ALLOW_MULTI];
     // SAFETY: `attach` outlives the call, and the size is that of `attach`.
     sys::check(unsafe { libc::syscall(libc::SYS_bpf, PROG_ATTACH, &attach, size_of_val(&attach)) }).map(drop)

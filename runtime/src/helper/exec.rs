@@ -45,6 +45,7 @@ impl Exec {
             if program.cwd.is_empty() {
                 program.cwd.clone_from(&request.spec.cwd);
             }
+
             let enter = |()| users.map_or(Ok(()), |users| init::enter_users(users, &request.spec.security, &stdio));
             let error = match init::join(request, container.state.pid).and_then(enter) {
                 Ok(()) => {
@@ -55,6 +56,7 @@ impl Exec {
             };
             init::fail(&theirs, &error);
         }
+
         sys::set_nonblocking(ours.as_raw_fd())?;
         Ok(Exec {
             pid,

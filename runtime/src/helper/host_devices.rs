@@ -33,7 +33,8 @@ pub fn copy(host: &Path, container: &Path) -> io::Result<()> {
 }
 
 fn copy_entry(entry: &DirEntry, target: &Path) -> io::Result<()> {
-    let (source, metadata) = (entry.path(), entry.metadata()?);
+    let source = entry.path();
+    let metadata = entry.metadata()?;
     let kind = metadata.file_type();
     if kind.is_symlink() {
         return symlink(fs::read_link(source)?, target);
@@ -45,6 +46,7 @@ fn copy_entry(entry: &DirEntry, target: &Path) -> io::Result<()> {
     if !kind.is_char_device() && !kind.is_block_device() {
         return Ok(());
     }
+
     let node = if kind.is_char_device() { SFlag::S_IFCHR } else { SFlag::S_IFBLK };
     if mknod(target, node, Mode::empty(), metadata.rdev()).is_err() {
         // A nested host may forbid mknod.

@@ -57,12 +57,14 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
         (None, "") => "0".into(),
         (None, user) => user.into(),
     };
+
     let entries = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 6);
     let entry = entries().find(|fields| fields[0] == wanted || fields[2] == wanted);
     let number = |text: &str| text.parse::<u32>().ok();
     let uid = number(&wanted).or_else(|| entry.as_ref().and_then(|fields| number(fields[2]))).ok_or_else(|| {
         format!("the image's /etc/passwd has no user {wanted:?}; use an existing name or a numeric id")
     })?;
+
     let groups_of = || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 3);
     let gid = match (security.gid, group_name.filter(|_| security.uid.is_none())) {
         (Some(gid), _) => gid,
@@ -73,6 +75,7 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
             })?,
         (None, None) => entry.as_ref().and_then(|fields| number(fields[3])).unwrap_or(0),
     };
+
     let mut groups = security.groups.clone();
     if let Some(entry) = entry.as_ref().filter(|_| !security.strict_groups) {
         let member =
@@ -83,6 +86,7 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
     groups.push(gid);
     groups.sort_unstable();
     groups.dedup();
+
     if let Some(id) = groups.iter().chain([&uid]).find(|id| **id > ID_MAX) {
         return Err(format!("the user or group id {id} is out of range; use one from 0 to {ID_MAX}"));
     }
@@ -107,6 +111,7 @@ fn account_file(path: &str) -> Result<String, String> {
         };
         Ok((file.metadata()?.is_file() && !sys::is_proc(&file)?).then_some(file))
     };
+
     // Opening a device can have effects by itself, so the type is checked first.
     if open(OFlag::O_PATH).map_err(fail)?.is_none() {
         return Ok(String::new());
@@ -114,6 +119,7 @@ fn account_file(path: &str) -> Result<String, String> {
     let Some(file) = open(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY).map_err(fail)? else {
         return Ok(String::new());
     };
+
     let mut bytes = Vec::new();
     file.take(ACCOUNT_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(fail)?;
     if bytes.len() as u64 > ACCOUNT_FILE_BYTES_MAX {
@@ -127,6 +133,7 @@ pub fn capabilities(security: &Security) -> Result<CapsHashSet, String> {
     if security.privileged {
         return Ok(caps::all());
     }
+
     let parse = |name: &String| -> Result<Vec<Capability>, String> {
         let upper = name.to_ascii_uppercase();
         if upper == "ALL" {
@@ -135,6 +142,7 @@ pub fn capabilities(security: &Security) -> Result<CapsHashSet, String> {
         let full = if upper.starts_with("CAP_") { upper } else { format!("CAP_{upper}") };
         full.parse().map(|cap| vec![cap]).map_err(|_| format!("unknown capability {name:?} (see capabilities(7))"))
     };
+
     let mut set: CapsHashSet = DEFAULT.into_iter().collect();
     let (drop_all, drops): (Vec<_>, Vec<_>) =
         security.drop_capabilities.iter().partition(|name| name.eq_ignore_ascii_case("ALL"));
@@ -167,12 +175,15 @@ pub fn become_user(user: &User, set: &CapsHashSet) -> Result<(), String> {
     let fail = |what: &str, error: io::Error| format!("{what}: {error}");
     let groups: Vec<Gid> = user.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
     setgroups(&groups).map_err(|error| fail("set supplemental groups", error.into()))?;
-    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+
+    let uid = Uid::from_raw(user.uid);
+    let gid = Gid::from_raw(user.gid);
     setresgid(gid, gid, gid).map_err(|error| fail("set the group", error.into()))?;
     // Capabilities are preserved across the user change, then reduced to the set. A non-root program loses them at exec
     // anyway.
     nix::sys::prctl::set_keepcaps(true).map_err(|error| fail("keep capabilities", error.into()))?;
     setresuid(uid, uid, uid).map_err(|error| fail("set the user", error.into()))?;
+
     let users = getresuid().map_err(|error| fail("read the user", error.into()))?;
     let groups = getresgid().map_err(|error| fail("read the group", error.into()))?;
     if [users.real, users.effective, users.saved] != [uid; 3]
@@ -180,6 +191,7 @@ pub fn become_user(user: &User, set: &CapsHashSet) -> Result<(), String> {
     {
         return Err(format!("the process did not become user {uid} and group {gid}"));
     }
+
     let have = caps::read(None, CapSet::Permitted).map_err(|error| format!("read capabilities: {error}"))?;
     let set: CapsHashSet = set.intersection(&have).copied().collect();
     let none = CapsHashSet::new();

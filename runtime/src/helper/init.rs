@@ -186,6 +186,7 @@ fn drop_privileges<'a>(security: &'a Security, user: &identity::User) -> Result<
     let filtered = !security.privileged && !security.seccomp_unconfined;
     let profile = security.seccomp_profile.as_ref().filter(|_| filtered);
     let filtered = filtered && profile.is_none();
+
     identity::limit_bounding_set(&set)?;
     if profile.is_some() && !security.no_new_privileges {
         // Installing the profile needs this capability. It is neither in the bounding set nor inheritable, so `exec`
@@ -195,6 +196,7 @@ fn drop_privileges<'a>(security: &'a Security, user: &identity::User) -> Result<
     if filtered && !security.no_new_privileges {
         seccomp::apply(&set)?;
     }
+
     identity::become_user(user, &set)?;
     if security.no_new_privileges {
         nix::sys::prctl::set_no_new_privs().map_err(|error| format!("set no_new_privs: {error}"))?;
@@ -253,9 +255,11 @@ fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
             false => Err(io::Error::other("/dev/ptmx is not the terminal multiplexer")),
         }
     };
+
     let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
     // Opening another device can have effects by itself.
     let master = open(OFlag::O_PATH).and_then(|_| open(flags))?;
+
     let unlock: libc::c_int = 0;
     // SAFETY: the int outlives the call.
     sys::check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &unlock) }.into())?;
@@ -336,21 +340,27 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
     let Some(program) = args.first().filter(|program| !program.is_empty()) else {
         return Err("no command specified: set one, or use an image with an entrypoint".into());
     };
+
     let text = |text: &str| sys::cstring(text).map_err(|error| format!("{text:?}: {error}"));
     let argv: Vec<CString> = args.iter().map(|arg| text(arg)).collect::<Result<_, _>>()?;
     let envp: Vec<CString> =
         env.iter().map(|(name, value)| text(&format!("{name}={value}"))).collect::<Result<_, _>>()?;
+
     let path = env.iter().find(|(name, _)| name == "PATH").map_or("", |(_, path)| path.as_str());
     let direct = program.contains('/');
     let within = |dir: &str| text(&format!("{}/{program}", if dir.is_empty() { "." } else { dir }));
     let candidates =
         if direct { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
-    let pointers = |all: &[CString]| all.iter().map(|one| one.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>();
-    let (arguments, variables) = (pointers(&argv), pointers(&envp));
+
+    let pointers =
+        |all: &[CString]| all.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>();
+    let arguments = pointers(&argv);
+    let variables = pointers(&envp);
     // The seccomp profile may deny this call.
     let present = candidates.iter().find(|candidate| {
         nix::sys::stat::stat(candidate.as_c_str()).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFREG)
     });
+
     // Nothing is allocated from here on, except on failure.
     if let Some(profile) = profile {
         profile.install().map_err(|error| format!("install the seccomp profile: {error}"))?;
@@ -364,6 +374,7 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
             error => worst = error,
         }
     }
+
     match (worst, present) {
         (nix::Error::ENOENT, Some(file)) => Err(format!(
             "exec: {program:?}: no such file or directory: {file:?} exists, but its loader or interpreter is missing \
@@ -394,8 +405,10 @@ pub fn join(request: &StartRequest, container_pid: i32) -> Result<(), String> {
             _ => format!("open its {name} namespace: {error}"),
         })
     };
+
     apparmor(&request.spec.security)?;
-    let (mnt, cgroup) = (open("mnt")?, open("cgroup")?);
+    let mnt = open("mnt")?;
+    let cgroup = open("cgroup")?;
     request.cgroup.enter_beside(container_pid).map_err(|error| error.to_string())?;
     set_process_limits(&request.spec)?;
     for (name, namespace) in [("cgroup", &cgroup), ("mnt", &mnt)] {

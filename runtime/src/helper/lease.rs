@@ -46,7 +46,8 @@ impl Lease {
     }
 
     pub fn state(&self) -> LeaseState {
-        let (armed, frozen) = (!matches!(self.phase, Phase::Released), matches!(self.phase, Phase::Frozen));
+        let armed = !matches!(self.phase, Phase::Released);
+        let frozen = matches!(self.phase, Phase::Frozen);
         LeaseState { armed, frozen, freezes: self.freezes }
     }
 
@@ -85,6 +86,7 @@ impl Lease {
                 false => self.expire(),
             }
         }
+
         match self.phase {
             Phase::Armed { .. } => {}
             Phase::Killed => return Ok(()),
@@ -101,6 +103,7 @@ impl Lease {
                 self.phase = Phase::Armed { deadline_ms: new_ms, freeze: new_freeze, watchdog };
             }
         }
+
         // A time of zero would disarm the timer.
         let at = libc::itimerspec { it_interval: sys::timespec(0), it_value: sys::timespec(new_ms.max(1)) };
         // SAFETY: the value outlives the call; the old one is not requested.

@@ -57,11 +57,13 @@ impl Log {
                 None if end => (rest.len(), rest.len(), 'P'),
                 None => break,
             };
+
             write!(out, "{time} {} {tag} ", stream.as_str())?;
             out.extend_from_slice(&rest[..take]);
             out.push(b'\n');
             start += skip;
         }
+
         pending.drain(..start);
         if pending.is_empty() {
             *pending = Vec::new();
@@ -69,6 +71,7 @@ impl Log {
         if out.is_empty() {
             return Ok(());
         }
+
         if self.bytes > 0 && self.bytes + out.len() as u64 > self.spec.max_bytes {
             self.rotate()?;
         }
@@ -95,9 +98,12 @@ impl Log {
 /// RFC 3339 in UTC with nanoseconds.
 pub fn timestamp(time: std::time::SystemTime) -> String {
     let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let (days, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
+    let days = since.as_secs() / 86_400;
+    let second = since.as_secs() % 86_400;
     let (year, month, day) = civil(days as i64);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:09}Z", since.subsec_nanos())
 }
 

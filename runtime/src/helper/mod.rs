@@ -177,6 +177,7 @@ fn create_namespaces(spec: &PodSpec, network: Option<fs::File>) -> Result<()> {
     flags.set(CloneFlags::CLONE_NEWIPC, !spec.host_ipc);
     let entered = network.map_or(Ok(()), |network| setns(network, CloneFlags::CLONE_NEWNET));
     entered.and_then(|()| unshare(flags)).context(|| format!("create the namespaces of pod {}", spec.id))?;
+
     if !spec.host_network {
         loopback_up().context(|| "bring up the pod's loopback interface".into())?;
         // Best effort: on a kernel without one of them, unprivileged programs can only do slightly less.
@@ -184,9 +185,11 @@ fn create_namespaces(spec: &PodSpec, network: Option<fs::File>) -> Result<()> {
             let _ = fs::write(Path::new("/proc/sys/net/ipv4").join(name), value);
         }
     }
+
     if !spec.hostname.is_empty() {
         nix::unistd::sethostname(&spec.hostname).context(|| format!("set the host name {:?}", spec.hostname))?;
     }
+
     for (name, value) in &spec.sysctls {
         let invalid = |reason| crate::Error::Invalid { what: "kernel parameter", value: name.clone(), reason };
         let file = sysctl::file(name, spec.host_network, spec.host_ipc).map_err(invalid)?;

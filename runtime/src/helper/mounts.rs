@@ -67,11 +67,13 @@ pub fn mount_root(
             .and_then(|mount| sys::mount_setattr(&mount, 0, libc::MS_SLAVE, true))
             .map_err(|error| format!("detach {}: {error}", dir.display()))?;
     }
+
     let security = &request.spec.security;
     // The filter does not apply to processes that enter through `/proc`, so without CAP_MKNOD the image's device files
     // stay `nodev`.
     let makes_devices = identity::capabilities(security)?.contains(&caps::Capability::CAP_MKNOD);
     let nodev = if (filtered && makes_devices) || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
+
     let dir = Path::new(&request.dir);
     let root_path = dir.join(ROOT_DIR);
     let users = sandbox.users.as_ref();
@@ -82,20 +84,24 @@ pub fn mount_root(
     let base = (users.is_none() && request.spec.layers.is_empty() && request.layers.len() < 128)
         .then(|| base_layer::open(&state_dir(pod_dir).join("mount-points"), &request.spec.mounts).ok());
     overlay(request, base.flatten(), &root_path, nodev)?;
+
     let root = Root::open(&root_path)?;
     root.check_kernel_mount_points()?;
     as_root_of(users, || mount_image_volumes(&root, request, nodev))?;
     as_root_of(users, || mount_kernel_filesystems(&root, request, pod, pod_dir, nodev, users))?;
+
     // A privileged container already has all of the host's devices in `/dev`.
     let has_it =
         |target: &str| security.privileged && target.starts_with("/dev/") && matches!(root.find(target), Ok(Some(_)));
     for device in request.spec.devices.iter().filter(|device| !has_it(&device.target)) {
         as_root_of(users, || root.bind(&device.source, &device.target, EntryKind::File, 0))?;
     }
+
     // Done before mounting volumes, in which another container may be renaming files concurrently.
     if !security.privileged && !security.unmasked_proc {
         protect(&root)?;
     }
+
     for (number, volume) in request.spec.mounts.iter().enumerate() {
         let peers = if pod.shared.contains(&volume.source) { &sandbox.pod_mounts } else { &sandbox.host_mounts };
         let is_host_dev = filtered && volume.source.starts_with("/dev");
@@ -183,6 +189,7 @@ fn mount_kernel_filesystems(
     let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
     root.filesystem("proc", "/proc", restricted, "")?;
     root.filesystem("tmpfs", "/dev", MsFlags::MS_NOSUID | nodev, "mode=755,size=65536k")?;
+
     for name in DEVICES {
         let path = format!("/dev/{name}");
         root.bind(Path::new(&path), &path, EntryKind::File, 0)?;
@@ -195,9 +202,11 @@ fn mount_kernel_filesystems(
         super::host_devices::copy(Path::new("/dev"), Path::new(&sys::fd_path(&dev)))
             .map_err(|error| format!("copy the host's devices: {error}"))?;
     }
+
     let pts = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let tty_group = users.map_or(0, |users| users.root) + 5;
     root.filesystem("devpts", "/dev/pts", pts, &format!("newinstance,ptmxmode=0666,mode=0620,gid={tty_group}"))?;
+
     let shm_attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;
     if pod.host_ipc {
         root.bind(Path::new("/dev/shm"), "/dev/shm", EntryKind::Dir, shm_attributes)?;
@@ -205,6 +214,7 @@ fn mount_kernel_filesystems(
         root.bind(&state_dir(pod_dir).join(SHM_DIR), "/dev/shm", EntryKind::Dir, shm_attributes)?;
     }
     root.filesystem("mqueue", "/dev/mqueue", restricted, "")?;
+
     let sys_flags = if privileged { restricted } else { restricted | MsFlags::MS_RDONLY };
     root.filesystem("sysfs", "/sys", sys_flags, "")?;
     cgroups(root, &request.cgroup, privileged)
@@ -237,10 +247,12 @@ fn protect(root: &Root) -> Result<(), String> {
     if !proc.is_some_and(|proc| sys::is_proc(&proc).unwrap_or(false)) {
         return Err("protect /proc: it is not the proc file system".into());
     }
+
     for path in MASKED {
         let Some(target) = root.find(path)? else { continue };
         mask(&target, Path::new("/dev/null")).map_err(|error| format!("mask {path}: {error}"))?;
     }
+
     for path in READ_ONLY {
         let Some(fd) = root.find(path)? else { continue };
         let protect = || {
@@ -336,7 +348,8 @@ impl Root {
     }
 
     fn is_root(&self, target: &OwnedFd) -> io::Result<bool> {
-        let (root, target) = (fstat(&self.fd)?, fstat(target)?);
+        let root = fstat(&self.fd)?;
+        let target = fstat(target)?;
         Ok((root.st_dev, root.st_ino) == (target.st_dev, target.st_ino))
     }
 
@@ -411,9 +424,10 @@ fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, EntryKind)> {
         (volume.no_dir_atime, libc::MOUNT_ATTR_NODIRATIME),
         (volume.read_only && volume.recursive_read_only, libc::MOUNT_ATTR_RDONLY),
     ];
-    let attributes = attributes.iter().filter(|(is_set, _)| *is_set).fold(0, |all, (_, one)| all | one);
+    let attributes = attributes.iter().filter(|(is_set, _)| *is_set).fold(0, |all, (_, flag)| all | flag);
     let propagation = if volume.host_to_container || volume.bidirectional { 0 } else { libc::MS_PRIVATE };
     sys::mount_setattr(&tree, attributes, propagation, true)?;
+
     if volume.read_only {
         sys::mount_setattr(&tree, libc::MOUNT_ATTR_RDONLY, 0, false)?;
     }

@@ -81,11 +81,13 @@ impl Server {
         set.thread_block().context(|| "block signals".into())?;
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
         let signals = SignalFd::with_flags(&set, flags).context(|| "open a signal descriptor".into())?;
+
         let lease = Lease::new(config.cgroup.clone()).context(|| "open a timer".into())?;
         let pause = match config.spec.share_process_namespace && !config.spec.host_pid {
             true => Some(pause(dir).context(|| "start the pod's first process".into())?),
             false => None,
         };
+
         let listener = wire::listen(dir).context(on("listen in", dir))?;
         listener.set_nonblocking(true).context(on("listen in", dir))?;
         let record = serde_json::to_vec(&HelperRecord::of_self())
@@ -93,6 +95,7 @@ impl Server {
             .context(|| "write the record".into())?;
         let file = dir.join(RECORD_FILE);
         crate::private::write(&file, &record).context(on("write", &file))?;
+
         Ok(Server {
             dir: dir.to_owned(),
             config,
@@ -122,6 +125,7 @@ impl Server {
                 eprintln!("poll: {}", io::Error::last_os_error());
                 return 1;
             }
+
             // Output comes first, so that it is logged before an exit is reported. Requests, which may remove
             // containers, come last.
             let ready: Vec<(i16, Token)> = fds
@@ -135,6 +139,7 @@ impl Server {
             for (events, token) in outputs.into_iter().chain(others.into_iter().rev()) {
                 self.handle(token, events);
             }
+
             if has_pending {
                 self.containers.iter_mut().for_each(Container::flush_clients);
             }
@@ -152,6 +157,7 @@ impl Server {
             fds.push(libc::pollfd { fd, events, revents: 0 });
             tokens.push(token);
         };
+
         add(self.listener.as_raw_fd(), libc::POLLIN, Token::Listener);
         add(self.signals.as_raw_fd(), libc::POLLIN, Token::Signals);
         add(self.lease.timer(), libc::POLLIN, Token::Lease);
@@ -164,6 +170,7 @@ impl Server {
                 add(channel.as_raw_fd(), libc::POLLIN, Token::ExecSetup(exec.pid));
             }
         }
+
         for (index, container) in self.containers.iter().enumerate() {
             if let Some(channel) = &container.channel {
                 add(channel.as_raw_fd(), libc::POLLIN, Token::Setup(index));
@@ -225,6 +232,7 @@ impl Server {
         if events & libc::POLLOUT != 0 {
             connection.flush();
         }
+
         let mut requests = Vec::new();
         if events & (libc::POLLIN | libc::POLLHUP | libc::POLLERR) != 0 {
             let raw = connection.socket.as_raw_fd();
@@ -238,6 +246,7 @@ impl Server {
                 }
                 break;
             }
+
             loop {
                 match connection.decoder.take::<Request>() {
                     Ok(Some(request)) => requests.push((request, std::mem::take(&mut connection.decoder.fds))),
@@ -250,6 +259,7 @@ impl Server {
                 }
             }
         }
+
         let closed = connection.closed;
         let abandoned = closed && connection.holds;
         for (request, fds) in requests {
@@ -257,6 +267,7 @@ impl Server {
                 self.reply(id, Reply::Failed(error), Vec::new());
             }
         }
+
         if closed {
             for exec in self.execs.values().filter(|exec| exec.connection == id) {
                 exec.kill(self.containers.iter().find(|have| have.state.id == exec.container));
@@ -295,6 +306,7 @@ impl Server {
                 (Reply::Done, Vec::new())
             }
         };
+
         self.reply(id, reply, reply_fds);
         Ok(())
     }
@@ -423,6 +435,7 @@ impl Server {
         if !packet.read(channel) {
             return;
         }
+
         if let Some(socket) = packet.hook_socket {
             // If the client is gone, the socket closes and the start fails.
             let pid = container.state.pid;
@@ -431,12 +444,14 @@ impl Server {
             }
             return;
         }
+
         if let Some(master) = packet.fd {
             if let Err(error) = container.set_master(master) {
                 eprintln!("terminal of {}: {error}", container.state.id);
             }
             return;
         }
+
         container.channel = None;
         let waiter = container.waiter.take();
         let reply = match packet.error {
@@ -450,6 +465,7 @@ impl Server {
                 Reply::Started { pid: container.state.pid }
             }
         };
+
         if let Some(waiter) = waiter {
             self.reply(waiter, reply, Vec::new());
         }
@@ -463,10 +479,12 @@ impl Server {
         if !packet.read(channel) {
             return;
         }
+
         if packet.fd.is_some() {
             exec.master = packet.fd;
             return;
         }
+
         exec.channel = None;
         exec.replied = packet.error.is_some();
         let connection = exec.connection;

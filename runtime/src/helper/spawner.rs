@@ -45,9 +45,13 @@ pub fn serve() -> Spawned {
     // Signals from the runtime's terminal are not meant for a helper that is just starting.
     let _ = nix::unistd::setsid();
     let _ = nix::sys::prctl::set_name(c"skiff-spawner");
+
     let cgroup = std::env::args().nth(1).and_then(|text| serde_json::from_str::<Cgroup>(&text).ok());
     let is_in_cgroup = cgroup.is_some_and(|cgroup| cgroup.enter().is_ok());
-    let (mut decoder, mut spare, command_line) = (Decoder::default(), None, CommandLine::of_self());
+    let mut decoder = Decoder::default();
+    let mut spare = None;
+    let command_line = CommandLine::of_self();
+
     while let Some((request, [status, log])) = receive(&mut decoder) {
         let network = spare.take_if(|_| request.needs_network);
         let mut status = File::from(status);
@@ -64,6 +68,7 @@ pub fn serve() -> Spawned {
             Ok(_) => {}
             Err(error) => drop(write!(status, "\0\0\0\0Estart the pod's helper process: {error}")),
         }
+
         drop((status, log, network));
         if request.needs_network {
             spare = create_network().ok();
@@ -106,12 +111,14 @@ impl CommandLine {
     fn of_self() -> Option<CommandLine> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(45).map(str::parse);
-        let (start, end) = (fields.next()?.ok()?, fields.next()?.ok()?);
+        let start = fields.next()?.ok()?;
+        let end = fields.next()?.ok()?;
         (0 < start && start < end).then_some(CommandLine { start, end })
     }
 
     fn replace(self, text: &[u8]) {
-        let (start, length) = (std::ptr::with_exposed_provenance_mut(self.start), self.end - self.start);
+        let start = std::ptr::with_exposed_provenance_mut(self.start);
+        let length = self.end - self.start;
         // SAFETY: the range is on this process's stack, and nothing borrows it: `std::env::args` copies.
         let memory: &mut [u8] = unsafe { std::slice::from_raw_parts_mut(start, length) };
         memory.fill(0);

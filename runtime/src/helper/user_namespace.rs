@@ -53,6 +53,7 @@ impl UserNamespace {
             // SAFETY: exits immediately; destructors and buffers belong to the parent.
             unsafe { libc::_exit(0) }
         }
+
         drop(theirs);
         let namespace = adopt(pid, root, ours);
         nix::sys::wait::waitpid(Pid::from_raw(pid), None)?;
@@ -114,7 +115,8 @@ fn adopt(pid: i32, root: u32, mut channel: UnixStream) -> io::Result<File> {
 }
 
 fn become_root() -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(0), Gid::from_raw(0));
+    let uid = Uid::from_raw(0);
+    let gid = Gid::from_raw(0);
     setgroups(&[])?;
     setresgid(gid, gid, gid)?;
     setresuid(uid, uid, uid)?;

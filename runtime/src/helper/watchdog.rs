@@ -38,16 +38,19 @@ impl Watchdog {
     /// # Errors
     /// Mapping memory or forking fails.
     pub fn start(pod: &Cgroup, deadline_ms: u64, freeze: bool) -> io::Result<Watchdog> {
-        let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
         // SAFETY: a new mapping at an address that the kernel chooses overlaps nothing.
         let at = unsafe { libc::mmap(std::ptr::null_mut(), size_of::<Shared>(), protection, flags, -1, 0) };
         if at == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
+
         // The helper is not its own child, so dropping this before the process exists only unmaps.
         let mut watchdog = Watchdog { shared: at.cast(), pid: Pid::this() };
         watchdog.shared().deadline_ms.store(deadline_ms, SeqCst);
         watchdog.shared().freeze.store(freeze, SeqCst);
+
         match sys::clone(0)? {
             0 => watch(watchdog.shared(), pod),
             pid => watchdog.pid = Pid::from_raw(pid),

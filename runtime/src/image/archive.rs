@@ -181,6 +181,7 @@ impl ImageStore {
             size: self.blob_bytes(root).unwrap_or(0),
             ..Descriptor::default()
         };
+
         let mut entries = Vec::new();
         for name in names {
             entry.annotations = BTreeMap::from([("io.containerd.image.name".to_owned(), name.clone())]);
@@ -189,9 +190,11 @@ impl ImageStore {
         if entries.is_empty() {
             entries.push(entry);
         }
+
         let index =
             Manifest { schema_version: 2, media_type: INDEX_TYPE.into(), manifests: entries, ..Manifest::default() };
         let index = serde_json::to_vec(&index).map_err(|error| format_error(&error.to_string()))?;
+
         let what = || format!("write the archive of {root}");
         let mut tar = tar::Builder::new(target);
         let mut put = |name: &str, size: u64, content: &mut dyn Read| {
@@ -201,6 +204,7 @@ impl ImageStore {
             header.set_mtime(0);
             tar.append_data(&mut header, name, content).context(what)
         };
+
         let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
         put("oci-layout", layout.len() as u64, &mut &layout[..])?;
         put("index.json", index.len() as u64, &mut &index[..])?;
@@ -210,6 +214,7 @@ impl ImageStore {
             let size = file.metadata().context(on("read", &path))?.len();
             put(&format!("blobs/sha256/{}", digest.hex()), size, &mut io::BufReader::new(file))?;
         }
+
         tar.into_inner().and_then(|mut target| target.flush()).context(what)
     }
 }
@@ -252,12 +257,14 @@ impl Parts {
             if number >= PARTS_MAX {
                 return Err(format_error(&format!("it has more than {PARTS_MAX} entries")));
             }
+
             let mut entry = match entry {
                 // The tar library's error quotes the bytes it found, which is useless for a file that is not an
                 // archive.
                 Err(_) if number == 0 => return Err(not_an_archive()),
                 entry => entry.context(what)?,
             };
+
             let name = sys::clean(&entry.path().context(what)?);
             let link = entry.link_name().context(what)?.map(|link| link.into_owned());
             match (entry.header().entry_type(), link) {
@@ -281,6 +288,7 @@ impl Parts {
                 _ => {}
             }
         }
+
         for (name, target) in links {
             if let Some(place) = files.get(&target).cloned() {
                 files.insert(name, place);

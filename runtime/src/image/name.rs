@@ -36,6 +36,7 @@ impl ImageName {
             Some(at) => (&rest[..last_slash + at], Some(&rest[last_slash + at + 1..])),
             None => (rest, None),
         };
+
         let (registry, repository) = match path.split_once('/') {
             Some((first, repository)) if first.contains(['.', ':']) || first == "localhost" => {
                 (first, repository.to_owned())
@@ -45,6 +46,7 @@ impl ImageName {
         let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
         let is_official = registry == DEFAULT_REGISTRY && !repository.contains('/');
         let repository = if is_official { format!("library/{repository}") } else { repository };
+
         let part_ok = |part: &str| {
             let edge = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
             let inner =
@@ -54,12 +56,14 @@ impl ImageName {
         if path.is_empty() || !repository.split('/').all(part_ok) || repository.len() > 255 {
             return Err(bad("a repository is made of lower-case letters, digits and . _ - in parts separated by /"));
         }
+
         if !registry
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':' | b'[' | b']'))
         {
             return Err(bad("a registry is a host name, perhaps with a port"));
         }
+
         let tag_ok = |tag: &str| {
             let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
             (1..=128).contains(&tag.len())
@@ -69,6 +73,7 @@ impl ImageName {
         if tag.is_some_and(|tag| !tag_ok(tag)) {
             return Err(bad("a tag is 1 to 128 letters, digits and _ . - and begins with a letter, a digit or _"));
         }
+
         let tag = tag.or(if digest.is_none() { Some("latest") } else { None }).map(str::to_owned);
         Ok(ImageName { registry: registry.to_owned(), repository, tag, digest })
     }

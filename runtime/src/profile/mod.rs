@@ -78,13 +78,16 @@ impl SeccompProfile {
 
     fn compile(json: &[u8]) -> Result<SeccompProfile, String> {
         let document: Document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-        let (mut program, calls) = (known_calls_only()?, syscalls::numbers());
+        let mut program = known_calls_only()?;
+        let calls = syscalls::numbers();
+
         let mut rules = Vec::new();
         for rule in document.syscalls.iter().flatten() {
             rules.push((action(&rule.action, rule.errno_ret)?, rule));
         }
         // As signed numbers, the kernel's actions are in the order of their strictness.
         rules.sort_by_key(|(action, _)| (action & libc::SECCOMP_RET_ACTION_FULL) as i32);
+
         for (action, rule) in rules {
             for body in rule.bodies(action)? {
                 for number in rule.names.iter().filter_map(|name| calls.get(name.as_str())) {
@@ -96,8 +99,9 @@ impl SeccompProfile {
                 }
             }
         }
+
         program.push(verdict(action(&document.default_action, document.default_errno_ret)?));
-        let flags = document.flags.iter().flatten().try_fold(0, |all, name| flag(name).map(|one| all | one))?;
+        let flags = document.flags.iter().flatten().try_fold(0, |all, name| flag(name).map(|bit| all | bit))?;
         Ok(SeccompProfile { flags, program })
     }
 
@@ -113,6 +117,7 @@ impl SeccompProfile {
                 section.extend(range.into_iter().chain([verdict(libc::SECCOMP_RET_ALLOW)]));
             }
             section.extend([jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]);
+
             let mut forbidden = Vec::new();
             for (number, denial) in denials.iter().filter_map(|(name, denial)| Some((*numbers.get(name)?, denial))) {
                 if matches!(denial, Denial::Always(libc::EPERM)) {
@@ -123,6 +128,7 @@ impl SeccompProfile {
                     section.extend(body);
                 }
             }
+
             section.extend(allow_except(forbidden));
             program.extend([jump(BPF_JEQ, arch, 1, 0), jump(libc::BPF_JA, section.len() as u32, 0, 0)]);
             program.extend(section);
@@ -147,7 +153,7 @@ fn allow_except(mut numbers: Vec<u32>) -> Vec<Instruction> {
     numbers.sort_unstable();
     // Built backwards, so that each test knows its distance to the last instruction.
     let mut reversed = vec![failure(libc::EPERM), verdict(libc::SECCOMP_RET_ALLOW)];
-    for run in numbers.chunk_by(|one, next| one + 1 == *next).rev() {
+    for run in numbers.chunk_by(|number, next| number + 1 == *next).rev() {
         let to_denial = reversed.len() as u8 - 1;
         match *run {
             [first, .., last] => reversed.extend([jump(BPF_JGT, last, 0, to_denial), jump(BPF_JGE, first, 0, 1)]),
@@ -172,7 +178,8 @@ pub(crate) enum Denial {
 impl Denial {
     /// Instructions that always end with a verdict.
     fn body(self) -> Vec<Instruction> {
-        let (deny, allow) = (failure(libc::EPERM), verdict(libc::SECCOMP_RET_ALLOW));
+        let deny = failure(libc::EPERM);
+        let allow = verdict(libc::SECCOMP_RET_ALLOW);
         let (test, values, matched, otherwise) = match &self {
             Denial::Always(errno) => return vec![failure(*errno)],
             Denial::AnyBitOf(bits) => (BPF_JSET, std::slice::from_ref(bits), deny, allow),
@@ -191,11 +198,15 @@ impl Rule {
         if self.includes.iter().chain(&self.excludes).any(|conditions| !conditions.is_empty()) {
             return Err("includes and excludes are Docker extensions, not part of OCI profiles: remove them and list only the rules that apply".into());
         }
+
         let all = self.args.as_deref().unwrap_or_default();
         if all.is_empty() {
             return Ok(vec![vec![verdict(action)]]);
         }
-        let repeats = all.iter().enumerate().any(|(at, one)| all[..at].iter().any(|other| other.index == one.index));
+        let repeats = all
+            .iter()
+            .enumerate()
+            .any(|(at, comparison)| all[..at].iter().any(|other| other.index == comparison.index));
         let body = |comparisons: &[Comparison]| {
             // Built backwards, so that each comparison knows its distance to the last instruction, which starts the
             // next rule.
@@ -214,8 +225,10 @@ impl Comparison {
         if self.index > 5 {
             return Err(format!("no system call has an argument {}", self.index));
         }
+
         let halves = |value: u64| ((value >> 32) as u32, value as u32);
-        let (load_high, load_low) = (load(ARGUMENTS + 8 * self.index + 4), load(ARGUMENTS + 8 * self.index));
+        let load_high = load(ARGUMENTS + 8 * self.index + 4);
+        let load_low = load(ARGUMENTS + 8 * self.index);
         let (high, low) = halves(self.value);
         let (test, yes, no) = match self.op.as_str() {
             "SCMP_CMP_EQ" => (BPF_JEQ, 0, skip),
@@ -232,6 +245,7 @@ impl Comparison {
             }
             other => return Err(format!("there is no comparison {other:?}")),
         };
+
         let above = if test == BPF_JEQ { no } else { yes };
         Ok(vec![
             load_high,

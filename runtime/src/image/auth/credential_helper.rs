@@ -41,6 +41,7 @@ fn get(mut helper: Command, server: &str) -> io::Result<Option<Credentials>> {
         // A helper that exits without reading reports why by its status.
         let _ = input.write_all(server.as_bytes());
     }
+
     let output = child.wait_with_output()?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stdout);
@@ -51,6 +52,7 @@ fn get(mut helper: Command, server: &str) -> io::Result<Option<Credentials>> {
             Err(io::Error::other(format!("{}: {:.200}", output.status, message.trim())))
         };
     }
+
     let response: Value = serde_json::from_slice(&output.stdout)?;
     let field = |name: &str| response[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     Ok(field("Username").zip(field("Secret")).map(|(username, password)| Credentials { username, password }))

@@ -5,8 +5,10 @@
 /// Whether a pattern matches a repository (`host[:port]/path`): hosts match label by label, ports are equal, and the
 /// pattern's path is a prefix.
 pub fn covers(pattern: &str, repository: &str) -> bool {
-    let ((hosts, port, prefix), (host, own_port, path)) = (pattern_parts(pattern), parts(repository));
-    let (globs, labels) = (hosts.split('.'), host.split('.'));
+    let (hosts, port, prefix) = pattern_parts(pattern);
+    let (host, own_port, path) = parts(repository);
+    let globs = hosts.split('.');
+    let labels = host.split('.');
     port == own_port
         && path.starts_with(prefix)
         && globs.clone().count() == labels.clone().count()

@@ -83,13 +83,15 @@ impl ImageStore {
         work: impl FnOnce(&OwnedFd) -> T + Send,
     ) -> Result<T> {
         let place = self.scratch()?;
-        let (root, empty) = (place.path().join("root"), place.path().join("empty"));
+        let root = place.path().join("root");
+        let empty = place.path().join("empty");
         for dir in [&root, &empty] {
             fs::create_dir(dir).context(on("make", dir))?;
         }
         if let Some(own) = own {
             create_upper_dirs(own).context(on("make", own))?;
         }
+
         // Overlayfs requires at least two directories.
         let mut layers = layers.to_vec();
         layers.push(self.layer_name_of(&empty));
@@ -112,8 +114,10 @@ impl ImageStore {
             let _ = fs::remove_file(&temporary);
         }
         let layer = written.context(what)?;
+
         let blob = self.blob_path(&layer.blob);
         fs::rename(&temporary, &blob).context(on("store", &blob))?;
+
         let place = self.layers_dir().join(layer.dir_name());
         // The same layer may have been stored concurrently.
         match fs::rename(dir, &place) {

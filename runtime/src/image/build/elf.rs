@@ -34,6 +34,7 @@ pub fn libraries(program: &Path) -> Result<BTreeSet<PathBuf>> {
         if let Some(loader) = needs.loader {
             found.insert(PathBuf::from(loader));
         }
+
         let origin = file.parent().unwrap_or(Path::new("/")).to_string_lossy().into_owned();
         let own =
             needs.search.iter().map(|dir| PathBuf::from(dir.replace("$ORIGIN", &origin).replace("${ORIGIN}", &origin)));
@@ -71,6 +72,7 @@ fn parse(bytes: &[u8]) -> Option<Dependencies> {
     if bytes.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
+
     let number = |at: u64, width: usize| -> Option<u64> {
         let at = usize::try_from(at).ok()?;
         let slice = bytes.get(at..at.checked_add(width)?)?;
@@ -81,14 +83,19 @@ fn parse(bytes: &[u8]) -> Option<Dependencies> {
         let end = rest.iter().position(|byte| *byte == 0)?;
         Some(String::from_utf8_lossy(&rest[..end]).into_owned())
     };
-    let (table, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
+
+    let table = number(32, 8)?;
+    let size = number(54, 2)?;
+    let count = number(56, 2)?;
     let mut needs = Dependencies::default();
     let mut segments = Vec::new();
     let mut dynamic = None;
     for index in 0..count {
         let at = table.checked_add(index * size)?;
-        let (kind, offset, address, length) =
-            (number(at, 4)?, number(at + 8, 8)?, number(at + 16, 8)?, number(at + 32, 8)?);
+        let kind = number(at, 4)?;
+        let offset = number(at + 8, 8)?;
+        let address = number(at + 16, 8)?;
+        let length = number(at + 32, 8)?;
         match kind {
             PT_LOAD => segments.push((address, length, offset)),
             PT_DYNAMIC => dynamic = Some((offset, length)),
@@ -96,6 +103,7 @@ fn parse(bytes: &[u8]) -> Option<Dependencies> {
             _ => {}
         }
     }
+
     let Some((offset, length)) = dynamic else { return Some(needs) };
     let entries: Vec<(u64, u64)> = (0..length / 16)
         .map_while(|index| Some((number(offset + index * 16, 8)?, number(offset + index * 16 + 8, 8)?)))
@@ -104,6 +112,7 @@ fn parse(bytes: &[u8]) -> Option<Dependencies> {
     let (start, _, file) =
         segments.iter().find(|(start, length, _)| (*start..start.saturating_add(*length)).contains(&address))?;
     let strings = address - start + file;
+
     for (tag, value) in entries {
         match tag {
             0 => break,

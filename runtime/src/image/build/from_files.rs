@@ -82,6 +82,7 @@ impl ImageBuilder {
         let _writing = store.writing();
         let tar = self.tar()?;
         let (layer, layer_bytes) = store.put_blob(Cursor::new(&tar), None)?;
+
         let config = ConfigBlob {
             created: String::new(),
             architecture: architecture().into(),
@@ -92,6 +93,7 @@ impl ImageBuilder {
         let text = serde_json::to_vec(&config)
             .map_err(|error| Error::Format { what: "the image configuration".into(), reason: error.to_string() })?;
         let (config, config_bytes) = store.put_blob(&text[..], None)?;
+
         let descriptor = |media_type: &str, digest: String, size| Descriptor {
             media_type: media_type.into(),
             digest,
@@ -110,6 +112,7 @@ impl ImageBuilder {
             header.set_mtime(0);
             header.set_uid(0);
             header.set_gid(0);
+
             match content {
                 Content::Bytes(bytes, mode) => {
                     header.set_mode(*mode);

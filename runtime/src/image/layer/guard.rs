@@ -133,6 +133,7 @@ impl<R: Read> TarGuard<R> {
             self.expect = Expect::End;
             return Ok(());
         }
+
         self.count()?;
         let header = tar::Header::from_byte_slice(block);
         let kind = header.entry_type();
@@ -152,6 +153,7 @@ impl<R: Read> TarGuard<R> {
             self.expect = Expect::Record { left: size, padding: padded(size)? - size, kept };
             return Ok(());
         }
+
         let size = self.size.take().unwrap_or(size);
         let then = padded(size)?;
         let more = kind.is_gnu_sparse() && header.as_gnu().is_some_and(|gnu| gnu.is_extended());

@@ -57,7 +57,8 @@ impl ImageStore {
 
     /// Unpacks these shareable layers from a streamed OCI archive, without writing their blobs to disk.
     pub fn import_layers(&self, archive: impl Read, layers: &[LayerRecord]) -> Result<()> {
-        let (what, mut ready) = (|| "read the image archive".to_owned(), Vec::new());
+        let what = || "read the image archive".to_owned();
+        let mut ready = Vec::new();
         let mut missing = Vec::from_iter(layers);
         for entry in tar::Archive::new(TarGuard::new(archive)).entries().context(what)? {
             let entry = entry.context(what)?;
@@ -70,6 +71,7 @@ impl ImageStore {
                 );
             }
         }
+
         self.commit_staged(&ready)?;
         missing.first().map_or(Ok(()), |layer| Err(Error::NotFound { kind: "layer", name: layer.diff_id.to_string() }))
     }
@@ -81,7 +83,8 @@ impl ImageStore {
         visibility: LayerVisibility,
     ) -> Result<Option<StagedLayer>> {
         // The order matters: a concurrent pull commits the layer before it deletes the blob.
-        let (blob, place) = (self.open_blob(&layer.blob), self.layer_path(layer));
+        let blob = self.open_blob(&layer.blob);
+        let place = self.layer_path(layer);
         if place.exists() {
             return Ok(None);
         }
@@ -103,11 +106,13 @@ impl ImageStore {
             let unpacked = self.unpack_tar(&mut tar, layer, visibility)?;
             return tar.finish().1.verify(&layer.blob, "a layer's blob").map(|()| unpacked);
         }
+
         let mut raw = Hashing::new(blob);
         let mut content = Hashing::new(decompress(&mut raw).context(what)?);
         let unpacked = self.unpack_tar(&mut content, layer, visibility)?;
         let (rest, diff_id, _) = content.finish();
         drop(rest);
+
         io::copy(&mut raw, &mut io::sink()).context(what)?;
         raw.finish().1.verify(&layer.blob, "a layer's blob")?;
         diff_id.verify(&layer.diff_id, "a layer's content").map(|()| unpacked)

@@ -89,9 +89,12 @@ impl<R: Read> Read for OutlineReader<'_, R> {
 /// Rebuilds the tar of the unpacked `layer`. If the original had duplicate names, the result differs, which its digest
 /// reveals.
 pub fn rebuild_tar(outline: &Path, layer: &Path, to: &mut impl Write) -> io::Result<()> {
-    let (mut records, root) = (BufReader::new(GzDecoder::new(File::open(outline)?)), File::open(layer)?);
+    let mut records = BufReader::new(GzDecoder::new(File::open(outline)?));
+    let root = File::open(layer)?;
     while !records.fill_buf()?.is_empty() {
-        let (path_bytes, bytes, mut path) = (number(&mut records)?, number(&mut records)?, Vec::new());
+        let path_bytes = number(&mut records)?;
+        let bytes = number(&mut records)?;
+        let mut path = Vec::new();
         match records.by_ref().take(path_bytes).read_to_end(&mut path)? {
             0 => io::copy(&mut records.by_ref().take(bytes), to)?,
             _ => io::copy(&mut open_regular(&root, Path::new(OsStr::from_bytes(&path)))?.take(bytes), to)?,

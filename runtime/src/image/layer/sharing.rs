@@ -65,8 +65,10 @@ impl ImageStore {
                 wanted.push((layer, described.size));
             }
         }
+
         let bytes = meter.begin(wanted.iter().map(|(_, size)| *size));
         self.ensure_space(bytes).map_err(|error| explain_disk_full(error, self.dir()))?;
+
         let mut missing = Vec::new();
         for (layer, size) in wanted {
             let store = self.clone();
@@ -92,14 +94,17 @@ impl ImageStore {
         if size < MIN_SHARED_BYTES || !self.has_space(bytes_max.saturating_mul(2)) {
             return None;
         }
-        let (mut offer, mut counted) = (peers.offer(&layer.dir_name()).await?, 0);
+
+        let mut offer = peers.offer(&layer.dir_name()).await?;
+        let mut counted = 0;
         let mut reached = |bytes: u64| {
             meter.count(|progress| progress.bytes = progress.bytes - counted + bytes.min(size));
             counted = bytes.min(size);
         };
         let unpacked = match self.receive(&mut offer, &layer.diff_id, (bytes_max, within), &mut reached).await {
             Ok(tar) => {
-                let (store, layer) = (self.clone(), layer.clone());
+                let store = self.clone();
+                let layer = layer.clone();
                 // If the verified tar cannot be unpacked, the retry from the image's source reports the error.
                 blocking(move || store.unpack_tar(io::BufReader::with_capacity(1 << 16, tar), &layer, audience))
                     .await
@@ -110,6 +115,7 @@ impl ImageStore {
                 None
             }
         };
+
         reached(if unpacked.is_some() { size } else { 0 });
         unpacked.inspect(|_| {
             meter.count(|progress| {
@@ -126,19 +132,23 @@ impl ImageStore {
         (bytes_max, within): (u64, Duration),
         reached: &mut (dyn FnMut(u64) + Send),
     ) -> Result<fs::File> {
-        let (mut upload, end) = (self.upload()?, Instant::now() + within);
+        let mut upload = self.upload()?;
+        let end = Instant::now() + within;
         loop {
-            let (mut piece, mut next) = (Vec::with_capacity(CHUNK_BYTES as usize), (&mut offer.tar).take(CHUNK_BYTES));
+            let mut piece = Vec::with_capacity(CHUNK_BYTES as usize);
+            let mut next = (&mut offer.tar).take(CHUNK_BYTES);
             let read = timeout_at(end.min(Instant::now() + CHUNK_TIMEOUT), next.read_to_end(&mut piece)).await;
             if read.unwrap_or_else(|late| Err(late.into())).context(|| "receive a layer".into())? == 0 {
                 return upload.into_file("the peer's layer", expected);
             }
+
             if upload.bytes() + piece.len() as u64 > bytes_max {
                 return Err(Error::Format {
                     what: "the layer".into(),
                     reason: format!("it has more than {bytes_max} bytes"),
                 });
             }
+
             upload = blocking(move || upload.write(&piece).map(|()| upload)).await?;
             reached(upload.bytes());
         }

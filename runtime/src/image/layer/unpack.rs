@@ -148,6 +148,7 @@ impl Tree<'_> {
             // The root itself.
             return Ok(fchmodat(&self.root, ".", metadata.mode, FchmodatFlags::FollowSymlink)?);
         };
+
         let parent = &*self.parent(path.parent().unwrap_or(Path::new("")))?;
         if self.layer.is_some() && at.as_bytes() == OPAQUE {
             return set_attribute(parent, OsStr::new("."), "trusted.overlay.opaque", b"y");
@@ -160,6 +161,7 @@ impl Tree<'_> {
             self.whiteouts.push(path.with_file_name(OsStr::from_bytes(hidden)));
             return Ok(());
         }
+
         match metadata.kind {
             EntryType::Directory => {
                 make_directory(parent, at)?;
@@ -185,6 +187,7 @@ impl Tree<'_> {
             // Extended headers were read with their entries; anything newer has no meaning for a file system.
             _ => return Ok(()),
         }
+
         metadata.apply(parent, at)?;
         if matches!(metadata.kind, EntryType::Directory | EntryType::Symlink) {
             self.parent = None;
@@ -196,8 +199,8 @@ impl Tree<'_> {
     fn link(&self, parent: &OwnedFd, at: &OsStr, metadata: &Metadata) -> io::Result<()> {
         remove(parent, at)?;
         let target = sys::clean(metadata.target()?);
-        let (dir, file) =
-            (target.parent().unwrap_or(Path::new("")), target.file_name().ok_or(io::ErrorKind::InvalidData)?);
+        let dir = target.parent().unwrap_or(Path::new(""));
+        let file = target.file_name().ok_or(io::ErrorKind::InvalidData)?;
         let dir = sys::open_in_root(self.root.as_raw_fd(), dir, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
         Ok(linkat(&dir, file, parent, at, LinkatFlags::empty())?)
     }
@@ -355,7 +358,9 @@ fn set_attribute(dir: &OwnedFd, name: &OsStr, attribute: &str, value: &[u8]) -> 
     let mut path = OsString::from(sys::fd_path(dir));
     path.push("/");
     path.push(name);
-    let (path, attribute) = (sys::cstring(path.as_bytes())?, sys::cstring(attribute)?);
+
+    let path = sys::cstring(path.as_bytes())?;
+    let attribute = sys::cstring(attribute)?;
     // SAFETY: all pointers live for the call and the length is the value's.
     let result = unsafe { libc::lsetxattr(path.as_ptr(), attribute.as_ptr(), value.as_ptr().cast(), value.len(), 0) };
     sys::check(result as libc::c_long).map(drop)

@@ -26,20 +26,21 @@ pub fn explain(attempt: Attempt<'_>, fault: &RegistryError) -> String {
 
 fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<String> {
     let Attempt { registry, with_password, pushing } = attempt;
-    let sign_in = match pushing {
+    let authenticate = match pushing {
         true => format!("add a password for {registry} to Docker's config.json"),
         false => format!(
             "provide a password for {registry} (for a pod: imagePullSecrets; for a command: Docker's config.json)"
         ),
     };
     let mirror = format!("configure a mirror in {REGISTRIES_DIR}/{registry}/mirrors");
+
     Some(match status {
         400 if cause.contains("HTTPS") => tls_advice(registry),
         401 | 403 if with_password => {
             "the password is wrong, has expired, or has no access to this repository: check it and the image name"
                 .into()
         }
-        401 | 403 => format!("the repository is private or does not exist: check the name, or {sign_in}"),
+        401 | 403 => format!("the repository is private or does not exist: check the name, or {authenticate}"),
         404 if cause.contains("BLOB_UNKNOWN") => {
             "a blob of the image is missing from the registry: push it again".into()
         }
@@ -59,7 +60,7 @@ fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<S
         }
         429 if pushing => "its rate limit is reached: wait".into(),
         429 if with_password => format!("its rate limit is reached: wait, or {mirror}"),
-        429 => format!("its rate limit is reached: wait, {sign_in}, or {mirror}"),
+        429 => format!("its rate limit is reached: wait, {authenticate}, or {mirror}"),
         501 | 505 => "it lacks a part of the OCI API: check that the name's host is a registry".into(),
         507 => "its storage is full: delete images there".into(),
         500.. => "the registry has an internal error: try again later".into(),

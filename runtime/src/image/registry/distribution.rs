@@ -498,28 +498,30 @@ async fn read(mut response: Response, limit: usize, what: &'static str) -> Resul
 
 /// Builds an error from the status and the start of the body.
 async fn status_error(mut response: Response) -> RegistryError {
-    let (mut text, deadline) = (Vec::new(), tokio::time::Instant::now() + BODY_TIMEOUT);
+    let mut text = Vec::new();
+    let deadline = tokio::time::Instant::now() + BODY_TIMEOUT;
     while text.len() < ERROR_BYTES_MAX
         && let Ok(Ok(Some(piece))) = tokio::time::timeout_at(deadline, response.chunk()).await
     {
         text.extend_from_slice(&piece[..piece.len().min(ERROR_BYTES_MAX - text.len())]);
     }
+
     // The specified error format has a code and a human-readable message.
-    let text_value: Option<String> = serde_json::from_slice::<serde_json::Value>(&text).ok().and_then(|envelope| {
+    let message: Option<String> = serde_json::from_slice::<serde_json::Value>(&text).ok().and_then(|envelope| {
         let errors = envelope["errors"].as_array()?.iter();
         let each = errors.map(|error| {
             format!("{}: {}", error["code"].as_str().unwrap_or_default(), error["message"].as_str().unwrap_or_default())
         });
         Some(each.collect::<Vec<_>>().join("; "))
     });
-    let text_value = text_value.unwrap_or_else(|| String::from_utf8_lossy(&text).into_owned());
+    let message = message.unwrap_or_else(|| String::from_utf8_lossy(&text).into_owned());
+
     // Removes control characters, because the message is printed to terminals.
-    let mut text_value: String =
-        text_value.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(500).collect();
+    let mut message: String = message.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(500).collect();
     if let Some(seconds) = retry_after_seconds(response.headers(), jiff::Timestamp::now()) {
-        text_value += &format!(" (retry in {seconds} s)");
+        message += &format!(" (retry in {seconds} s)");
     }
-    RegistryError::Status(response.status(), text_value)
+    RegistryError::Status(response.status(), message)
 }
 
 #[cfg(test)]

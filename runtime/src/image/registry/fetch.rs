@@ -54,11 +54,13 @@ impl Fetch<'_> {
         let (root, text, manifest) = self.chosen(repository).await?;
         let config = configuration(&manifest).map_err(RegistryError::UnsupportedManifest)?;
         let id = Digest::parse(&config.digest)?;
+
         let mut private = self.store.private_content(&self.name.family(), repository.credentials());
         if !self.store.has_blob(&id) || private.contains(id.as_str()) {
             download(self.store, repository, (&id, config.size), &|_| {}).await?;
         }
         let (digest, _) = self.store.put_blob(&text[..], None)?;
+
         // An image that cannot run here is rejected before any layer is downloaded.
         let records = if self.unpacked { self.store.read_image(&digest)?.layers } else { Vec::new() };
         let mut layers = Layers::new();
@@ -70,6 +72,7 @@ impl Fetch<'_> {
                 layers.insert(Digest::parse(&layer.digest)?, (layer.size, record.cloned()));
             }
         }
+
         self.layers(repository, layers).await?;
         Ok(if self.unpacked { root } else { digest })
     }
@@ -77,7 +80,8 @@ impl Fetch<'_> {
     /// Downloads and checks a layer that is already here, to prove that the repository has it.
     async fn verify(&self, repository: &Repository, layer: &LayerRecord, size: u64) -> Result<(), RegistryError> {
         download(self.store, repository, (&layer.blob, size), &|_| {}).await?;
-        let (store, layer) = (self.store.clone(), layer.clone());
+        let store = self.store.clone();
+        let layer = layer.clone();
         Ok(blocking(move || {
             store.unpack_blob(store.open_blob(&layer.blob)?, &layer, LayerVisibility::ThisNode).map(drop)
         })
@@ -128,11 +132,15 @@ impl Fetch<'_> {
         let absent = layers.iter().filter(|(blob, _)| !self.store.has_blob(blob));
         let absent: &BTreeMap<Digest, u64> = &absent.map(|(blob, (size, _))| (blob.clone(), *size)).collect();
         let meter = &ProgressMeter::new(self.report);
-        self.store.ensure_space(meter.begin(absent.values().copied()))?;
-        let (fetches, unpacks) = (&Semaphore::new(FETCHES_MAX), &Semaphore::new(UNPACKS_MAX));
+        let bytes_total = meter.begin(absent.values().copied());
+        self.store.ensure_space(bytes_total)?;
+
+        let fetches = &Semaphore::new(FETCHES_MAX);
+        let unpacks = &Semaphore::new(UNPACKS_MAX);
         let mut layers = Vec::from_iter(layers);
         // Largest first, so that the others finish while it downloads.
         layers.sort_by_key(|(_, (size, _))| std::cmp::Reverse(*size));
+
         let mut work = FuturesUnordered::new();
         for (blob, (size, record)) in layers {
             work.push(async move {
@@ -150,16 +158,21 @@ impl Fetch<'_> {
                     download(self.store, repository, (&blob, size), &on_bytes).await?;
                     meter.count(|progress| progress.layers += 1);
                 }
+
                 let Some(record) = record else { return Ok(None) };
-                let (_slot, store) = (unpacks.acquire().await, self.store.clone());
+                let _slot = unpacks.acquire().await;
+                let store = self.store.clone();
                 Ok::<_, RegistryError>(blocking(move || store.stage_layer(&record, audience)).await?)
             });
         }
+
         let mut ready = StagedLayers::default();
         while let Some(unpacked) = work.try_next().await? {
             ready.0.extend(unpacked);
         }
-        let (store, ready) = (self.store.clone(), std::mem::take(&mut ready.0));
+
+        let store = self.store.clone();
+        let ready = std::mem::take(&mut ready.0);
         Ok(blocking(move || store.commit_staged(&ready)).await?)
     }
 }

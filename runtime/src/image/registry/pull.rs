@@ -57,9 +57,11 @@ impl ImageStore {
         credentials: Option<&Credentials>,
         report: &(dyn Fn(PullProgress) + Sync),
     ) -> Result<ImageRecord> {
-        let (name, writing) = (ImageName::parse(image)?, self.writing());
+        let name = ImageName::parse(image)?;
+        let writing = self.writing();
         let fetch = Fetch { store: self, name: &name, unpacked: true, report };
         let digest = self.pull_from_any(&fetch, credentials).await?;
+
         let store = self.clone();
         let access = PullAccess {
             public: credentials.is_none(),
@@ -89,7 +91,8 @@ impl ImageStore {
     }
 
     async fn pull_from_any(&self, fetch: &Fetch<'_>, credentials: Option<&Credentials>) -> Result<Digest> {
-        let (hosts, name) = (self.hosts().clone(), fetch.name);
+        let hosts = self.hosts().clone();
+        let name = fetch.name;
         let mut notes = String::new();
         for mirror in hosts.mirrors(name)? {
             match pull_from(fetch, &mirror, hosts.password_of(&mirror)?.as_ref()).await? {
@@ -100,17 +103,20 @@ impl ImageStore {
                 }
             }
         }
+
         let origin = hosts.origin(name)?;
         let passwords = match credentials {
             Some(own) => vec![own.clone()],
             None => hosts.providers.credentials(name, &mut notes).await,
         };
+
         let mut fetched = pull_from(fetch, &origin, passwords.first()).await?;
         for password in passwords.iter().skip(1) {
             if fetched.is_err() {
                 fetched = pull_from(fetch, &origin, Some(password)).await?.or(fetched);
             }
         }
+
         fetched.map_err(|Failure { reason, not_found }| Error::Pull {
             image: name.to_string(),
             reason: reason + &notes,

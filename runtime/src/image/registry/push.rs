@@ -25,25 +25,24 @@ impl ImageStore {
         let fault = |fault: RegistryError| Error::Push { image: to.to_string(), reason: explain(attempt, &fault) };
         let repository = Repository::new(&origin, credentials.cloned()).map_err(fault)?.for_pushing();
         repository.authenticate().await.map_err(fault)?;
+
         // An index is pushed after the manifests that it lists.
         let mut order = vec![root.clone()];
         let mut at = 0;
         while let Some(manifest) = order.get(at).cloned() {
-            order.extend(
-                self.content(&manifest)?
-                    .manifests
-                    .into_iter()
-                    .filter(|child| !order.contains(child))
-                    .collect::<Vec<_>>(),
-            );
+            let children = self.content(&manifest)?.manifests;
+            let unseen: Vec<_> = children.into_iter().filter(|child| !order.contains(child)).collect();
+            order.extend(unseen);
             at += 1;
         }
+
         for manifest in order.iter().rev() {
             let content = self.content(manifest)?;
             for blob in &content.blobs {
                 let content = Blob::new(self.open_blob(blob)?, self.blob_bytes(blob).unwrap_or(0), on_bytes.clone());
                 push_blob(&repository, blob, &content).await.map_err(fault)?;
             }
+
             let reference = match &to.tag {
                 Some(tag) if manifest == root => tag.clone(),
                 _ => manifest.to_string(),

@@ -135,9 +135,11 @@ impl ImageStore {
             let dir = dir.join(name);
             fs::create_dir_all(&dir).context(on("make", &dir))?;
         }
+
         let temporary = dir.join("tmp");
         let clear = |path: &Path| if path.is_dir() { skiff_tree::remove_dir_all(path) } else { fs::remove_file(path) };
         let own = ProcessDir::create_in(&temporary, clear).context(on("clean", &temporary))?;
+
         let mut state = State::default();
         state.file.refresh(dir)?;
         if !state.file.is_guarded {
@@ -146,6 +148,7 @@ impl ImageStore {
             // A full disk must not keep the owner from starting, and the next change writes the guard too.
             let _ = state.file.save(dir);
         }
+
         let inner = Inner {
             dir: dir.to_owned(),
             own,
@@ -173,7 +176,7 @@ impl ImageStore {
     /// deletes layers although it cannot save the index.
     pub fn forget_incomplete(&self) {
         self.refreshed_state().file.index.images.retain(|image| {
-            let is_complete = image.foreign.is_some() || image.layers.iter().all(|one| self.layer_path(one).exists());
+            let is_complete = image.foreign.is_some() || image.layers.iter().all(|layer| self.layer_path(layer).exists());
             if !is_complete {
                 tracing::warn!(names = ?image.names, "an image has lost a layer, and is pulled again when a pod needs it");
             }
@@ -255,6 +258,7 @@ impl ImageStore {
         if let Some(image) = images.iter().find(|image| image.id.as_str() == text) {
             return Some(image.clone());
         }
+
         let name = ImageName::parse(text).ok()?;
         let find = |name: &ImageName| {
             let mut images = images.iter().filter(|image| image.foreign.as_deref() == self.foreign());
@@ -403,6 +407,7 @@ impl ImageStore {
         let config = manifest.config.as_ref().ok_or_else(|| format("it names no configuration"))?;
         let id = Digest::parse(&config.digest)?;
         let blob: ConfigBlob = self.document(&id)?;
+
         if !blob.architecture.is_empty() && (blob.architecture != self.architecture || blob.os != "linux") {
             return Err(format(&format!(
                 "it is for {}/{}, and one for linux/{} is needed",
@@ -412,11 +417,9 @@ impl ImageStore {
         if blob.rootfs.diff_ids.len() != manifest.layers.len() {
             return Err(format("its configuration lists a different number of layers"));
         }
-        let layers: Vec<LayerRecord> = blob
-            .rootfs
-            .diff_ids
-            .iter()
-            .zip(&manifest.layers)
+
+        let pairs = blob.rootfs.diff_ids.iter().zip(&manifest.layers);
+        let layers: Vec<LayerRecord> = pairs
             .map(|(diff_id, layer)| {
                 Ok(LayerRecord { diff_id: Digest::parse(diff_id)?, blob: Digest::parse(&layer.digest)? })
             })
@@ -424,6 +427,7 @@ impl ImageStore {
         if layers.is_empty() || layers.len() > 127 {
             return Err(format("an image has 1 to 127 layers"));
         }
+
         let size_bytes = manifest.layers.iter().fold(config.size, |sum, layer| sum.saturating_add(layer.size));
         Ok(ImageRecord {
             id,
@@ -517,6 +521,7 @@ impl ImageStore {
         if state.writers > 0 {
             return Ok(busy);
         }
+
         state.file.refresh(dir)?;
         let State { file, pins, .. } = &mut *state;
         let before = file.index.images.len();
@@ -528,8 +533,10 @@ impl ImageStore {
         if images > 0 {
             file.save(dir)?;
         }
+
         let (blobs, layers) = referenced(&file.index, spared);
         let gone = self.move_aside(&mut state, blobs, layers)?;
+
         // Deletion can be slow, and container starts wait for these locks.
         drop((state, turn));
         let mut freed = GcStats { images, ..GcStats::default() };

@@ -27,12 +27,14 @@ impl ImageStore {
         let target = File::open(volume).context(about)?;
         // Some network file systems have no locks.
         let _ = target.lock();
+
         let is_data = |entry: io::Result<fs::DirEntry>| {
             !entry.is_ok_and(|entry| entry.file_name() == STAGING || entry.file_name() == "lost+found")
         };
         if volume.is_file() || fs::read_dir(inside(&target)).context(about)?.any(is_data) {
             return Ok(());
         }
+
         let record = self.resolve(image).ok_or_else(|| Error::NotFound { kind: "image", name: image.into() })?;
         let filled = self.with_mounted(&self.names(&record.layers), None, |root| {
             match open_in_root(root.as_raw_fd(), Path::new(path), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {

@@ -131,16 +131,16 @@ impl Index {
             .iter()
             .filter(|name| name.tag.is_some())
             .map(|name| {
-                (
-                    ImageName { digest: None, ..(*name).clone() }.to_string(),
-                    name.digest.as_ref().unwrap_or(root).clone(),
-                )
+                let tagged = ImageName { digest: None, ..(*name).clone() }.to_string();
+                let digest = name.digest.as_ref().unwrap_or(root).clone();
+                (tagged, digest)
             })
             .collect();
         for image in images.iter_mut().filter(|image| image.id != record.id && image.foreign == record.foreign) {
             // A name points to one image of an architecture: the newest.
             image.names.retain(|name| !full.contains_key(name));
         }
+
         let index = match images.iter().position(|image| image.id == record.id) {
             Some(index) => index,
             None => {
@@ -149,6 +149,7 @@ impl Index {
             }
         };
         let image = &mut images[index];
+
         for (family, access) in record.pulled {
             // An unrestricted repository stays unrestricted.
             let prefix = format!("{family}@");
@@ -159,10 +160,12 @@ impl Index {
                 own.credentials.extend(access.credentials);
             }
         }
+
         let mut all: BTreeSet<String> = image.names.iter().cloned().collect();
         all.extend(full.keys().cloned());
         image.tag_digests.extend(full);
         image.names = all.into_iter().collect();
+
         let mut digests: BTreeSet<String> = image.repo_digests.iter().cloned().collect();
         digests.extend(names.iter().map(|name| format!("{}@{}", name.family(), record.manifest)));
         digests.extend(names.iter().map(|name| format!("{}@{root}", name.family())));
@@ -227,7 +230,8 @@ impl IndexFile {
 
     /// Atomically replaces the index file.
     pub fn save(&mut self, dir: &Path) -> Result<()> {
-        let (file, temporary) = (dir.join("images.json"), dir.join("images.json.new"));
+        let file = dir.join("images.json");
+        let temporary = dir.join("images.json.new");
         let text = encode(&self.index).map_err(io::Error::from).context(on("write", &file))?;
         let write = || {
             let mut handle = fs::File::create(&temporary)?;
@@ -236,7 +240,8 @@ impl IndexFile {
             fs::rename(&temporary, &file)
         };
         write().context(on("write", &file))?;
-        (self.stamp, self.is_guarded) = (stamp(&file), true);
+        self.stamp = stamp(&file);
+        self.is_guarded = true;
         Ok(())
     }
 }

@@ -78,6 +78,7 @@ impl ManifestContent {
                     .into(),
             ));
         }
+
         let default = if document.manifests.is_some() { INDEX_TYPE } else { MANIFEST_TYPE };
         let digests =
             |list: &[Descriptor]| list.iter().map(|entry| Digest::parse(&entry.digest)).collect::<Result<_>>();
@@ -87,6 +88,7 @@ impl ManifestContent {
         // The artifact type defaults to the configuration's media type (OCI distribution specification, "Listing
         // Referrers").
         let kind = document.config.filter(|_| document.artifact_type.is_empty()).map(|config| config.media_type);
+
         Ok(ManifestContent {
             media_type: if document.media_type.is_empty() { default.into() } else { document.media_type },
             blobs: digests(&blobs)?,
@@ -139,6 +141,7 @@ impl ImageStore {
                     return Err(invalid_manifest(root, &format!("it names more than {REFERENCES_MAX} blobs")));
                 }
             }
+
             level = next;
             if level.is_empty() {
                 return Ok(found);

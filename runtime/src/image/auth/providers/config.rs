@@ -52,7 +52,7 @@ impl Provider {
             "name must be a file name without a directory"
         } else if !PROTOCOLS.contains(&protocol) {
             "apiVersion must be credentialprovider.kubelet.k8s.io/v1"
-        } else if self.match_images.is_empty() || !self.match_images.iter().all(|one| pattern::is_valid(one)) {
+        } else if self.match_images.is_empty() || !self.match_images.iter().all(|glob| pattern::is_valid(glob)) {
             "matchImages must list HOST[:PORT][/PATH], with * in hosts only"
         } else if self.default_ttl().is_none() {
             "defaultCacheDuration must be a duration such as 12h or 0s"
@@ -70,8 +70,10 @@ pub fn read(text: &str) -> Result<Vec<Provider>, String> {
     if config.api_version != VERSION || config.kind != "CredentialProviderConfig" {
         return Err(format!("it must be a CredentialProviderConfig of {VERSION}"));
     }
-    let validation_error =
-        config.providers.iter().find_map(|one| Some(format!("provider {:?}: {}", one.name, one.validation_error()?)));
+    let validation_error = config
+        .providers
+        .iter()
+        .find_map(|provider| Some(format!("provider {:?}: {}", provider.name, provider.validation_error()?)));
     validation_error.map_or(Ok(config.providers), Err)
 }
 

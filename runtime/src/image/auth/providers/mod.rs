@@ -35,6 +35,7 @@ impl CredentialProviders {
             value: file.display().to_string(),
             reason,
         };
+
         let mut plugins: Vec<Plugin> = Vec::new();
         for file in files(config)? {
             let text = fs::read_to_string(&file).context(on("read", &file))?;
@@ -42,6 +43,7 @@ impl CredentialProviders {
                 if plugins.iter().any(|plugin| plugin.provider.name == provider.name) {
                     return Err(invalid(&file, format!("duplicate provider {:?}", provider.name)));
                 }
+
                 let program = bin_dir.join(&provider.name);
                 if !fs::metadata(&program).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0) {
                     return Err(invalid(&file, format!("there is no program {} that can be run", program.display())));
@@ -49,6 +51,7 @@ impl CredentialProviders {
                 plugins.push(Plugin::new(provider, program));
             }
         }
+
         if plugins.is_empty() {
             return Err(invalid(config, "it names no provider".into()));
         }

@@ -65,6 +65,7 @@ impl Plugin {
             // A plugin with a fixed response need not read the request.
             let _ = input.write_all(request.as_bytes()).await;
         }
+
         let (stdout, stderr) = tokio::try_join!(output(child.stdout.take()), output(child.stderr.take()))?;
         let status = child.wait().await?;
         if !status.success() {
