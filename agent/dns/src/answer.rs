@@ -36,6 +36,7 @@ pub fn answer(zone: &Zone, question: &[u8], turn: usize) -> Reply {
     if request.metadata.message_type != MessageType::Query {
         return Reply::Ignore;
     }
+
     let mut reply = reply_to(&request);
     let code = match (request.metadata.op_code, request.queries.as_slice()) {
         // RFC 6891, 6.1.3.
@@ -73,11 +74,13 @@ pub fn encode(message: &Message, udp_bytes: Option<u16>) -> Option<Vec<u8>> {
     if let Some(bytes) = fitting(message) {
         return Some(bytes);
     }
+
     let mut cut = message.clone();
     cut.additionals.clear();
     if let Some(bytes) = fitting(&cut) {
         return Some(bytes);
     }
+
     cut.authorities.clear();
     cut.metadata.truncation = true;
     let mut with = |count: usize| {
@@ -130,9 +133,11 @@ fn reject_malformed(question: &[u8]) -> Reply {
 }
 
 fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply {
-    let (name, kind) = (query.name(), query.query_type());
+    let name = query.name();
+    let kind = query.query_type();
     let found = zone.find(name, kind);
     reply.metadata.authoritative = !matches!(found, Lookup::OutOfZone);
+
     match found {
         Lookup::OutOfZone => return Reply::Forward,
         Lookup::Records(records) => add(zone, &mut reply, name, records, turn),
@@ -165,14 +170,17 @@ pub(crate) fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Ve
         let middle = turn % records.len();
         records.rotate_left(middle);
     }
+
     // The client needs the targets' addresses next (RFC 2782).
-    let targets = || records.iter().filter_map(|one| if let RData::SRV(srv) = one { Some(&srv.target) } else { None });
+    let targets =
+        || records.iter().filter_map(|record| if let RData::SRV(srv) = record { Some(&srv.target) } else { None });
     let mut addresses = targets().next().map(|first| zone.targets(first)).unwrap_or_default();
     for target in targets() {
         for ip in addresses.remove(&target.to_ascii()).unwrap_or_default() {
             reply.add_additional(Record::from_rdata(target.clone(), TTL_S, ip.into()));
         }
     }
+
     for record in records {
         reply.add_answer(Record::from_rdata(name.clone(), TTL_S, record));
     }

@@ -31,9 +31,11 @@ impl RecvBatch {
             let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(BATCH_SIZE, None);
             let mut slices: Vec<_> = self.buffers.iter_mut().map(|buffer| [IoSliceMut::new(buffer)]).collect();
             let received = recvmmsg(socket.as_raw_fd(), &mut headers, &mut slices, MsgFlags::empty(), None)?;
-            Ok(received.map(|one| (one.bytes, one.address.as_ref().and_then(address))).collect::<Vec<_>>())
+            let datagrams = received.map(|datagram| (datagram.bytes, datagram.address.as_ref().and_then(address)));
+            Ok(datagrams.collect::<Vec<_>>())
         };
         let received = socket.async_io(Interest::READABLE, take).await?;
+
         Ok(self
             .buffers
             .iter()
@@ -65,8 +67,10 @@ fn send_some(socket: &UdpSocket, all: &[(Vec<u8>, SocketAddr)]) -> io::Result<us
     let header = |(bytes, to): &(IoSlice<'_>, SockaddrStorage)| {
         // SAFETY: `mmsghdr` holds only integers and pointers, for which zero is valid.
         let mut header: libc::mmsghdr = unsafe { std::mem::zeroed() };
-        (header.msg_hdr.msg_name, header.msg_hdr.msg_namelen) = (to.as_ptr().cast_mut().cast(), to.len());
-        (header.msg_hdr.msg_iov, header.msg_hdr.msg_iovlen) = (std::ptr::from_ref(bytes).cast_mut().cast(), 1);
+        header.msg_hdr.msg_name = to.as_ptr().cast_mut().cast();
+        header.msg_hdr.msg_namelen = to.len();
+        header.msg_hdr.msg_iov = std::ptr::from_ref(bytes).cast_mut().cast();
+        header.msg_hdr.msg_iovlen = 1;
         header
     };
     let mut headers: Vec<_> = parts.iter().map(header).collect();

@@ -106,14 +106,18 @@ impl Resolver {
     pub fn cached(self: &Arc<Self>, question: &Question) -> Option<Message> {
         if let Some((at, failure)) = self.failures().iter_mut().find(|(_, failure)| failure.probe_name == question.name)
         {
-            let (address, reason) = (self.upstreams[*at].address, "it forwards back to cluster DNS, creating a loop");
-            (failure.is_loop, failure.reason) = (true, Some(reason.into()));
+            let address = self.upstreams[*at].address;
+            let reason = "it forwards back to cluster DNS, creating a loop";
+            failure.is_loop = true;
+            failure.reason = Some(reason.into());
             tracing::error!("skipping resolver {address}: {reason}; specify another with --dns-upstream");
             return Some(Message::query());
         }
+
         let (answer, expires_soon) = self.cache.lock().get(question, Instant::now())?;
         if expires_soon && let Ok(turn) = self.prefetches.clone().try_acquire_owned() {
-            let (resolver, question) = (self.clone(), question.clone());
+            let resolver = self.clone();
+            let question = question.clone();
             tokio::spawn(async move { drop((resolver.fetch(question).await, turn)) });
         }
         Some(answer)
@@ -152,10 +156,12 @@ impl Resolver {
     fn order(&self, name: &Name) -> Vec<usize> {
         let fit =
             |at: &usize| Some(&self.upstreams[*at].domain).filter(|domain| domain.zone_of(name)).map(Name::num_labels);
-        let (all, failures) = (0..self.upstreams.len(), self.failures());
+        let all = 0..self.upstreams.len();
+        let failures = self.failures();
         let longest = all.clone().filter_map(|at| fit(&at)).max().unwrap_or(0);
         let is_eligible =
             |at: &usize| fit(at) == Some(longest) && failures.get(at).is_none_or(|failure| !failure.is_loop);
+
         let mut order: Vec<_> = all.filter(is_eligible).collect();
         order.sort_by_key(|at| failures.get(at).is_some_and(|failure| failure.reason.is_some()));
         order
@@ -182,11 +188,13 @@ impl Resolver {
 }
 
 fn message(question: &Question) -> Message {
-    let (mut message, mut edns) = (Message::query(), Edns::new());
+    let mut message = Message::query();
+    let mut edns = Edns::new();
     message.metadata.id = rand::random();
     message.metadata.recursion_desired = true;
     message.metadata.authentic_data = true;
     message.metadata.checking_disabled = question.unchecked;
+
     edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(question.signed);
     message.add_query(Query::query(question.name.clone(), question.kind)).set_edns(edns);
     message

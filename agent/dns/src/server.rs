@@ -78,7 +78,8 @@ impl Server {
         upstreams: Vec<Upstream>,
         zone: watch::Receiver<Arc<Zone>>,
     ) -> Server {
-        let (resolver, draining) = (watch::Sender::new(Resolver::new(upstreams)), watch::Sender::new(false));
+        let resolver = watch::Sender::new(Resolver::new(upstreams));
+        let draining = watch::Sender::new(false);
         let shared = Arc::new(Shared {
             zone,
             resolver: resolver.subscribe(),
@@ -89,6 +90,7 @@ impl Server {
             forward_limiter: Limiter::new("forwarded DNS queries", usize::MAX, FORWARDS_PER_CLIENT_MAX),
             connection_limiter: Limiter::new("DNS connections", usize::MAX, CONNECTIONS_PER_CLIENT_MAX),
         });
+
         let tasks = Tasks::new(());
         let mut addresses = Vec::new();
         for (udp, tcp) in sockets {
@@ -100,6 +102,7 @@ impl Server {
             tasks.spawn("dns-udp", move |shared| serve_udp(udp.clone(), shared));
             tasks.spawn("dns-tcp", move |shared| serve_tcp(tcp.clone(), shared));
         }
+
         Server { resolver, draining, _tasks: tasks, addresses }
     }
 
@@ -148,7 +151,9 @@ async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener)> {
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
-    let (mut inbox, mut response_cache, mut answers) = (RecvBatch::default(), ResponseCache::default(), Vec::new());
+    let mut inbox = RecvBatch::default();
+    let mut response_cache = ResponseCache::default();
+    let mut answers = Vec::new();
     let mut drain = pin!(shared.drain_started());
     loop {
         let received = tokio::select! {
@@ -156,6 +161,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
             () = &mut drain => return Ok(()),
             received = inbox.receive(&socket) => received,
         };
+
         let questions = match received {
             Ok(questions) => questions,
             // An ICMP error for an earlier response. The socket is still usable.
@@ -164,6 +170,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
                 continue;
             }
         };
+
         let zone = shared.zone();
         for (question, from) in questions {
             if let Some(bytes) = response_cache.answer(&zone, question) {
@@ -179,7 +186,9 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
                     }
                 }
                 reply => {
-                    let (socket, shared, question) = (socket.clone(), shared.clone(), question.to_vec());
+                    let socket = socket.clone();
+                    let shared = shared.clone();
+                    let question = question.to_vec();
                     tokio::spawn(async move {
                         if let Some(bytes) = shared.finish(reply, &question, from.ip(), false).await {
                             let _ = socket.send_to(&bytes, from).await;
@@ -188,6 +197,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
                 }
             }
         }
+
         datagrams::send(&socket, &answers).await;
         answers.clear();
     }
@@ -251,6 +261,7 @@ impl Shared {
         let most = (!tcp).then(|| answer::udp_bytes(question));
         let request = Message::from_vec(question).ok()?;
         let signed = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+
         let (mut reply, wanted) = match (reply, request.queries.first()?) {
             (Reply::Forward, query) => {
                 let mut reply = answer::reply_to(&request);
@@ -267,11 +278,13 @@ impl Shared {
             (Reply::Answer(message), _) => return answer::encode(&message, most),
             (Reply::Ignore, _) => return None,
         };
+
         let Some(found) =
             self.find(Question { signed, unchecked: request.metadata.checking_disabled, ..wanted }, from).await
         else {
             return answer::encode(&answer::failure(question, ResponseCode::ServFail)?, most);
         };
+
         reply.metadata.response_code = found.metadata.response_code;
         // RFC 6840, 5.8. CNAMEs from the cluster zone are unsigned.
         reply.metadata.authentic_data =

@@ -59,23 +59,27 @@ impl ServiceNames {
             names.alias = spec.external_name.as_deref().and_then(fqdn);
             return names;
         }
+
         names.cluster_ips =
             spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten()).filter_map(|ip| ip.parse().ok()).collect();
         let ports = spec.ports.iter().flatten();
         names.ports =
             ports.filter_map(|port| Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port)).collect();
+
         let read = |slice: &Arc<EndpointSlice>| {
             let ports = slice.ports.iter().flatten();
             let ports = ports.filter_map(|port| Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port?));
-            let endpoints =
-                slice.endpoints.iter().flatten().filter(|one| is_published(one) || keeps_name(one)).filter_map(|one| {
-                    let hostname = one.hostname.as_ref().map(|name| name.to_ascii_lowercase().into());
-                    Some((one.addresses.first()?.parse().ok()?, hostname))
-                });
-            let withdrawn = slice.endpoints.iter().flatten().filter(|one| keeps_name(one));
-            let withdrawn = withdrawn.filter_map(|one| one.addresses.first()?.parse().ok());
+            let named =
+                slice.endpoints.iter().flatten().filter(|endpoint| is_published(endpoint) || keeps_name(endpoint));
+            let endpoints = named.filter_map(|endpoint| {
+                let hostname = endpoint.hostname.as_ref().map(|name| name.to_ascii_lowercase().into());
+                Some((endpoint.addresses.first()?.parse().ok()?, hostname))
+            });
+            let withdrawn = slice.endpoints.iter().flatten().filter(|endpoint| keeps_name(endpoint));
+            let withdrawn = withdrawn.filter_map(|endpoint| endpoint.addresses.first()?.parse().ok());
             Slice { ports: ports.collect(), endpoints: endpoints.collect(), withdrawn: withdrawn.collect() }
         };
+
         let slices = slices.iter().filter(|slice| slice.address_type != "FQDN").map(read);
         names.slices = slices.filter(|slice| !slice.endpoints.is_empty()).collect();
         names
@@ -100,7 +104,8 @@ impl ServiceNames {
         if let Some(target) = &self.alias {
             return beneath.is_empty().then(|| vec![RData::CNAME(CNAME(target.clone()))]);
         }
-        let wants = |one: RecordType| kind == one || kind == RecordType::ANY;
+        let wants = |wanted: RecordType| kind == wanted || kind == RecordType::ANY;
+
         if beneath.starts_with('_') {
             let is_it = |port: &Port| port.label.as_deref() == Some(beneath);
             let is_above =
@@ -111,6 +116,7 @@ impl ServiceNames {
             let exists = offered.any(|port| is_it(port) || is_above(port));
             return exists.then(|| if wants(RecordType::SRV) { self.srv("", is_it) } else { Vec::new() });
         }
+
         let addresses: BTreeSet<IpAddr> = match beneath.is_empty() && !self.is_headless() {
             true => self.cluster_ips.clone(),
             false => self.slices.iter().flat_map(|slice| slice.named(beneath)).map(|(ip, _)| *ip).collect(),
@@ -159,16 +165,20 @@ impl ServiceNames {
         let numbers = |ports: &[Port]| -> BTreeSet<u16> {
             ports.iter().filter(|port| is_wanted(port)).map(|port| port.number).collect()
         };
+
         if label.is_empty() && !self.is_headless() {
             let all = numbers(&self.ports).into_iter().map(|port| (self.own.clone(), port));
             return all.take(RECORDS_MAX).filter_map(record).collect();
         }
-        let (mut seen, mut records) = (BTreeSet::new(), Vec::new());
+
+        let mut seen = BTreeSet::new();
+        let mut records = Vec::new();
         for slice in &self.slices {
             let ports = numbers(&slice.ports);
-            let all = slice.named(label).flat_map(|one| ports.iter().map(move |port| (self.name_of(one), *port)));
+            let all =
+                slice.named(label).flat_map(|endpoint| ports.iter().map(move |port| (self.name_of(endpoint), *port)));
             // A dual-stack pod is in two slices.
-            let new = all.take(RECORDS_MAX - records.len()).filter(|one| seen.insert(one.clone()));
+            let new = all.take(RECORDS_MAX - records.len()).filter(|target| seen.insert(target.clone()));
             records.extend(new.filter_map(record));
         }
         records
@@ -182,9 +192,9 @@ impl Slice {
         let has_it = move |(ip, hostname): &&(IpAddr, Option<Box<str>>)| {
             hostname.as_deref() == Some(label) || address == Some(*ip)
         };
-        self.endpoints
-            .iter()
-            .filter(move |one| if label.is_empty() { !self.withdrawn.contains(&one.0) } else { has_it(one) })
+        self.endpoints.iter().filter(move |endpoint| {
+            if label.is_empty() { !self.withdrawn.contains(&endpoint.0) } else { has_it(endpoint) }
+        })
     }
 }
 

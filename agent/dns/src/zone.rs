@@ -93,24 +93,27 @@ impl Zone {
         let key = Arc::new((namespace.to_owned(), name.to_owned()));
         let own = format!("{name}.{namespace}.svc.{}", self.domain);
         let names = service.map(|service| ServiceNames::new(&own, service, slices)).filter(|names| !names.is_empty());
+
         let addresses = |names: Option<&ServiceNames>| -> BTreeSet<_> {
             names.into_iter().flat_map(ServiceNames::addresses).collect()
         };
-        let (before, now) = (addresses(self.services.remove(&*key).as_deref()), addresses(names.as_ref()));
+        let before = addresses(self.services.remove(&*key).as_deref());
+        let now = addresses(names.as_ref());
         for ip in before.difference(&now) {
             self.by_address.remove(&(*ip, key.clone()));
         }
         for ip in now.difference(&before) {
             self.by_address.insert((*ip, key.clone()));
         }
+
         if let Some(names) = names {
             self.services.insert(Key::clone(&key), Arc::new(names));
         }
     }
 
     /// The addresses of the targets of a Service's SRV records, given one of them.
-    pub fn targets(&self, one: &Name) -> BTreeMap<String, BTreeSet<IpAddr>> {
-        let name = one.to_ascii();
+    pub fn targets(&self, target: &Name) -> BTreeMap<String, BTreeSet<IpAddr>> {
+        let name = target.to_ascii();
         let service = || {
             let mut labels = self.strip_domain(name.trim_end_matches('.'))?.strip_suffix(".svc")?.rsplit('.');
             self.service(labels.next()?, labels.next()?)
@@ -170,14 +173,16 @@ impl Zone {
     fn expand_search(&self, searched: &str, kind: RecordType) -> Lookup {
         let Some((name, namespace)) = searched.rsplit_once('.') else { return Lookup::NoData };
         let alias = |target| Lookup::Alias { targets: vec![target], records: None };
-        let (domain, mut otherwise) = (&self.domain, Lookup::NoName);
+        let domain = &self.domain;
+        let mut otherwise = Lookup::NoName;
+
         for full in [
             format!("{name}.{namespace}.svc.{domain}"),
             format!("{name}.svc.{domain}"),
             format!("{name}.{domain}"),
             name.to_owned(),
         ] {
-            let is_searched = self.strip_domain(&full).is_some_and(|strip_domain| strip_domain.ends_with(".search"));
+            let is_searched = self.strip_domain(&full).is_some_and(|relative| relative.ends_with(".search"));
             let Some(full) = fqdn(&full).filter(|_| !is_searched) else { continue };
             match self.find_once(&full, kind) {
                 Lookup::Records(_) | Lookup::Alias { .. } => return alias(full),
@@ -192,8 +197,8 @@ impl Zone {
     /// The records of a name, including at least those of this type. `None` if the name does not exist. An empty
     /// non-terminal exists but has no data.
     fn records(&self, name: &str, kind: RecordType) -> Option<Vec<RData>> {
-        let Some(strip_domain) = self.strip_domain(name) else { return self.reverse(name) };
-        match strip_domain {
+        let Some(relative) = self.strip_domain(name) else { return self.reverse(name) };
+        match relative {
             "" => {
                 let server = fqdn(&format!("ns.dns.{name}")).map(|server| RData::NS(NS(server)));
                 return Some([self.start_of_authority.clone()].into_iter().chain(server).collect());
@@ -203,10 +208,12 @@ impl Zone {
             "dns-version" => return Some(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))]),
             _ => {}
         }
-        let strip_domain = strip_domain.strip_suffix(".svc")?;
-        let Some((rest, namespace)) = strip_domain.rsplit_once('.') else {
-            return self.has_namespace(strip_domain).then(Vec::new);
+
+        let relative = relative.strip_suffix(".svc")?;
+        let Some((rest, namespace)) = relative.rsplit_once('.') else {
+            return self.has_namespace(relative).then(Vec::new);
         };
+
         let (beneath, service) = rest.rsplit_once('.').unwrap_or(("", rest));
         let shared = || {
             let name = beneath.is_empty().then(|| service.replace('_', "-"))?;
