@@ -50,6 +50,7 @@ impl Announcer {
                 .any(|has| has.ip == ip && (has.index, has.prefix) != (address.index, address.prefix));
             ensure!(!is_own, "the address is already assigned to this machine; remove it from --load-balancer-pool");
         }
+
         rt.add_expiring_address(address, ADDRESS_LIFETIME_S)?;
         let (_, sent) = self.0.entry(ip).or_insert((address, 0));
         if *sent >= ANNOUNCEMENTS {

@@ -19,7 +19,8 @@ type Entries = BTreeMap<Element, Data>;
 
 /// Adds the differences to `batch`, ordered so that nothing references a missing object.
 pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
-    let (mut written, mut dead) = (Vec::new(), Vec::new());
+    let mut written = Vec::new();
+    let mut dead = Vec::new();
     let mut touched: BTreeSet<_> = differences(&from.claims, &to.claims).map(|(element, _)| element).collect();
     for (id, bodies) in differences(&from.chains, &to.chains) {
         touched.extend(bodies.iter().flatten().flat_map(|body| &body.elements));
@@ -33,6 +34,7 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
             _ => {}
         }
     }
+
     let mut removed_sets = Vec::new();
     for difference in from.affinity_sets.diff(&to.affinity_sets) {
         match difference {
@@ -41,10 +43,13 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
             DiffItem::Remove(name, _) => removed_sets.push(name),
         }
     }
-    let (before, after) = (entries(from, &touched), entries(to, &touched));
+
+    let before = entries(from, &touched);
+    let after = entries(to, &touched);
     for map in MAPS {
         batch.delete_elements(map, &only_in(&before, &after, map).map(|(key, _)| key).collect::<Vec<_>>());
     }
+
     for (id, lines, exists) in written {
         let name = id.to_string();
         if exists {
@@ -54,9 +59,11 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
             write(batch, &name, id.protocol(), line);
         }
     }
+
     for map in MAPS {
         batch.add_elements(map, &only_in(&after, &before, map).collect::<Vec<_>>());
     }
+
     for name in &dead {
         batch.flush_chain(name);
     }
@@ -172,7 +179,8 @@ fn one_in(modulus: u32) -> Vec<Expr> {
 
 /// A rule for each endpoint. `sticky` chooses by the client's address instead of at random.
 fn balance_rules(family: Family, endpoints: &[Endpoint], sticky: bool) -> impl Iterator<Item = Vec<Expr>> {
-    let (modulus, hash) = (endpoints.len() as u32, family.register_after(REG_1));
+    let modulus = endpoints.len() as u32;
+    let hash = family.register_after(REG_1);
     (0..).zip(endpoints).map(move |(nth, to): (u32, _)| {
         let condition = match (modulus - nth, sticky) {
             (1, _) => Vec::new(),

@@ -17,7 +17,7 @@ use crate::{dns_redirect, encrypted, firewall, layout, loopback, peers, pods, po
 /// # Errors
 /// The kernel or the host's firewall rejects a change. The call can be repeated.
 pub fn remove_node(own: &[Cidr], other: &[Cidr]) -> Result<()> {
-    let overlaps = |ranges: &[Cidr], range: Cidr| ranges.iter().any(|one| one.overlaps(&range));
+    let overlaps = |ranges: &[Cidr], range: Cidr| ranges.iter().any(|other_range| other_range.overlaps(&range));
     let is_other = |range: Cidr| overlaps(other, range) && !overlaps(own, range);
     let mut rt = Rt::open()?;
     let marked = rt.routes()?.into_iter().filter(|route| route.protocol == pods::PROTOCOL);
@@ -32,6 +32,7 @@ pub fn remove_node(own: &[Cidr], other: &[Cidr]) -> Result<()> {
             rt.delete_address(address)?;
         }
     }
+
     let has_network = kept.is_empty() || !routes.is_empty();
     for link in rt.links()? {
         let is_pod = pods::parse_label(&link).is_some_and(|(_, ips)| !is_other(Cidr::host(ips[0])));
@@ -40,12 +41,14 @@ pub fn remove_node(own: &[Cidr], other: &[Cidr]) -> Result<()> {
             rt.delete_link(link.index)?;
         }
     }
+
     if let Some(mut nft) = Nft::open_if_supported()?.filter(|_| has_network) {
         let tables = [layout::TABLE, loopback::TABLE, policies::TABLE, dns_redirect::TABLE, encrypted::GUARD_TABLE];
         for table in tables {
             [Family::Ipv4, Family::Ipv6].into_iter().try_for_each(|family| nft.drop_table(family, table))?;
         }
     }
+
     routes.iter().try_for_each(|route| rt.delete_route(route))?;
     firewall::remove()
 }

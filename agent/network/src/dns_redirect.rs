@@ -50,11 +50,14 @@ impl DnsRedirect {
     }
 
     fn write(&mut self) -> Result<()> {
-        let (ip, family) = (self.to.ip(), Family::of(self.to.ip()));
-        let (mut batch, port_register) = (Batch::new(family, TABLE), family.register_after(REG_1));
+        let ip = self.to.ip();
+        let family = Family::of(self.to.ip());
+        let mut batch = Batch::new(family, TABLE);
+        let port_register = family.register_after(REG_1);
         batch.add_table();
         batch.delete_table();
         batch.add_table();
+
         for (name, number) in [("prerouting", 0), ("output", 3)] {
             let hook = Hook { kind: Kind::Nat, number, priority: PRIORITY, device: None, drop: false };
             batch.add_chain(&Chain { name: name.to_owned(), hook: Some(hook) });
@@ -72,6 +75,7 @@ impl DnsRedirect {
                 batch.add_rule(name, &rule);
             }
         }
+
         Ok(self.nft.commit("redirect cluster DNS", batch)?)
     }
 }

@@ -66,7 +66,7 @@ pub(crate) const DEVICE: (u32, u32) = (41, 16);
 
 /// The type number and size of a concatenation.
 pub fn concat_types(types: &[(u32, u32)]) -> (u32, u32) {
-    types.iter().fold((0, 0), |all, one| ((all.0 << 6) | one.0, all.1 + one.1))
+    types.iter().fold((0, 0), |all, part| ((all.0 << 6) | part.0, all.1 + part.1))
 }
 
 /// A set whose keys have these types.
@@ -95,6 +95,7 @@ pub fn base(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAdd
     batch.add_map(&set(OWN_PODS, &[address, address]));
     batch.add_map(&set(OWN_ADDRESSES, &[address]));
     batch.add_map(&set(OWN_SOURCES, &[DEVICE, address]));
+
     for name in [REJECT_CHAIN, SERVICES] {
         batch.add_chain(&Chain { name: name.to_owned(), hook: None });
     }
@@ -102,6 +103,7 @@ pub fn base(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAdd
         let hook = Hook { kind: Kind::Nat, number, priority, device: None, drop: false };
         batch.add_chain(&Chain { name: name.to_owned(), hook: Some(hook) });
     }
+
     add_reject_rules(batch);
     balance(batch);
     services(batch, ranges.services);
@@ -157,10 +159,12 @@ pub fn one_of(endpoints: usize) -> String {
 }
 
 fn balance(batch: &mut Batch) {
-    let (address, behind) = (batch.family().address(), batch.family().register_after(REG_1));
+    let address = batch.family().address();
+    let behind = batch.family().register_after(REG_1);
     let map =
         Map { data: Some(Some(concat_types(&[address, PORT]))), ..set(ENDPOINTS, &[address, PROTOCOL, PORT, NUMBER]) };
     batch.add_map_with_typeof(&map, &skiff_netlink::nft::typeof_data::random_endpoint(batch.family()));
+
     for count in 1..=ONE_OF_MAX {
         let name = one_of(count);
         batch.add_chain(&Chain { name: name.clone(), hook: None });
@@ -189,6 +193,7 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
         Family::Ipv6 => Cidr::host(Ipv6Addr::LOCALHOST.into()),
         _ => Cidr::around(Ipv4Addr::LOCALHOST, 8),
     };
+
     batch.add_rule(
         SERVICES,
         &[
@@ -206,10 +211,12 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
             Expr::Verdicts(SERVICE_IPS.to_owned(), REG[0]),
         ],
     );
+
     // Reject unassigned Service addresses, because the route for the range loops back here.
     let mut rule = Expr::within(Load::Destination, service_cidr, true);
     rule.push(Expr::Verdict(Verdict::Goto(REJECT_CHAIN.to_owned())));
     batch.add_rule(SERVICES, &rule);
+
     for map in [NODE_PORTS, HOST_PORTS] {
         let mut rule = Expr::within(Load::Destination, loopback, false);
         rule.extend([
@@ -235,6 +242,7 @@ fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: Ip
             Expr::SourceNat { address: REG_1 },
         ],
     );
+
     let mut rule = vec![
         Expr::Load(Load::Mark, REG_1),
         Expr::only(REG_1, &mark_bytes()),
@@ -243,6 +251,7 @@ fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: Ip
     rule.extend(Expr::within(Load::Destination, ranges.pods, false));
     rule.push(Expr::Masquerade);
     batch.add_rule(POSTROUTING, &rule);
+
     // With the node's own address as the source, the reply would bypass the tunnel: a source check or rp_filter would
     // drop it.
     let tunnelled = [
@@ -252,6 +261,7 @@ fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: Ip
         vec![Expr::Masquerade],
     ];
     batch.add_rule(POSTROUTING, &tunnelled.concat());
+
     let mut rule = Expr::within(Load::Source, ranges.pods, true);
     rule.extend(cluster.iter().flat_map(|range| Expr::within(Load::Destination, *range, false)));
     rule.push(Expr::Masquerade);

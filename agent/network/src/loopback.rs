@@ -49,17 +49,20 @@ pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Resu
         }
         return Ok(());
     }
+
     let localhost: IpAddr = if inner.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
     let mut batch = Batch::new(family, TABLE);
     batch.add_table();
     batch.delete_table();
     batch.add_table();
+
     for (name, kind, number, priority) in
         [("request", Kind::Filter, 3, -300), ("translate", Kind::Nat, 3, -101), ("reply", Kind::Filter, 1, 300)]
     {
         let hook = Hook { kind, number, priority, device: None, drop: false };
         batch.add_chain(&Chain { name: name.into(), hook: Some(hook) });
     }
+
     for (pod, port) in ports {
         let at = |address: Load, number: Load| {
             let mut rule = Expr::address_is(address, port.host_ip.unwrap_or(localhost));
@@ -67,7 +70,9 @@ pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Resu
             rule.extend([Expr::Load(number, REG_1), Expr::Equal(REG_1, port.host_port.to_be_bytes().to_vec())]);
             rule
         };
-        let (to_port, from_port) = (at(Load::Destination, Load::DestinationPort), at(Load::Source, Load::SourcePort));
+
+        let to_port = at(Load::Destination, Load::DestinationPort);
+        let from_port = at(Load::Source, Load::SourcePort);
         let hide = vec![Expr::Put(REG_1, octets(inner)), Expr::SetSource(REG_1)];
         batch.add_rule("request", &[to_port.clone(), Expr::address_is(Load::Source, localhost), hide].concat());
         let translate = send_to(Endpoint { ip: *pod, port: port.container_port }).to_vec();
@@ -75,5 +80,6 @@ pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Resu
         let restore = vec![Expr::Put(REG_1, octets(localhost)), Expr::SetDestination(REG_1)];
         batch.add_rule("reply", &[from_port, Expr::address_is(Load::Destination, inner), restore].concat());
     }
+
     Ok(nft.commit("create the nftables table for host ports on the loopback", batch)?)
 }

@@ -81,25 +81,29 @@ impl Network {
     /// Sets up a pod's addresses, veth pair, routes and host ports. Idempotent for the same pod and namespace. No
     /// traffic passes until [`Network::set_policies`] includes the pod.
     pub async fn attach(&self, uid: &str, netns: &Path, options: PodNetworkOptions) -> Result<Vec<IpAddr>> {
-        let (uid, netns) = (uid.to_owned(), netns.to_owned());
+        let uid = uid.to_owned();
+        let netns = netns.to_owned();
         self.with(move |inner| inner.attach(&uid, &netns, options)).await
     }
 
     /// Releases a pod's addresses and veth pair. Idempotent.
     pub async fn detach(&self, uid: &str) -> Result<()> {
-        let (uid, of) = (uid.to_owned(), uid.to_owned());
+        let uid = uid.to_owned();
+        let key = uid.clone();
         let wire = move |inner: &mut Inner| {
-            let device = inner.desired.pods.get_mut(&of).and_then(|pod| {
+            let device = inner.desired.pods.get_mut(&key).and_then(|pod| {
                 pod.origin = None;
                 pod.device
             });
             Ok((inner.namespace.try_clone()?, device))
         };
+
         // Deleting a device takes about 30 ms, shared by concurrent deletions, so it runs outside the lock.
         if let (namespace, Some(device)) = self.with(wire).await? {
             let delete = move || netns::inside_file(&namespace, || Rt::open()?.delete_link(device))?;
             tokio::task::spawn_blocking(delete).await??;
         }
+
         self.with(move |inner| inner.detach(&uid)).await
     }
 
@@ -147,18 +151,19 @@ impl Network {
 
     /// Registers a pod attached by a CNI plugin, for hairpin traffic and host ports.
     pub(crate) async fn adopt(&self, uid: &str, ips: Vec<IpAddr>, host_ports: Vec<HostPort>) -> Result<()> {
-        let (uid, some_ports) = (uid.to_owned(), !host_ports.is_empty());
+        let uid = uid.to_owned();
+        let has_host_ports = !host_ports.is_empty();
         self.with(move |inner| {
             inner.desired.pods.insert(
                 uid.clone(),
                 PodAttachment { ips: ips.clone(), device: None, is_open: true, host_ports, origin: None },
             );
             inner.stacks.iter_mut().try_for_each(|stack| stack.sync_pod(&uid, &ips, &inner.desired))?;
-            if some_ports {
+            if has_host_ports {
                 inner.sync_loopback()?;
             }
             // Rules from an earlier process stay until the Services are known.
-            if some_ports && inner.stacks.iter().all(FamilyStack::is_programmed) {
+            if has_host_ports && inner.stacks.iter().all(FamilyStack::is_programmed) {
                 inner.reprogram().map(drop)
             } else {
                 Ok(())
@@ -230,16 +235,18 @@ impl Network {
         };
         let (namespace, trials) = self.with(chosen).await?;
         let inner = self.inner.clone();
-        let one = move |mut trial: probe::PathProbe| {
+
+        let run_probe = move |mut trial: probe::PathProbe| {
             if let Some(mtu) = probe::path_mtu(&trial) {
                 trial.mtu = mtu;
                 let Inner { routing, rt, config, .. } = &mut *inner.lock();
                 routing.set_mtu(rt, config, &trial)?;
             }
-            anyhow::Ok(probe::one(&trial))
+            anyhow::Ok(probe::probe_path(&trial))
         };
+
         tokio::task::spawn_blocking(move || {
-            netns::inside_file(&namespace, || trials.into_iter().map(one).collect::<Result<_>>())
+            netns::inside_file(&namespace, || trials.into_iter().map(run_probe).collect::<Result<_>>())
         })
         .await??
     }
@@ -282,11 +289,15 @@ impl Inner {
             !config.node_ips.is_empty() && !config.ranges.is_empty(),
             "a node needs an address, and a range for its pods"
         );
+
         let mut rt = Rt::open()?;
-        let (links, addresses, routes) = (rt.links()?, rt.addresses()?, rt.routes()?);
+        let links = rt.links()?;
+        let addresses = rt.addresses()?;
+        let routes = rt.routes()?;
         // CNI plugins add routes inside the pod CIDR.
         let foreign = if config.plugins { &[] } else { &routes[..] };
         config.ranges.iter().try_for_each(|ranges| ranges::check_node(*ranges, foreign))?;
+
         let loopback = rt.link("lo")?.context("there is no loopback device")?.index;
         rt.set_up(loopback)?;
         let mut inner = Inner {
@@ -304,6 +315,7 @@ impl Inner {
             is_unsaved: false,
             config,
         };
+
         // Devices created by an earlier version may still accept router advertisements.
         links
             .iter()
@@ -311,6 +323,7 @@ impl Inner {
             .try_for_each(|link| pods::disable_accept_ra(&link.name))?;
         inner.adopt_pods(&links, &routes);
         inner.routing = Routing::start(&mut inner.rt, &inner.config, &inner.uplinks)?;
+
         for stack in &mut inner.stacks {
             sysctl::enable_forwarding(stack.family, &links)?;
             // Without running pods, the saved tables predate a reboot.
@@ -320,6 +333,7 @@ impl Inner {
             stack.load(&inner.config.state_dir)?;
             stack.setup(&mut inner.rt, loopback, uplink_device(&inner.uplinks, stack), &inner.desired)?;
         }
+
         // Otherwise the table of an earlier process stays until the Services are known.
         let has_host_ports = inner.desired.pods.values().any(|pod| !pod.host_ports.is_empty());
         if has_host_ports && let Err(error) = inner.sync_loopback() {
@@ -352,6 +366,7 @@ impl Inner {
         let namespace = netns::open(path)?;
         let origin =
             Some(AttachArgs { netns: path.to_owned(), inode: namespace.metadata()?.ino(), options: options.clone() });
+
         if let Some(pod) = self.desired.pods.get_mut(uid) {
             let ips = pod.ips.clone();
             if pods::is_connected(&namespace, &ips)? {
@@ -364,11 +379,13 @@ impl Inner {
             }
             self.detach(uid)?;
         }
+
         ensure!(
             !self.stacks[0].policies.cannot_enforce(uid),
             "a NetworkPolicy isolates this pod, but {}",
             relay::WARNING
         );
+
         let ips = self.allocate_ips()?;
         let wire = VethSpec {
             uid,
@@ -380,7 +397,8 @@ impl Inner {
         };
         let connected = pods::connect(&mut self.rt, &wire);
         let device = connected.inspect_err(|_| self.free(&ips)).with_context(|| format!("attach pod {uid}"))?;
-        let some_ports = !options.host_ports.is_empty();
+
+        let has_host_ports = !options.host_ports.is_empty();
         let pod = PodAttachment {
             ips: ips.clone(),
             device: Some(device),
@@ -389,9 +407,9 @@ impl Inner {
             origin,
         };
         self.desired.pods.insert(uid.to_owned(), pod);
-        if let Err(error) =
-            self.enforce_policies().and_then(|()| if some_ports { self.sync_host_ports() } else { Ok(()) })
-        {
+        let programmed =
+            self.enforce_policies().and_then(|()| if has_host_ports { self.sync_host_ports() } else { Ok(()) });
+        if let Err(error) = programmed {
             self.detach(uid)?;
             return Err(error);
         }
@@ -402,7 +420,8 @@ impl Inner {
     fn allocate_ips(&mut self) -> Result<Vec<IpAddr>> {
         let ips: Vec<_> = self.stacks.iter_mut().map_while(|stack| stack.pool.allocate()).collect();
         let Some(full) = self.stacks.get(ips.len()) else { return Ok(ips) };
-        let (all, range) = (full.pool.capacity(), full.ranges.pods);
+        let all = full.pool.capacity();
+        let range = full.ranges.pods;
         self.free(&ips);
         anyhow::bail!("all {all} pod addresses of {range} are taken; run fewer pods or use a larger per-node range")
     }
@@ -413,15 +432,17 @@ impl Inner {
 
     fn detach(&mut self, uid: &str) -> Result<()> {
         let Some(pod) = self.desired.pods.get(uid) else { return Ok(()) };
-        let (ips, some_ports) = (pod.ips.clone(), !pod.host_ports.is_empty());
+        let ips = pod.ips.clone();
+        let has_host_ports = !pod.host_ports.is_empty();
         if let Some(device) = pod.device {
             self.rt.delete_link(device)?;
         }
+
         self.desired.pods.remove(uid);
         self.free(&ips);
         self.stacks.iter_mut().try_for_each(|stack| stack.sync_pod(uid, &ips, &self.desired))?;
         self.enforce_policies()?;
-        if some_ports { self.sync_host_ports() } else { Ok(()) }
+        if has_host_ports { self.sync_host_ports() } else { Ok(()) }
     }
 
     fn set_policies(&mut self, policies: Policies) -> Result<()> {
@@ -433,14 +454,17 @@ impl Inner {
     fn enforce_policies(&mut self) -> Result<()> {
         self.is_unsaved = true;
         self.stacks.iter_mut().try_for_each(|stack| stack.enforce_policies(&self.desired))?;
+
         let is_unenforceable = |uid: &str| self.stacks[0].policies.cannot_enforce(uid);
         for (uid, pod) in self.desired.pods.iter_mut().filter(|(uid, _)| is_unenforceable(uid)) {
             let Some(device) = pod.device else { continue };
             self.rt.set_down(device)?;
-            if std::mem::take(&mut pod.is_open) {
+            if pod.is_open {
+                pod.is_open = false;
                 tracing::warn!(uid, "a NetworkPolicy isolates this pod now, but {}", relay::WARNING);
             }
         }
+
         let is_known = |uid: &str| !is_unenforceable(uid) && self.stacks.iter().all(|stack| stack.policies.knows(uid));
         let waiting = self.desired.pods.iter().filter(|(uid, pod)| !pod.is_open && is_known(uid));
         let waiting: Vec<_> =

@@ -101,7 +101,8 @@ pub fn tunnel_mac(pod_cidr: Cidr) -> Mac {
 /// Creates the overlay device if needed, and returns its index.
 pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
     if let ([local, ..], [first, ..]) = (&config.node_ips[..], &config.ranges[..]) {
-        let (found, mac) = (rt.link(DEVICE)?, tunnel_mac(first.pods));
+        let found = rt.link(DEVICE)?;
+        let mac = tunnel_mac(first.pods);
         if found.as_ref().is_none_or(|link| link.mac != Some(mac) || link.tunnel_source != Some(*local)) {
             found.map_or(Ok(()), |link| rt.delete_link(link.index))?;
             rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, *local, mac, mtu)?;

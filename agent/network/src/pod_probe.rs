@@ -47,7 +47,8 @@ impl ProbePod {
     /// `id` distinguishes concurrent probes.
     pub async fn create(network: &Network, id: &str) -> Result<ProbePod> {
         ensure!(!network.with(|inner| Ok(inner.config.plugins)).await?, "CNI plugins manage this node's pod network");
-        let (uid, namespace) = (format!("{}{id}", pods::PROBE_UID), netns::create()?);
+        let uid = format!("{}{id}", pods::PROBE_UID);
+        let namespace = netns::create()?;
         let path = format!("/proc/self/fd/{}", namespace.as_raw_fd());
         let ips = network.attach(&uid, path.as_ref(), PodNetworkOptions::default()).await?;
         let listen = || ips.iter().map(|ip| TcpListener::bind((*ip, PORT))).collect::<io::Result<Vec<_>>>();
@@ -64,7 +65,8 @@ impl ProbePod {
     /// Runs the checks concurrently, and returns the error of each, if any.
     pub async fn run(&self, checks: Vec<Check>) -> Result<Vec<Option<String>>> {
         let settings = self.network.with(|inner| Ok((inner.config.dns_ip, inner.routing.pod_mtu(&inner.config))));
-        let ((dns_ip, mtu), namespace) = (settings.await?, self.namespace.try_clone()?);
+        let (dns_ip, mtu) = settings.await?;
+        let namespace = self.namespace.try_clone()?;
         let all = move || {
             std::thread::scope(|scope| {
                 let threads: Vec<_> = checks.iter().map(|check| scope.spawn(move || run(check, dns_ip, mtu))).collect();
@@ -114,11 +116,14 @@ fn resolve(server: IpAddr, name: &str) -> io::Result<()> {
         query.extend(label.bytes());
     }
     query.extend([0, 0, if server.is_ipv4() { 1 } else { 28 }, 0, 1]);
-    let (socket, mut response) = (UdpSocket::bind((any(server), 0))?, [0; 512]);
+
+    let socket = UdpSocket::bind((any(server), 0))?;
+    let mut response = [0; 512];
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.connect((server, 53))?;
     socket.send(&query)?;
     socket.recv(&mut response)?;
+
     match (response[3] & 0xf, u16::from_be_bytes([response[6], response[7]])) {
         (0, 1..) => Ok(()),
         (code, _) => Err(io::Error::other(format!("the response has no address (rcode {code})"))),

@@ -61,7 +61,8 @@ pub fn label(uid: &str, ips: &[IpAddr]) -> String {
 /// Parses the pod UID and addresses from a device alias.
 pub fn parse_label(link: &Link) -> Option<(String, Vec<IpAddr>)> {
     let mut fields = link.alias.split(' ');
-    let (mark, uid) = (fields.next()?, fields.next()?);
+    let mark = fields.next()?;
+    let uid = fields.next()?;
     let ips: Vec<IpAddr> = fields.map(|ip| ip.parse().ok()).collect::<Option<_>>()?;
     (mark == LABEL && !ips.is_empty()).then_some((uid.to_owned(), ips))
 }
@@ -84,8 +85,10 @@ pub fn connect(rt: &mut Rt, spec: &VethSpec<'_>) -> Result<u32> {
     let node_end = VethEnd { name: &name, mac: Some(NODE_MAC), namespace: None };
     let pod_end = VethEnd { name: INSIDE, mac: Some(mac), namespace: Some(spec.pod.as_fd()) };
     rt.add_veth(node_end, pod_end, spec.mtu, &label(spec.uid, spec.ips))?;
+
     let gone = || Error::new(format!("find the new device {name}"), std::io::Error::from(std::io::ErrorKind::NotFound));
     let index = rt.link(&name)?.ok_or_else(gone)?.index;
+
     let finish = (|| {
         netns::inside_file(spec.node, || {
             if spec.ips.iter().all(IpAddr::is_ipv4) {
@@ -98,6 +101,7 @@ pub fn connect(rt: &mut Rt, spec: &VethSpec<'_>) -> Result<u32> {
         spec.options.ingress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))?;
         netns::inside_file(spec.pod, || configure_inside(spec))?
     })();
+
     if let Err(error) = finish {
         rt.delete_link(index)?;
         return Err(error);

@@ -16,12 +16,14 @@ use crate::peers;
 /// The first feature that is missing, with the kernel module that provides it.
 pub fn kernel_support() -> Result<()> {
     netns::inside_file(&netns::create()?, || {
-        let (mut rt, node_ip) = (Rt::open()?, IpAddr::from([192, 0, 2, 1]));
-        let [one, other] = ["one", "other"].map(|name| VethEnd { name, mac: None, namespace: None });
-        rt.add_veth(one, other, 1500, "").context("pods need veth devices (modprobe veth)")?;
+        let mut rt = Rt::open()?;
+        let node_ip = IpAddr::from([192, 0, 2, 1]);
+        let [first, second] = ["one", "other"].map(|name| VethEnd { name, mac: None, namespace: None });
+        rt.add_veth(first, second, 1500, "").context("pods need veth devices (modprobe veth)")?;
         let index = rt.link("one")?.context("the new veth device vanished")?.index;
         rt.add_address(Address { index, ip: node_ip, prefix: 24, scope: libc::RT_SCOPE_UNIVERSE })?;
         rt.set_up(index)?;
+
         let ranges = Ranges {
             pods: "10.42.0.0/24".parse()?,
             cluster: "10.42.0.0/16".parse()?,
@@ -38,6 +40,7 @@ pub fn kernel_support() -> Result<()> {
             extra_cidrs: Vec::new(),
             plugins: false,
         };
+
         let has_nftables = skiff_netlink::nft::Nft::open_if_supported()?.is_some();
         ensure!(has_nftables, "NetworkPolicies and masquerading need nftables (modprobe nf_tables)");
         Network::start(config.clone())

@@ -68,16 +68,16 @@ struct ProbeResponses {
 
 /// Probes all paths from the calling thread's network namespace.
 pub(crate) fn all(path_probes: &[PathProbe]) -> Vec<ProbeResult> {
-    let some = |some: &[PathProbe]| {
+    let run_batch = |batch: &[PathProbe]| {
         std::thread::scope(|scope| {
-            let running: Vec<_> = some.iter().map(|path_probe| scope.spawn(move || one(path_probe))).collect();
+            let running: Vec<_> = batch.iter().map(|path_probe| scope.spawn(move || probe_path(path_probe))).collect();
             running.into_iter().flat_map(|thread| thread.join()).collect::<Vec<_>>()
         })
     };
-    path_probes.chunks(CONCURRENCY).flat_map(some).collect()
+    path_probes.chunks(CONCURRENCY).flat_map(run_batch).collect()
 }
 
-pub(crate) fn one(path_probe: &PathProbe) -> ProbeResult {
+pub(crate) fn probe_path(path_probe: &PathProbe) -> ProbeResult {
     let fault = match path_probe.path {
             Some(path) => fault(run_probes(path_probe, path), path, path_probe.mtu),
             None => Some(
@@ -92,7 +92,8 @@ pub(crate) fn one(path_probe: &PathProbe) -> ProbeResult {
 /// fails.
 pub(crate) fn path_mtu(path_probe: &PathProbe) -> Option<u32> {
     path_probe.path?;
-    let (from, to) = (inner_address(path_probe.from), inner_address(path_probe.to));
+    let from = inner_address(path_probe.from);
+    let to = inner_address(path_probe.to);
     let least = path_probe.mtu_max.min(if to.is_ipv4() { 576 } else { 1280 });
     FIRST_ECHOES_MS.iter().find_map(|ms| echoes(from, to, &[least], Duration::from_millis(*ms), true).ok())?;
     // Send each size twice, so that packet loss is not mistaken for a low MTU.
@@ -142,9 +143,11 @@ pub(crate) fn silent(path_probes: &[PathProbe]) -> Vec<String> {
 
 fn run_probes(path_probe: &PathProbe, path: PeerPath) -> ProbeResponses {
     let node_ip = path.node_ip();
-    let (from, to) = (inner_address(path_probe.from), inner_address(path_probe.to));
+    let from = inner_address(path_probe.from);
+    let to = inner_address(path_probe.to);
     let small = passes(&|| echo(from, to, SMALL_BYTES));
     let tcp = passes(&|| dial(SockType::Stream, None, from, (to, CLOSED_PORT).into()).map(drop));
+
     ProbeResponses {
         machine: small || tcp || passes(&|| echo(Cidr::around(node_ip, 0).base(), node_ip, SMALL_BYTES)),
         large: small && passes(&|| echo(from, to, path_probe.mtu)),
@@ -203,18 +206,22 @@ fn echoes(from: IpAddr, to: IpAddr, sizes: &[u32], within: Duration, no_fragment
         IpAddr::V4(_) => (SockProtocol::Icmp, [8, 0, !8, !0], 0, 20, 20),
         IpAddr::V6(_) => (SockProtocol::IcmpV6, [128, 0, 0, 0], 129, 40, 0),
     };
+
     let socket = UdpSocket::from(dial(SockType::Raw, Some(protocol), from, (to, 0).into())?);
     socket.set_read_timeout(Some(within))?;
     setsockopt(&socket, sockopt::RcvBufForce, &(2 << 20))?;
     if no_fragment {
         never_fragment(&socket, to)?;
     }
+
     let mut packet = vec![0; u16::MAX.into()];
     packet[..4].copy_from_slice(&request);
     let send = |size: &u32| socket.send(&packet[..(*size as usize).saturating_sub(header)]);
     // The first send may fail with an ICMP error for the previous packet.
     let sent = sizes.iter().filter(|size| send(size).or_else(|_| send(size)).is_ok()).count();
-    let (started, mut largest) = (Instant::now(), None);
+
+    let started = Instant::now();
+    let mut largest = None;
     while sent > 0 && largest.as_ref() != sizes.first() {
         // Replies that arrived in time still count if this thread was delayed, up to a limit.
         let is_late = started.elapsed() >= within;

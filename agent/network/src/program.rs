@@ -167,6 +167,7 @@ impl Program {
             next.put(ChainId::SourceRestricted(key.clone()), port.and_then(|port| guarded(key, port)));
             next.put(ChainId::ClusterWide(key.clone()), port.and_then(|port| cluster_wide(key, port)));
         }
+
         let hosts = host_chains(hosts);
         let first = ChainId::Host(Protocol::Tcp, 0);
         let gone: Vec<_> = self.chains.range(first..).filter(|(id, _)| !hosts.contains_key(id)).collect();
@@ -192,6 +193,7 @@ impl Program {
         let by_port = [NODE_PORTS, HOST_PORTS].map(|map| (map, port_key(protocol, to.port())));
         let by_port = by_port.into_iter().filter(|(map, _)| is_local && (*map == HOST_PORTS || !to.ip().is_loopback()));
         let mut elements = [(SERVICE_IPS, address_key(to.ip(), protocol, to.port()))].into_iter().chain(by_port);
+
         let lines_of = |id: &ChainId| self.chains.get(id).map(|body| body.lines.iter());
         let mut lines = lines_of(elements.find_map(|element| self.claims.get(&element)?.first())?)?;
         loop {
@@ -233,6 +235,7 @@ impl Program {
         if before.as_deref() == body.as_ref() {
             return;
         }
+
         if let Some(before) = before {
             for element in &before.elements {
                 let claims = self.claims.entry(element.clone()).or_default();
@@ -248,6 +251,7 @@ impl Program {
                 .for_each(|name| uncount(&mut self.affinity_sets, name));
             self.chains.remove(&id);
         }
+
         if let Some(body) = body {
             for element in &body.elements {
                 let claims = self.claims.entry(element.clone()).or_insert_with(|| Vec::with_capacity(1));

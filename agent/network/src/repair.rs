@@ -50,7 +50,9 @@ impl Network {
 }
 
 fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, rounds: &Rounds, on_repair: &dyn Fn(String)) -> Result<()> {
-    let (mut damaged, mut due, mut save_due) = (BTreeSet::new(), Instant::now(), Instant::now());
+    let mut damaged = BTreeSet::new();
+    let mut due = Instant::now();
+    let mut save_due = Instant::now();
     let mut log = Log { since: Instant::now(), count: 0 };
     loop {
         let changes = monitor.wait(due.saturating_duration_since(Instant::now()));
@@ -65,6 +67,7 @@ fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, rounds: &Rounds, on_rep
             (repairs, compares)
         };
         let Some((repairs, compared)) = if_alive(inner, pass) else { return Ok(()) };
+
         if !repairs.failed.is_empty() {
             due = Instant::now() + RETRY;
             worker::publish(rounds, Err(format!("cannot repair the node's network: {}", summary(&repairs.failed))));
@@ -73,6 +76,7 @@ fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, rounds: &Rounds, on_rep
             worker::publish(rounds, Ok(()));
         }
         log.write(&repairs, on_repair);
+
         std::thread::sleep((4 * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
         if damaged.is_empty() && Instant::now() >= save_due {
             save_due = save(inner).unwrap_or(save_due);
@@ -86,7 +90,8 @@ fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
     let started = Instant::now();
     let read = |inner: &mut Inner| {
         std::mem::take(&mut inner.is_unsaved).then(|| {
-            let (mut copies, dir) = (Copies::default(), &inner.config.state_dir);
+            let mut copies = Copies::default();
+            let dir = &inner.config.state_dir;
             std::fs::create_dir_all(dir)?;
             inner.stacks.iter_mut().try_for_each(|stack| stack.copy(dir, &mut copies)).map(|()| copies)
         })
@@ -110,7 +115,8 @@ impl Log {
             return;
         }
         if self.since.elapsed() > Duration::from_secs(60) {
-            (self.since, self.count) = (Instant::now(), 0);
+            self.since = Instant::now();
+            self.count = 0;
         }
         self.count += 1;
         let mut message = format!("repaired the node's network: restored {}", summary(&repairs.restored));
@@ -134,6 +140,7 @@ impl Inner {
             Some(process) => format!(" (changed by {})", process.escape_debug()),
             None => String::new(),
         };
+
         // The tables that drop packets come first.
         for name in guard.into_iter().chain([policies::TABLE, layout::TABLE, loopback::TABLE]) {
             for stack in &mut self.stacks {
@@ -168,9 +175,11 @@ impl Inner {
                 Err(error) => repairs.failed.push(error.to_string()),
             }
         }
+
         if !observed.is_up(self.loopback) {
             repairs.note("device lo".into(), self.rt.set_up(self.loopback));
         }
+
         // The node's address may have moved to another device. While it is on none, the last uplink is used.
         let moved = self.config.node_ips.iter().map(|ip| network::uplink(*ip, &observed.addresses, &links));
         let uplinks: Vec<_> = moved.zip(&self.uplinks).map(|(now, before)| now.unwrap_or(*before)).collect();
@@ -180,10 +189,12 @@ impl Inner {
             self.uplinks = if outcome.is_ok() { uplinks } else { self.uplinks.clone() };
             repairs.note("routes on the changed uplink".into(), outcome);
         }
+
         is_outdated |= self.routing.repair_device(&mut self.rt, &self.config, &observed, repairs);
         if is_outdated {
             observed = Observed::read(&mut self.rt)?;
         }
+
         for stack in &self.stacks {
             stack.repair(
                 &mut self.rt,
@@ -217,6 +228,7 @@ impl Inner {
                     }
                 }
             }
+
             let outcome = (self.rt.set_mac(device, pods::NODE_MAC))
                 .and_then(|()| pods::bring_up(&mut self.rt, device, &pod.ips))
                 .and_then(|()| pod.ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip)));

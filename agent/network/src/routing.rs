@@ -63,6 +63,7 @@ impl Routing {
             encrypted::remove(rt)?;
             routing.tunnel = vxlan.unwrap_or_default();
         }
+
         // The machine behind a WireGuard route is not known until the first list of nodes.
         let observed = Observed::read(rt)?;
         let unknown = Cidr::around(config.node_ips[0], 0).base();
@@ -91,12 +92,14 @@ impl Routing {
         // One node's invalid data must not break the routes to the others.
         let mut outcome = self.encrypted.as_mut().map_or(Ok(()), |device| device.set_peers(config, &peers, &desired));
         self.peers = Some(peers);
+
         if desired.values().any(|path| matches!(path, PeerPath::Tunnel { .. })) {
             let before = self.tunnel;
             self.tunnel = peers::tunnel_device(rt, config, self.tunnel_mtu(config))?;
             // A new device has no routes yet.
             self.paths.retain(|_, path| self.tunnel == before || !matches!(path, PeerPath::Tunnel { .. }));
         }
+
         // Changed routes are replaced in place, so that there is never a gap.
         let stale: Vec<_> =
             self.paths.iter().filter(|(to, _)| !desired.contains_key(to)).map(|(to, path)| (*to, *path)).collect();
@@ -107,6 +110,7 @@ impl Routing {
             // Other tunnel routes to that node shared the deleted entries and must be reinstalled.
             self.paths.retain(|to, other| *other != path || !desired.contains_key(to));
         }
+
         for (to, path) in desired {
             if self.paths.get(&to) != Some(&path) {
                 let mtu = self.path_mtus.get(&to).copied().filter(|mtu| *mtu < self.mtu_max(config, path));
@@ -157,6 +161,7 @@ impl Routing {
         if !is_needed || link.is_some_and(|link| link.up && link.mtu == mtu) && has_addresses && has_mac {
             return false;
         }
+
         let (name, restored) = match (is_encrypted, link) {
             (false, _) => (peers::DEVICE, peers::tunnel_device(rt, config, mtu).map_err(Into::into)),
             (true, Some(_)) => {
@@ -180,7 +185,8 @@ impl Routing {
     /// Restores the routes to other nodes, with their neighbour and forwarding entries.
     pub fn repair_routes(&self, rt: &mut Rt, config: &Config, observed: &Observed, repairs: &mut Repairs) {
         for (&to, &path) in &self.paths {
-            let (route, device) = (peers::route(self.tunnel, to, path), self.tunnel);
+            let route = peers::route(self.tunnel, to, path);
+            let device = self.tunnel;
             let has_entries = match path {
                 PeerPath::Tunnel { node_ip, mac } => {
                     observed.neighbours.contains(&Neighbour { device, ip: peers::gateway(to), mac })
@@ -200,11 +206,13 @@ impl Routing {
     pub fn probes(&self, config: &Config, is_chosen: impl Fn(&str) -> bool) -> Vec<PathProbe> {
         let pod_mtu = self.pod_mtu(config);
         let trial = |(peer, to): (&Peer, Cidr)| {
-            let (from, path) = (peers::own_pods(config, to)?, self.paths.get(&to).copied());
+            let from = peers::own_pods(config, to)?;
+            let path = self.paths.get(&to).copied();
             let mtu_max = path.map_or(pod_mtu, |path| self.mtu_max(config, path));
             let mtu = self.path_mtus.get(&to).map_or(pod_mtu, |found| pod_mtu.min(*found));
             Some(PathProbe { node: peer.name.clone(), from, to, path, mtu, mtu_max })
         };
+
         let others = self
             .peers
             .as_deref()

@@ -114,7 +114,7 @@ pub struct EndpointSet {
 impl EndpointSet {
     /// Limits the endpoints per family, starting from an offset.
     fn limited(self, most: usize, offset: usize) -> EndpointSet {
-        let (four, six): (Vec<_>, Vec<_>) = self.endpoints.into_iter().partition(|one| one.ip.is_ipv4());
+        let (four, six): (Vec<_>, Vec<_>) = self.endpoints.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
         let endpoints = [four, six].into_iter().flat_map(|mut all| {
             if all.len() > most {
                 let first = offset % all.len();
@@ -237,20 +237,24 @@ pub fn ports(
     if spec.type_.as_deref() == Some("ExternalName") || cluster_ips.is_empty() {
         return Vec::new();
     }
+
     let count = spec.ports.as_ref().map_or(0, Vec::len);
     let external = External::of(service, count, protected);
     let preserve_client_ip = spec.external_traffic_policy.as_deref() == Some("Local");
     let inside_local = spec.internal_traffic_policy.as_deref() == Some("Local");
+
     let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
     let sticky =
         (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).unsigned_abs());
     let endpoints: usize = slices.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).sum();
     let sticky = sticky.map(|seconds| if endpoints * count > AFFINITY_SETS_MAX { 0 } else { seconds });
+
     let preferred = match spec.traffic_distribution.as_deref() {
         Some("PreferSameNode") => Distance::Node,
         Some("PreferSameZone" | "PreferClose") => Distance::Zone,
         _ => Distance::Cluster,
     };
+
     let proxied: Vec<_> = slices.iter().filter(|slice| is_proxied(&slice.metadata)).cloned().collect();
     let mut by_port = candidates(&proxied, here, |_| true);
     let decide = |port: &SpecPort| {
@@ -281,6 +285,7 @@ pub fn ports(
         };
         Some((key, decided))
     };
+
     spec.ports.iter().flatten().take(PORTS_MAX).filter_map(decide).collect()
 }
 
@@ -322,19 +327,22 @@ impl External {
         fn limited<T>(ports: usize, list: Vec<T>) -> Vec<T> {
             if fits(ports, list.len()) { list } else { Vec::new() }
         }
+
         let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
         let is_own = |ip: &IpAddr| protected.assigned.get(ip).is_none_or(|owners| owners.contains(namespace));
         let mut named = limited(ports, external_ips(service).collect());
         named.retain(|ip| protected.permits(*ip, false) && is_own(ip));
+
         // A proxy may terminate TLS or add the PROXY protocol, so clients in the cluster must not bypass it.
         let given = balancer(service).filter(|given| given.ip_mode.as_deref() != Some("Proxy")).filter_map(|given| {
             let ip = given.ip.as_ref()?.parse().ok().filter(|ip| protected.permits(*ip, true))?;
             let listed = given.ports.as_ref().filter(|ports| !ports.is_empty()).map(|ports| {
-                let working = ports.iter().filter(|one| one.error.is_none());
-                working.filter_map(|one| Some((one.port, Protocol::from_name(Some(&one.protocol))?))).collect()
+                let working = ports.iter().filter(|port| port.error.is_none());
+                working.filter_map(|port| Some((port.port, Protocol::from_name(Some(&port.protocol))?))).collect()
             });
             Some((ip, listed))
         });
+
         let ranges = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref());
         let allowed = ranges.and_then(allowed).map(|ranges| limited(ports, ranges));
         External { named, balancer: limited(ports, given.collect()), allowed }
@@ -356,9 +364,11 @@ pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &LocalNode
     let spec = service.spec.as_ref().filter(|_| is_proxied(&service.metadata))?;
     // Older servers accepted any port here. The range check stops a Service from claiming arbitrary host ports.
     let port = number(spec.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
-    let all =
-        slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).filter_map(|one| candidate(one, 0, here));
-    let ready = all.filter(|one| one.ready && one.distance == Distance::Node).map(|one| one.at.ip);
+    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let all = endpoints.filter_map(|endpoint| candidate(endpoint, 0, here));
+    let ready = all
+        .filter(|candidate| candidate.ready && candidate.distance == Distance::Node)
+        .map(|candidate| candidate.at.ip);
     let (four, six): (BTreeSet<_>, BTreeSet<_>) = ready.partition(IpAddr::is_ipv4);
     Some((port, four.len().max(six.len())))
 }
@@ -438,14 +448,15 @@ fn candidates(
     let total = slices.iter().map(entries).sum::<usize>().max(ENDPOINT_ENTRIES_MAX);
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
-        let mut all: Vec<_> = slice.endpoints.iter().flatten().filter_map(|one| candidate(one, 0, here)).collect();
-        all.sort_by_key(|one| (!one.ready, !one.serving, one.distance));
+        let mut all: Vec<_> =
+            slice.endpoints.iter().flatten().filter_map(|endpoint| candidate(endpoint, 0, here)).collect();
+        all.sort_by_key(|candidate| (!candidate.ready, !candidate.serving, candidate.distance));
         all.truncate((all.len() * ENDPOINT_ENTRIES_MAX / total).max(1));
         for offered in slice.ports.iter().flatten() {
             let name = offered.name.as_deref().unwrap_or_default();
             let usable = Protocol::from_name(offered.protocol.as_deref()).zip(offered.port.and_then(number));
             let Some((protocol, port)) = usable.filter(|_| is_wanted(name)) else { continue };
-            let at_port = all.iter().map(|one| Candidate { at: Endpoint { port, ..one.at }, ..*one });
+            let at_port = all.iter().map(|candidate| Candidate { at: Endpoint { port, ..candidate.at }, ..*candidate });
             found.entry((name.to_owned(), protocol)).or_default().extend(at_port);
         }
     }
@@ -473,13 +484,17 @@ fn candidate(endpoint: &SliceEndpoint, port: u16, here: &LocalNode) -> Option<Ca
 /// `local`: only this node's. `preferred`: ready ones within this distance come before those further away
 /// (`trafficDistribution`).
 fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> EndpointSet {
-    let usable = || candidates.iter().filter(|one| one.ready || one.serving && one.terminating);
-    let rank = |one: &Candidate| if one.ready { (0, one.distance.max(preferred)) } else { (1, Distance::Cluster) };
+    let usable = || candidates.iter().filter(|candidate| candidate.ready || candidate.serving && candidate.terminating);
+    let rank = |candidate: &Candidate| {
+        if candidate.ready { (0, candidate.distance.max(preferred)) } else { (1, Distance::Cluster) }
+    };
     let mut endpoints = BTreeSet::new();
     for family in [Family::Ipv4, Family::Ipv6] {
-        let allowed = || usable().filter(|one| family.has(one.at.ip) && (!local || one.distance == Distance::Node));
+        let allowed = || {
+            usable().filter(|candidate| family.has(candidate.at.ip) && (!local || candidate.distance == Distance::Node))
+        };
         let best = allowed().map(rank).min();
-        endpoints.extend(allowed().filter(|one| Some(rank(one)) == best).map(|one| one.at));
+        endpoints.extend(allowed().filter(|candidate| Some(rank(candidate)) == best).map(|candidate| candidate.at));
     }
     EndpointSet {
         has_remote_endpoints: endpoints.is_empty() && usable().next().is_some(),

@@ -95,6 +95,7 @@ impl FamilyStack {
             Some(nft) => Dataplane::Kernel { nft, conntrack: Socket::netfilter()?, rt: Rt::open()? },
             None => Dataplane::Relay(Box::new(Relay::start(node_ip, dns_ip)?)),
         };
+
         Ok(FamilyStack {
             ranges,
             cluster: config.cluster(ranges),
@@ -201,9 +202,11 @@ impl FamilyStack {
             nft.commit("restore the nftables table skiff", snapshot.clone())?;
             return self.admit_open_pods(desired);
         }
+
         self.rebuild(desired)?;
         // Stale flows time out by themselves, so a failure here is no reason to rebuild again.
-        let _ = (self.delete_stale_flows(FlowFilter::Udp, None), self.delete_stale_flows(FlowFilter::Unreplied, None));
+        let _ = self.delete_stale_flows(FlowFilter::Udp, None);
+        let _ = self.delete_stale_flows(FlowFilter::Unreplied, None);
         Ok(())
     }
 
@@ -242,13 +245,15 @@ impl FamilyStack {
 
     /// Updates the pod CIDRs. The next [`FamilyStack::reprogram`] rebuilds the table.
     pub fn set_ranges(&mut self, config: &Config) {
-        (self.cluster, self.programmed) = (config.cluster(self.ranges), None);
+        self.cluster = config.cluster(self.ranges);
+        self.programmed = None;
     }
 
     /// Removes the addresses and tables.
     pub fn teardown(&mut self, rt: &mut Rt, loopback: u32) -> Result<()> {
         self.addresses(loopback).try_for_each(|address| rt.delete_address(address))?;
-        (self.programmed, self.pool) = (None, AddressPool::new(self.ranges.pods));
+        self.programmed = None;
+        self.pool = AddressPool::new(self.ranges.pods);
         match &mut self.engine {
             Dataplane::Kernel { nft, .. } => nft.drop_table(self.family, TABLE)?,
             Dataplane::Relay(relay) => relay.teardown()?,
@@ -370,6 +375,7 @@ impl FamilyStack {
         let program = self.program(&Program::default(), desired);
         let open = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
         let own = open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip))));
+
         match &mut self.engine {
             Dataplane::Relay(relay) => relay.apply(&program)?,
             Dataplane::Kernel { nft, .. } => {
@@ -383,18 +389,23 @@ impl FamilyStack {
                 }
                 own.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
                 change(&mut batch, &Program::default(), &program);
-                let (table, mut clients) = (Table::new(self.family, TABLE), Batch::new(self.family, TABLE));
+
+                let table = Table::new(self.family, TABLE);
+                let mut clients = Batch::new(self.family, TABLE);
                 for set in program.affinity_sets.keys() {
                     // The old table may lack the set.
                     let _ = nft.copy_elements(&table, set, &mut clients);
                 }
+
                 nft.commit("create the nftables table skiff", batch)?;
                 if let Err(error) = nft.commit("restore session affinity", clients) {
                     tracing::warn!("session affinity may be lost: {error}");
                 }
             }
         }
-        (self.programmed, self.inherited) = (Some(program), None);
+
+        self.programmed = Some(program);
+        self.inherited = None;
         Ok(())
     }
 }

@@ -31,7 +31,9 @@ impl StaleFlows<'_> {
         let mut protocols = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter();
         let protocol = protocols.find(|protocol| protocol.number() == original.protocol);
         let Some(protocol) = protocol.filter(|_| Some(original.destination) != self.dns_ip) else { return false };
-        let (ip, backend) = (original.destination, Endpoint { ip: reply.source, port: reply.source_port });
+
+        let ip = original.destination;
+        let backend = Endpoint { ip: reply.source, port: reply.source_port };
         let to = (ip, original.destination_port).into();
         match self.program.backends(protocol, original.source, to, &self.local) {
             Some(endpoints) => !endpoints.contains(&backend),

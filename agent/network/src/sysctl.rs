@@ -15,6 +15,7 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
         changed.extend((!is(name, value)).then(|| format!("sysctl {}", name.replace('/', "."))));
         netns::set_parameter(name, value)
     };
+
     if family == Family::Ipv4 {
         set_parameter("net/ipv4/ip_forward", "1")?;
         for link in
@@ -25,6 +26,7 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
                 set_parameter(&name, "1")?;
             }
         }
+
         // Replies may arrive on a different device (VXLAN, several uplinks), so strict reverse path filtering is
         // relaxed to loose.
         if is("net/ipv4/conf/all/rp_filter", "1") {
@@ -32,6 +34,7 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
         }
         return Ok(changed);
     }
+
     // With forwarding on, router advertisements are ignored unless `accept_ra` is 2, and the host would lose its
     // default route.
     for link in links.iter().filter(|link| pods::parse_label(link).is_none()) {
@@ -40,6 +43,7 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
             set_parameter(&of("accept_ra"), "2")?;
         }
     }
+
     set_parameter("net/ipv6/conf/all/forwarding", "1")
         .context("the cluster uses IPv6, which this machine's kernel must support")?;
     for link in links.iter().filter(|link| pods::parse_label(link).is_some()) {

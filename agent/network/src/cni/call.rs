@@ -33,18 +33,22 @@ pub async fn call(program: &Path, variables: &[(&str, &str)], input: &Value, wit
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut running = ChildGuard(command.spawn().context("start it (see --cni-dir)")?);
     let child = &mut running.0;
+
     let stdin = child.stdin.take();
     let write_input = async move { stdin?.write_all(input.to_string().as_bytes()).await.ok() };
     let run = async {
         let (_, out, err) = tokio::join!(write_input, read(child.stdout.take()), read(child.stderr.take()));
         (child.wait().await, out, err)
     };
+
     let ended = tokio::time::timeout(within, run).await.ok();
     let (status, out, err) = ended.with_context(|| format!("it did not exit within {within:?} and was killed"))?;
-    let (status, output) = (status?, skiff_json::from_str::<Value>(&out).unwrap_or_default());
+    let status = status?;
+    let output = skiff_json::from_str::<Value>(&out).unwrap_or_default();
     if status.success() {
         return Ok(output);
     }
+
     let error_text = match output["msg"].as_str() {
         Some(message) => format!("{message} {}", output["details"].as_str().unwrap_or_default()),
         None => format!("{status}: {err} {out}"),

@@ -84,6 +84,7 @@ impl CniPlugins {
         let ips = |record: &AttachmentRecord| {
             conflist::addresses(record.result.as_ref().unwrap_or(&Value::Null), &self.ranges)
         };
+
         let record = match self.load(uid) {
             Some(record) if !ips(&record).is_empty() && pods::is_connected(&namespace, &ips(&record))? => {
                 *held = Some(namespace);
@@ -94,8 +95,8 @@ impl CniPlugins {
                 let arguments = format!(
                     "IgnoreUnknown=1;K8S_POD_NAMESPACE={space};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"
                 );
-                let (list, offered) =
-                    (ConfList::first_in(&self.dirs.configurations)?, conflist::offered(&options, &self.ranges));
+                let list = ConfList::first_in(&self.dirs.configurations)?;
+                let offered = conflist::offered(&options, &self.ranges);
                 self.add(
                     AttachmentRecord { uid: uid.into(), arguments, list, offered, result: None },
                     held.insert(namespace),
@@ -103,10 +104,12 @@ impl CniPlugins {
                 .await?
             }
         };
+
         ensure!(
             !ips(&record).is_empty(),
             "the CNI plugins gave eth0 no address in the cluster's IP families: check their ipam configuration"
         );
+
         let host_ports = if record.list.has_capability("portMappings") { Vec::new() } else { options.host_ports };
         self.network.adopt(uid, ips(&record), host_ports).await?;
         Ok(ips(&record))
@@ -176,6 +179,7 @@ impl CniPlugins {
             ("CNI_ARGS", record.arguments.as_str()),
             ("CNI_PATH", &*programs),
         ];
+
         let input = record.list.input(plugin, &record.offered, record.result.as_ref());
         let output = call::call(&self.dirs.programs.join(&plugin.program), &variables, &input, CALL_TIMEOUT).await;
         output.with_context(|| format!("{verb} of the CNI plugin {}", plugin.program))
@@ -191,7 +195,8 @@ impl CniPlugins {
 
     /// Synced, because plugin state survives a power failure.
     async fn save(&self, record: &AttachmentRecord) -> Result<()> {
-        let (file, bytes) = (self.file(&record.uid), skiff_json::to_vec(record)?);
+        let file = self.file(&record.uid);
+        let bytes = skiff_json::to_vec(record)?;
         let write = move || {
             let mut fresh = File::create(file.with_extension("new"))?;
             fresh.write_all(&bytes)?;

@@ -20,6 +20,7 @@ pub fn guard(config: &Config) -> Result<()> {
         batch.add_table();
         batch.delete_table();
         batch.add_table();
+
         // The filters see packets as they are on the wire: inbound before NAT, outbound after it.
         for (name, kind, number, priority) in
             [("in", Kind::Filter, 0, -300), ("source", Kind::Nat, 4, 99), ("out", Kind::Filter, 4, 300)]
@@ -27,6 +28,7 @@ pub fn guard(config: &Config) -> Result<()> {
             let hook = Hook { kind, number, priority, device: None, drop: false };
             batch.add_chain(&Chain { name: name.into(), hook: Some(hook) });
         }
+
         let foreign = |field| Expr::within(field, ranges.pods, false);
         // Peers accept only this node's pod addresses as sources, so masquerade others and never forward peers'
         // traffic.
@@ -38,6 +40,7 @@ pub fn guard(config: &Config) -> Result<()> {
             "in",
             &[named(Load::InputName, DEVICE), foreign(Load::Destination), verdict(Verdict::Drop)].concat(),
         );
+
         for (chain, device) in [("in", Load::InputName), ("out", Load::OutputName)] {
             // The overlay device has the same name prefix as pod veths.
             for inside in [pods::DEVICES, "lo\0"] {
@@ -49,9 +52,11 @@ pub fn guard(config: &Config) -> Result<()> {
                 }
             }
         }
+
         // Otherwise a host on the local network could enter the tunnel with this node's identity.
         batch
             .add_rule("in", &[Expr::within(Load::Destination, ranges.services, true), verdict(Verdict::Drop)].concat());
+
         nft.commit("create the nftables table that blocks unencrypted pod traffic", batch)?;
     }
     Ok(())

@@ -60,6 +60,7 @@ impl WireguardOverlay {
             WireguardOverlay::Kernel(kernel, has) => (kernel, has),
             WireguardOverlay::Userspace(thread) => return thread.send_command(Command::Peers(desired)),
         };
+
         let gone: Vec<_> = has.keys().filter(|key| !desired.contains_key(*key)).copied().collect();
         // Add new peers first, so that a range always has a peer during key rotation.
         for (key, remote) in desired {
@@ -68,6 +69,7 @@ impl WireguardOverlay {
                 has.insert(key, Some(remote));
             }
         }
+
         for key in gone {
             kernel.set_peer(&key, None)?;
             has.remove(&key);

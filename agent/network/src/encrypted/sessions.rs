@@ -88,7 +88,8 @@ impl Sessions {
     /// The session for a key, created if needed. `None` for an unknown key.
     fn session_for(&mut self, key: Key) -> Option<&mut Session> {
         if !self.open.contains_key(&key) {
-            let (own, remote) = (self.own.as_ref()?, self.remotes.get(&key)?.clone());
+            let own = self.own.as_ref()?;
+            let remote = self.remotes.get(&key)?.clone();
             let mut indexes = (1..INDEXES).map(|step| (self.last_index + step) % INDEXES);
             let index = indexes.find(|index| !self.by_index.contains_key(index))?;
             let noise = Tunn::new(own.private.clone(), key.into(), None, None, index, Some(own.limiter.clone()));
@@ -139,6 +140,7 @@ impl Sessions {
                 }
             }
         }
+
         // A peer that still uses an earlier process's session would take 15 s to notice, so start a handshake.
         let candidates = self.by_machine.range((from.ip(), [0; 32])..=(from.ip(), [u8::MAX; 32]));
         let candidates: Vec<_> = candidates.map(|(_, key)| *key).collect();

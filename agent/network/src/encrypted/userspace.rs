@@ -49,7 +49,9 @@ impl Userspace {
         socket.set_nonblocking(true)?;
         setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BYTES)?;
         setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BYTES)?;
-        let ((commands, command_rx), (wakeup, wakeup_rx)) = (mpsc::sync_channel(1), UnixStream::pair()?);
+
+        let (commands, command_rx) = mpsc::sync_channel(1);
+        let (wakeup, wakeup_rx) = UnixStream::pair()?;
         let thread = std::thread::Builder::new().name("wireguard".into()).spawn(move || {
             let mut sessions = Sessions::default();
             // A panic costs one packet.
@@ -80,7 +82,8 @@ fn run_loop(
     commands: &mpsc::Receiver<Command>,
     sessions: &mut Sessions,
 ) {
-    let (mut packet, mut buffer) = (vec![0; PACKET_BYTES_MAX], vec![0; 2 * PACKET_BYTES_MAX]);
+    let mut packet = vec![0; PACKET_BYTES_MAX];
+    let mut buffer = vec![0; 2 * PACKET_BYTES_MAX];
     let mut ticked = Instant::now();
     loop {
         let mut all = [wakeup.as_fd(), tun.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
@@ -88,7 +91,8 @@ fn run_loop(
         if all[0].any() == Some(true) && matches!(wakeup.read(&mut packet), Ok(0)) {
             return;
         }
-        commands.try_iter().for_each(|send_command| match send_command {
+
+        commands.try_iter().for_each(|command| match command {
             Command::Key(private) => sessions.set_key(private),
             Command::Peers(remotes) => sessions.set_peers(remotes),
         });
@@ -96,6 +100,7 @@ fn run_loop(
             ticked = Instant::now();
             sessions.tick(socket, &mut buffer);
         }
+
         for _ in 0..BATCH {
             match tun.read(&mut packet) {
                 Ok(length) => sessions.encrypt(socket, &packet[..length], &mut buffer),
@@ -104,6 +109,7 @@ fn run_loop(
                 Err(_) => break,
             };
         }
+
         for _ in 0..BATCH {
             let Ok((length, from)) = socket.recv_from(&mut packet) else { break };
             if let Some(length) = sessions.decrypt(socket, from, &packet[..length], &mut buffer) {

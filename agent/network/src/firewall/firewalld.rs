@@ -51,10 +51,13 @@ impl TrustedZone {
         let listed = tool::run("firewall-cmd", &["--zone=trusted", "--list-sources"])?;
         let parse = |source: &str| source.parse().ok().or_else(|| source.parse().ok().map(Cidr::host));
         let present: BTreeSet<Cidr> = listed.split_whitespace().filter_map(parse).collect();
-        let (missing, stale) = (wanted - &present, &(&self.added - wanted) & &present);
+        let missing = wanted - &present;
+        let stale = &(&self.added - wanted) & &present;
+
         if is_recorded && !missing.is_empty() {
             record(&missing).unwrap_or_else(|error| tracing::warn!("cannot write {RECORD}: {error}"));
         }
+
         for (option, sources) in [("--add-source", &missing), ("--remove-source", &stale)] {
             let options: Vec<_> = sources.iter().map(|source| format!("{option}={source}")).collect();
             if !options.is_empty() {
@@ -63,6 +66,7 @@ impl TrustedZone {
                 tool::run("firewall-cmd", &arguments)?;
             }
         }
+
         self.added = &(&self.added | &missing) & wanted;
         Ok((!missing.is_empty() || !stale.is_empty()).then_some(()))
     }

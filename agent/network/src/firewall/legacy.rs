@@ -31,7 +31,8 @@ pub fn fingerprints() -> [Option<Info>; 2] {
             let socket =
                 is_loaded(family).then(|| socket(domain, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Raw));
             let socket = socket?.ok()?;
-            let (mut info, mut length): (Info, _) = ([0; _], size_of::<Info>() as libc::socklen_t);
+            let mut info: Info = [0; _];
+            let mut length = size_of::<Info>() as libc::socklen_t;
             info[..6].copy_from_slice(b"filter");
             // SAFETY: the kernel reads and writes at most `length` bytes of `info`.
             let result = unsafe {

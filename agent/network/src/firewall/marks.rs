@@ -89,15 +89,18 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
     add_table(&mut batch);
     batch.delete_table();
     add_table(&mut batch);
+
     batch.add_map(&layout::set(MEMBERS, &[family.address()]));
     let members = traffic.members.iter().filter(|ip| family.has(**ip));
     batch.add_elements(MEMBERS, &members.map(|ip| (octets(*ip), Data::None)).collect::<Vec<_>>());
+
     let name = |hook: Hook| hook.chain().to_lowercase();
     for hook in traffic.hooks() {
         let place =
             nft::Hook { kind: Kind::Filter, number: hook as u32, priority: PRIORITY, device: None, drop: false };
         batch.add_chain(&Chain { name: name(hook), hook: Some(place) });
     }
+
     let mut mark = |hook, conditions: &[&[Expr]]| {
         batch.add_rule(&name(hook), &[conditions.concat(), Expr::add_to_mark(MARK)].concat());
     };
@@ -107,11 +110,13 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
         let icmp = if family == Family::Ipv4 { libc::IPPROTO_ICMP } else { libc::IPPROTO_ICMPV6 };
         mark(Hook::Input, &[&[Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![icmp as u8])], &from_member]);
     }
+
     for (protocol, port) in &traffic.ports {
         let protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
         let port = [Expr::Load(Load::DestinationPort, REG_1), Expr::Equal(REG_1, port.to_be_bytes().to_vec())];
         mark(Hook::Input, &[&protocol, &port, &from_member]);
     }
+
     for PodTraffic { own, cluster, by_device } in traffic.pods.iter().filter(|pods| family.has(pods.own.base())) {
         let device = if *by_device { Expr::name_starts_with(Load::InputName, pods::DEVICES) } else { Vec::new() };
         let [from_own, to_own] = [Load::Source, Load::Destination].map(|field| Expr::within(field, *own, true));
@@ -128,5 +133,6 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
             mark(Hook::Forward, &[&from_pod, &established]);
         }
     }
+
     batch
 }

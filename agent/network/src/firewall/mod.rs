@@ -63,6 +63,7 @@ impl Network {
                     Overlay::Wireguard => Some(encrypted::UDP_PORT),
                     Overlay::Direct | Overlay::None => None,
                 };
+
                 let pods = |ranges: &crate::Ranges| PodTraffic {
                     own: ranges.pods,
                     cluster: config.cluster(*ranges),
@@ -95,8 +96,8 @@ pub fn start_for_server(
 /// prefix `sk`.
 pub fn start_for_uplink(instance: &str, subnet: Cidr) -> Result<()> {
     let pods = vec![PodTraffic { own: subnet, cluster: vec![subnet], by_device: true }];
-    let (table, traffic) =
-        (format!("{NODE_TABLE}-up-{instance}"), Traffic { pods, is_temporary: true, ..Traffic::default() });
+    let table = format!("{NODE_TABLE}-up-{instance}");
+    let traffic = Traffic { pods, is_temporary: true, ..Traffic::default() };
     std::thread::Builder::new()
         .name("net-firewall".into())
         .spawn(move || run_logged(&table, || Some(traffic.clone())))?;
@@ -145,11 +146,15 @@ fn run(table: &str, mut report: impl FnMut(Result<(), String>), wanted: impl Fn(
         Err(error) if error.errno() == libc::EPERM => return Ok(()),
         Err(error) => anyhow::bail!("cannot watch the host's firewall: {error}"),
     };
+
     let mut firewall = Firewall { table, nft, marked: None, trusted: Default::default() };
-    let (mut due, mut backoff, mut last) = (Instant::now(), TICK, None);
+    let mut due = Instant::now();
+    let mut backoff = TICK;
+    let mut last = None;
     loop {
         let changes = monitor.wait(TICK.min(due.saturating_duration_since(Instant::now())));
         let Some(traffic) = wanted() else { return Ok(()) };
+
         let is_damaged = changes.overrun || changes.tables.iter().any(|changed| changed.name == table);
         if is_damaged {
             firewall.marked = None;
@@ -157,6 +162,7 @@ fn run(table: &str, mut report: impl FnMut(Result<(), String>), wanted: impl Fn(
         if changes.overrun || changes.restructured.iter().any(firewalld::is_firewalld_table) {
             firewall.trusted.invalidate();
         }
+
         let now = (traffic, legacy::fingerprints());
         if is_damaged || !changes.restructured.is_empty() || Instant::now() >= due || last.as_ref() != Some(&now) {
             let repairs = firewall.reconcile(&now.0);
@@ -207,12 +213,14 @@ impl Firewall<'_> {
                 legacy::reconcile(family, hook, repairs);
             }
         }
+
         // A host without a firewall pays nothing per packet.
         let marked = if found.needs_marks { traffic.clone() } else { Traffic::default() };
         if self.marked.as_ref() != Some(&marked) {
             marks::write(&mut self.nft, self.table, &marked)?;
             self.marked = Some(marked);
         }
+
         if found.is_firewalld_locked {
             self.trusted.reconcile(traffic.sources(), !traffic.is_temporary, repairs);
         }

@@ -31,6 +31,7 @@ pub fn reconcile(
         if !applies || table.name.starts_with("skiff") || table.name.starts_with("firewalld_") {
             continue;
         }
+
         let rules = nft.rules(table, name)?;
         let roles: Vec<_> = rules.iter().map(role).collect();
         if !chain.drops && !roles.contains(&Role::CatchAll) {
@@ -40,6 +41,7 @@ pub fn reconcile(
             found.is_firewalld_locked = true;
             continue;
         }
+
         found.needs_marks = true;
         let Some(plan) = placement::plan(&roles) else { continue };
         match place(nft, &chain, &rules, plan.before.map(|index| rules[index].handle)) {

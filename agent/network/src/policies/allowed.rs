@@ -62,7 +62,8 @@ impl Peers {
 
     /// Merges all blocks into one value, so that they do not multiply with ports.
     pub fn joined(all: impl IntoIterator<Item = Peers>) -> Vec<Peers> {
-        let (mut blocks, mut others) = (Vec::new(), Vec::new());
+        let mut blocks = Vec::new();
+        let mut others = Vec::new();
         for peers in all {
             match peers {
                 Peers::Blocks(intervals) => blocks.extend(intervals),
@@ -84,13 +85,15 @@ impl Ports {
 impl AllowList {
     /// The union of these rules, or `None` if it allows everything.
     pub fn union(lines: impl IntoIterator<Item = AllowRule>) -> Option<AllowList> {
-        let (mut blocks, mut others) = (BTreeMap::<Ports, Vec<Interval>>::new(), BTreeMap::<Peers, Vec<Ports>>::new());
+        let mut blocks = BTreeMap::<Ports, Vec<Interval>>::new();
+        let mut others = BTreeMap::<Peers, Vec<Ports>>::new();
         for AllowRule { peers, ports } in lines {
             match peers {
                 Peers::Blocks(intervals) => blocks.entry(ports).or_default().extend(intervals),
                 peers => others.entry(peers).or_default().push(ports),
             }
         }
+
         let others = others.into_iter().flat_map(|(peers, ports)| {
             joined(ports).into_iter().map(move |ports| AllowRule { peers: peers.clone(), ports })
         });
@@ -100,6 +103,7 @@ impl AllowList {
             peers: if all == full_range { Peers::Any } else { Peers::Blocks(all) },
             ports,
         });
+
         let lines: BTreeSet<AllowRule> = others.chain(blocks).collect();
         let everything = AllowRule { peers: Peers::Any, ports: Ports::All };
         (!lines.contains(&everything)).then(|| AllowList::new(lines.into_iter().collect()))
@@ -132,7 +136,8 @@ impl AllowList {
 
 /// Merges ports into as few values as possible.
 pub fn joined(all: Vec<Ports>) -> Vec<Ports> {
-    let (mut numbers, mut named) = (BTreeMap::<Protocol, Vec<Interval>>::new(), BTreeSet::new());
+    let mut numbers = BTreeMap::<Protocol, Vec<Interval>>::new();
+    let mut named = BTreeSet::new();
     for ports in all {
         match ports {
             Ports::All => return vec![Ports::All],

@@ -41,7 +41,8 @@ impl PolicyEnforcer {
 
     /// Sets the policies for the next [`PolicyEnforcer::apply`].
     pub fn set(&mut self, policies: Policies) {
-        (self.policies, self.inherited) = (Some(policies), None);
+        self.policies = Some(policies);
+        self.inherited = None;
     }
 
     /// Whether the pod's isolation is known.
@@ -73,6 +74,7 @@ impl PolicyEnforcer {
                 Err(error) => tracing::warn!("rebuilding the nftables table {TABLE} after a rejected change: {error}"),
             }
         }
+
         // One transaction, so the old rules apply until the new ones do.
         let mut batch = Batch::new(self.family, TABLE);
         batch.add_table();
@@ -94,7 +96,9 @@ impl PolicyEnforcer {
 
     /// Deletes the table.
     pub fn drop_table(&mut self) -> Result<()> {
-        (self.policies, self.in_kernel, self.inherited) = (None, None, None);
+        self.policies = None;
+        self.in_kernel = None;
+        self.inherited = None;
         Ok(self.nft.iter_mut().try_for_each(|nft| nft.drop_table(self.family, TABLE))?)
     }
 }

@@ -35,7 +35,8 @@ pub fn merged(mut all: Vec<Interval>) -> Vec<Interval> {
 
 /// Subtracts intervals from an interval.
 pub fn without(range: Interval, except: Vec<Interval>) -> Vec<Interval> {
-    let (mut left, mut next) = (Vec::new(), Some(range.0));
+    let mut left = Vec::new();
+    let mut next = Some(range.0);
     for (first, last) in merged(except) {
         let Some(from) = next.filter(|from| *from <= range.1) else { break };
         if first > from {

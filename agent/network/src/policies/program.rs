@@ -80,6 +80,7 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
         (false, true) => return batch.delete_table(),
         (false, false) => {}
     }
+
     for ((name, with_ports), members) in &to.groups {
         let before = from.groups.get(&(name.clone(), *with_ports));
         if before.is_none() {
@@ -87,11 +88,13 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
         }
         change_group(batch, name, *with_ports, before.unwrap_or(&Members::new()), members);
     }
+
     for (name, (direction, allowed)) in to.chains.iter().filter(|(name, _)| !from.chains.contains_key(*name)) {
         batch.add_chain(&Chain { name: name.clone(), hook: None });
         table::write(batch, name, *direction, &allowed.lines);
     }
     change_elements(batch, from, to);
+
     let dead: Vec<_> = from.chains.keys().filter(|name| !to.chains.contains_key(*name)).collect();
     dead.iter().for_each(|name| batch.flush_chain(name));
     dead.iter().for_each(|name| batch.delete_chain(name));
@@ -101,7 +104,8 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
 }
 
 fn change_group(batch: &mut Batch, name: &str, with_ports: bool, from: &Members, to: &Members) {
-    let (mut gone, mut fresh) = (Vec::new(), Vec::new());
+    let mut gone = Vec::new();
+    let mut fresh = Vec::new();
     for difference in from.diff(to) {
         match difference {
             DiffItem::Add(member, _) | DiffItem::Remove(member, _) if !batch.family().has(member.ip) => {}
@@ -110,6 +114,7 @@ fn change_group(batch: &mut Batch, name: &str, with_ports: bool, from: &Members,
             DiffItem::Update { .. } => {}
         }
     }
+
     let set = table::group_name(name);
     batch.delete_elements(&set, &gone);
     batch.add_elements(&set, &fresh);

@@ -49,8 +49,10 @@ pub fn base(batch: &mut Batch) {
     batch.add_map(&verdicts(FROM_PODS, &[DEVICE]));
     batch.add_map(&verdicts(TO_PODS, &[address]));
     batch.add_map(&set(SELVES, &[DEVICE, address]));
+
     let hook = Hook { kind: Kind::Filter, number: 2, priority: 0, device: None, drop: false };
     batch.add_chain(&Chain { name: FORWARD.to_owned(), hook: Some(hook) });
+
     let accept = || Expr::Verdict(Verdict::Accept);
     let established = [
         Expr::Load(Load::ConnectionState, REG_1),
@@ -64,6 +66,7 @@ pub fn base(batch: &mut Batch) {
         Expr::InSet(SELVES.to_owned(), REG[0]),
         accept(),
     ];
+
     batch.add_rule(FORWARD, &established);
     batch.add_rule(FORWARD, &to_itself);
     batch.add_rule(FORWARD, &[Expr::Load(Load::InputName, REG_1), Expr::Verdicts(FROM_PODS.to_owned(), REG_1)]);

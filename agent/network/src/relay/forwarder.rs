@@ -56,22 +56,27 @@ impl Forwarder {
 
     pub async fn udp(self, socket: UdpSocket) {
         let mut flows: HashMap<SocketAddr, (Endpoint, mpsc::Sender<Vec<u8>>)> = HashMap::new();
-        let (socket, mut tasks, mut buffer, mut turn) =
-            (Arc::new(socket), JoinSet::new(), vec![0; DATAGRAM_BYTES_MAX], 0);
+        let socket = Arc::new(socket);
+        let mut tasks = JoinSet::new();
+        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+        let mut turn = 0;
         loop {
             let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
             if std::iter::from_fn(|| tasks.try_join_next()).count() > 0 {
                 flows.retain(|_, (_, waiting)| !waiting.is_closed());
             }
+
             let frontends = self.frontends.borrow();
             if !flows.get(&from).is_some_and(|(to, _)| frontends.allows(self.frontend, from.ip(), *to)) {
                 turn += 1;
                 let to = frontends.choose(self.frontend, from.ip(), turn);
                 let Some((to, permit)) = to.zip(self.permit(from)) else { continue };
-                let ((waiting, datagrams), socket) = (mpsc::channel(DATAGRAMS_WAITING_MAX), socket.clone());
+                let (waiting, datagrams) = mpsc::channel(DATAGRAMS_WAITING_MAX);
+                let socket = socket.clone();
                 tasks.spawn(async move { drop((flow(&socket, from, datagrams, to).await, permit)) });
                 flows.insert(from, (to, waiting));
             }
+
             let _ = flows[&from].1.try_send(buffer[..length].to_vec());
         }
     }
@@ -102,6 +107,7 @@ async fn flow(
 ) -> io::Result<()> {
     let server = UdpSocket::bind((Cidr::around(to.ip, 0).base(), 0)).await?;
     server.connect((to.ip, to.port)).await?;
+
     let mut reply = Vec::with_capacity(DATAGRAM_BYTES_MAX);
     loop {
         reply.clear();

@@ -72,15 +72,19 @@ impl Relay {
     /// Starts a relay for the calling thread's namespace. `dns_ip` is not relayed.
     pub fn start(node_ip: IpAddr, dns_ip: Option<IpAddr>) -> Result<Relay> {
         let name = if node_ip.is_ipv4() { "skiff-relay4" } else { "skiff-relay6" };
-        let (namespace, mut rt) = (netns::create()?, Rt::open()?);
+        let namespace = netns::create()?;
+        let mut rt = Rt::open()?;
         // The kernel destroys an earlier agent's namespace asynchronously.
         rt.link(name)?.map_or(Ok(()), |old| rt.delete_link(old.index))?;
         let far = VethEnd { name, mac: Some(MAC), namespace: Some(namespace.as_fd()) };
         rt.add_veth(VethEnd { name, mac: Some(NODE_MAC), namespace: None }, far, MTU, "")?;
-        let (node, mut own) = (Side::up(netns::current()?, name)?, Side::up(namespace, name)?);
+
+        let node = Side::up(netns::current()?, name)?;
+        let mut own = Side::up(namespace, name)?;
         // A device that loses its last address loses its routes.
         own.rt.add_address(Address::host(own.device, IpAddr::from([169, 254, 1, 2]), libc::RT_SCOPE_LINK))?;
         pods::add_default_route(&mut own.rt, own.device, node_ip)?;
+
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;
         let (assigned, frontends, open) = Default::default();
@@ -101,7 +105,9 @@ impl Relay {
     pub fn apply(&mut self, program: &Program) -> Result<()> {
         self.assign_ips(program.cluster_ips().filter(|ip| Some(*ip) != self.dns_ip).collect())?;
         self.frontends.send_replace(Frontends::of(program.clone(), self.node_ip, self.dns_ip));
-        let (frontends, runtime) = (self.frontends.borrow(), self.runtime.as_ref().context("the relay has stopped")?);
+
+        let frontends = self.frontends.borrow();
+        let runtime = self.runtime.as_ref().context("the relay has stopped")?;
         for task in self
             .open
             .extract_if(.., |frontend, _| !frontends.chains.contains_key(frontend))
@@ -110,6 +116,7 @@ impl Relay {
             task.abort();
             let _ = runtime.block_on(task);
         }
+
         let _inside = runtime.enter();
         for (frontend, chain) in &frontends.chains {
             let known = self.open.get(frontend);
@@ -126,7 +133,8 @@ impl Relay {
 
     /// Routes exactly these addresses to the relay.
     fn assign_ips(&mut self, ips: BTreeSet<IpAddr>) -> Result<()> {
-        let (node, own) = (&mut self.node, &mut self.own);
+        let node = &mut self.node;
+        let own = &mut self.own;
         for &ip in ips.symmetric_difference(&self.assigned) {
             let address = Address::host(own.device, ip, libc::RT_SCOPE_UNIVERSE);
             let route = Route { source: Some(self.node_ip), ..Route::direct(Cidr::host(ip), node.device, PROTOCOL) };
