@@ -219,7 +219,7 @@ impl World {
         let (reply, outcome) = oneshot::channel();
         let leads = shared.leadership.borrow().is_leader();
         let now = shared.clock.now_ms();
-        lock(&shared.pending).add(proposal.clone(), reply, now, now + 10_000, leads);
+        shared.pending.lock().add(proposal.clone(), reply, now, now + 10_000, leads);
         if leads {
             let _ = shared.inbox.send(Wake::Propose(proposal));
         }
@@ -274,7 +274,7 @@ impl World {
         let (sender, reply) = oneshot::channel();
         if let Some(run) = &self.nodes[node].run {
             let number = run.shared.next_read();
-            lock(&run.shared.reads).insert(number, sender);
+            run.shared.reads.lock().insert(number, sender);
             run.shared.input(Input::ReadIndex(number));
         }
         Stage::Requested { reply, since: self.now() }
@@ -424,7 +424,7 @@ impl World {
                 }
                 if shared.leadership.borrow().term == term && shared.leadership.borrow().is_leader() {
                     let machine = shared.read_machine();
-                    lock(&shared.lessor).lead(term, machine.kv.leases(), shared.clock.now_ms());
+                    shared.lessor.lock().lead(term, machine.kv.leases(), shared.clock.now_ms());
                 }
             }
             Purpose::KeepAlive { lease, term, until_ms } => {
@@ -466,7 +466,7 @@ impl World {
         let Some(run) = &mut self.nodes[node].run else { return };
         let shared = run.shared.clone();
         let now = shared.leadership.borrow().clone();
-        let mut pending = lock(&shared.pending);
+        let mut pending = shared.pending.lock();
         if run.led_by != Some((now.term, now.leader)) {
             run.led_by = Some((now.term, now.leader));
             pending.send_all_again();
@@ -498,11 +498,11 @@ impl World {
     pub fn housekeeping(&mut self, node: usize) -> Result<(), Violation> {
         let Some(run) = &mut self.nodes[node].run else { return Ok(()) };
         let shared = run.shared.clone();
-        lock(&shared.pending).check_timeouts(shared.clock.now_ms(), ATTEMPT_MS);
+        shared.pending.lock().check_timeouts(shared.clock.now_ms(), ATTEMPT_MS);
         let leadership = shared.leadership.borrow().clone();
-        let counted = lock(&shared.lessor).term();
+        let counted = shared.lessor.lock().term();
         if !leadership.is_leader() {
-            lock(&shared.lessor).stop();
+            shared.lessor.lock().stop();
         } else if counted != Some(leadership.term) {
             if run.counting != Some(leadership.term) {
                 run.counting = Some(leadership.term);
@@ -510,7 +510,7 @@ impl World {
                 self.raft_later(node);
             }
         } else if !self.clients.writes.iter().any(|w| w.node == node && w.client.is_none()) {
-            let due = lock(&shared.lessor).due(shared.clock.now_ms(), 256);
+            let due = shared.lessor.lock().due(shared.clock.now_ms(), 256);
             for lease in due {
                 self.submit(node, leadership.term, CommandKind::LeaseRevoke(lease), None, None, true);
             }

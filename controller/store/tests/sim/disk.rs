@@ -5,10 +5,10 @@
 
 use crate::rng::Rng;
 use crate::tally;
+use parking_lot::{Mutex, MutexGuard};
 use skiff_store::simulation::{Disk, ReadResult, next_record};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::sync::{Mutex, MutexGuard};
 
 #[derive(Default)]
 struct File {
@@ -111,7 +111,7 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(|e| e.into_inner())
+        self.inner.lock()
     }
 
     pub fn die_after(&self, operations: u64) {

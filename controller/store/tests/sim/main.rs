@@ -19,10 +19,11 @@ mod transfers;
 mod world;
 
 use checks::{NO_PANIC, Violation};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, Once};
+use std::sync::{LazyLock, Once};
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
@@ -41,7 +42,7 @@ type Try = (u64, Option<&'static str>, Instant);
 fn watch_for_hangs() {
     loop {
         std::thread::sleep(Duration::from_secs(1));
-        let tried = TRIED.lock().unwrap_or_else(|e| e.into_inner());
+        let tried = TRIED.lock();
         if let Some((seed, bug, _)) = tried.values().find(|(.., since)| since.elapsed() > SEED_TIMEOUT) {
             // The harness would capture `eprintln!`, and lose it at the exit.
             writeln!(std::io::stderr(), "seed {seed} with the planted bug {bug:?} hangs").expect("writing to stderr");
@@ -54,9 +55,9 @@ fn watch_for_hangs() {
 fn try_seed(seed: u64, bug: Option<&'static str>) -> Result<u64, Violation> {
     skiff_store::simulation::plant(bug);
     let this = std::thread::current().id();
-    TRIED.lock().unwrap_or_else(|e| e.into_inner()).insert(this, (seed, bug, Instant::now()));
+    TRIED.lock().insert(this, (seed, bug, Instant::now()));
     let outcome = run_seed(seed);
-    TRIED.lock().unwrap_or_else(|e| e.into_inner()).remove(&this);
+    TRIED.lock().remove(&this);
     outcome
 }
 

@@ -5,12 +5,13 @@ use crate::checks::{RECOVERY, Violation, violated};
 use crate::disk::SimDisk;
 use crate::rng::Rng;
 use crate::tally;
+use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::Message;
 use skiff_store::simulation::*;
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 pub const TICK_US: u64 = 25_000;
@@ -35,14 +36,14 @@ impl Outbox for SimOutbox {
     fn send(&self, message: Message) {
         // A crashed member sends nothing.
         if !self.disk.is_dead() {
-            lock(&self.messages).push(message);
+            self.messages.lock().push(message);
         }
     }
 }
 
 impl SimOutbox {
     pub fn take(&self) -> Vec<Message> {
-        std::mem::take(&mut *lock(&self.messages))
+        std::mem::take(&mut *self.messages.lock())
     }
 }
 

@@ -40,7 +40,7 @@ impl World {
         }
         let Some(run) = &self.nodes[transfer.to].run else { return };
         let applied = run.shared.applied_index.load(Ordering::Relaxed);
-        let begun = lock(&run.shared.incoming).begin(&*run.shared.disk, &transfer.offer, 1, applied);
+        let begun = run.shared.incoming.lock().begin(&*run.shared.disk, &transfer.offer, 1, applied);
         self.trace(|| format!("{:?} is offered to {}: {begun:?}", transfer.offer.identity, transfer.to));
         match begun {
             Ok(TransferStart::Resume { ticket, have }) => {
@@ -98,7 +98,7 @@ impl World {
             return self.abort_transfer(transfer);
         }
         let Some(run) = &self.nodes[transfer.to].run else { return };
-        let taken = lock(&run.shared.incoming).take(&*run.shared.disk, transfer.ticket, &data);
+        let taken = run.shared.incoming.lock().take(&*run.shared.disk, transfer.ticket, &data);
         match taken {
             Ok(have) => {
                 transfer.have = have;
@@ -115,7 +115,7 @@ impl World {
             return Ok(());
         }
         let Some(run) = &self.nodes[transfer.to].run else { return Ok(()) };
-        let finished = lock(&run.shared.incoming).finish(&*run.shared.disk, transfer.ticket, checked);
+        let finished = run.shared.incoming.lock().finish(&*run.shared.disk, transfer.ticket, checked);
         match finished {
             Ok(()) => self.arrived(transfer),
             // Every byte arrived intact, so the transfer resumed incorrectly.
@@ -142,7 +142,7 @@ impl World {
             // The receiver may notice only after the next attempt has started.
             && self.rng.chance(700)
         {
-            lock(&run.shared.incoming).leave(transfer.ticket);
+            run.shared.incoming.lock().leave(transfer.ticket);
         }
         self.over(transfer, false);
     }

@@ -482,7 +482,7 @@ impl World {
         let Some(run) = &mut self.nodes[i].run else { return Ok(()) };
         run.apply_due = false;
         let Some(work) = run.to_apply.pop_front() else { return Ok(()) };
-        let done = lock(&run.queues.applier).process(work);
+        let done = run.queues.applier.lock().process(work);
         self.failed_if(i, done);
         Ok(())
     }
@@ -694,7 +694,7 @@ impl World {
             }
             Event::ForwardReply { to, incarnation, accepted: false, sequences } => {
                 if let Some(run) = self.nodes[to].run.as_ref().filter(|_| self.nodes[to].incarnation == incarnation) {
-                    let mut pending = lock(&run.shared.pending);
+                    let mut pending = run.shared.pending.lock();
                     sequences.iter().for_each(|s| pending.send_again(*s));
                 }
             }
