@@ -88,6 +88,13 @@ impl Attempts {
         self.retry_delay = self.retry_delay.max(begun.elapsed() * UPLOAD_BACKOFF);
     }
 
+    /// Its failed copies are a problem until a later backup has them, so it permits one more catch-up.
+    fn note_manual_backup(&mut self) {
+        self.is_uploaded = false;
+        self.is_repaired = false;
+        self.catch_ups = self.catch_ups.min(CATCH_UPS_MAX - 1);
+    }
+
     fn error(&self) -> Option<String> {
         self.save_error.clone().or_else(|| self.upload_error.clone())
     }
@@ -136,7 +143,7 @@ async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
         let delay = attempts.delay(next.duration_since(Timestamp::now())).min(interval.unsigned_abs());
         tokio::select! {
             () = tokio::time::sleep(delay) => {}
-            () = UPLOAD_DUE.notified() => attempts.is_uploaded = false,
+            () = UPLOAD_DUE.notified() => attempts.note_manual_backup(),
             _ = clock.stepped() => started = Timestamp::now(),
         }
     }
@@ -193,5 +200,22 @@ async fn report_overdue(shared: &ServerState) {
             let message = format!("the scheduled backup of server {} is overdue; see `skiff status`", status.server);
             event::warn(shared, "BackupOverdue", &message).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repair_after_a_manual_backup_is_caught_up_with_despite_the_limit() {
+        let mut attempts = Attempts { is_repaired: true, catch_ups: CATCH_UPS_MAX, ..Attempts::default() };
+        assert!(!attempts.wants_catch_up());
+
+        attempts.note_manual_backup();
+        assert!(!attempts.wants_catch_up(), "the manual backup was the attempt after the earlier repair");
+
+        attempts.is_repaired = true;
+        assert!(attempts.wants_catch_up());
     }
 }
