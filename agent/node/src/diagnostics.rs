@@ -69,7 +69,7 @@ pub(crate) fn standing_faults(network: &Network, dir: &Path) -> Vec<String> {
     faults(&readings).into_iter().chain(data_faults(dir)).collect()
 }
 
-/// Reports a second cluster, a missing volume disk, and missing volumes that pods wait for. `dir` is the agent's.
+/// Reports a second cluster, a missing volume disk, and missing data that pods wait for. `dir` is the agent's.
 pub fn data_faults(dir: &Path) -> Vec<String> {
     let split = match crate::cluster_pin::ClusterPin::load(dir) {
         Ok(pin) => pin.conflict(),
@@ -77,7 +77,9 @@ pub fn data_faults(dir: &Path) -> Vec<String> {
     };
 
     let volumes = skiff_pods::LocalVolumes::new(&dir.join("volumes")).faults(&dir.join("pods"));
-    split.into_iter().chain(volumes.iter().map(ToString::to_string)).collect()
+    let folders = skiff_pods::LocalFolders::new(&dir.join("volumes")).faults(&dir.join("pods"));
+    let missing = volumes.iter().map(ToString::to_string).chain(folders.iter().map(ToString::to_string));
+    split.into_iter().chain(missing).collect()
 }
 
 /// Returns host problems that need no agent to detect: a full disk or conntrack table, and missing cgroup controllers.

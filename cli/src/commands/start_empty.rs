@@ -129,7 +129,7 @@ impl Machine {
     fn volume(&self, name: &str) -> anyhow::Result<()> {
         let folders = LocalFolders::new(&self.volume_dir());
         if let Some(folder) = folders.awaited(name).context("reading the node's folder records")? {
-            tell!("The pods of the folder {folder} will start WITHOUT ITS DATA.");
+            tell!("The pods of the folder {folder} will start WITHOUT ITS DATA, on whatever is at that path now.");
             tell!("New backups will replace those that have the data, so copy one out of the backup folder first.");
             self.confirm.ask()?;
 

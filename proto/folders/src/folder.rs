@@ -102,4 +102,8 @@ pub struct Response {
     pub writers: Vec<(String, String)>,
     /// Where the replaced data is.
     pub set_aside: Option<String>,
+    /// Why a restore would fail.
+    pub obstacle: Option<String>,
+    /// The folders of other namespaces that a restore replaces too.
+    pub others_inside: Vec<Folder>,
 }

@@ -252,10 +252,13 @@ impl Volumes {
         if skiff_folders::is_id(directory) {
             let folders = LocalFolders::new(&self.dir);
             let folder = folders.readable(directory).map_err(io::Error::other)?;
-            let claim = (folder.namespace, folder.path);
+            let claim = (folder.namespace.clone(), folder.path.clone());
             let replaced = backup_mounts::replaced(&self.pods, &claim);
             if let Some(replaced) = replaced.iter().find(|replaced| replaced.path == claim.1) {
                 return Err(io::Error::other(replaced.to_string()));
+            }
+            if replaced.is_empty() {
+                folders.note_disks(&folder);
             }
 
             return Ok((

@@ -2,7 +2,8 @@
 //!
 //! A backup reads only a recorded folder, and only where it was when a pod mounted it, so a link that a tenant has
 //! planted since leads nowhere. As in Docker, a folder that a user deletes is created again. But one that has existed
-//! in the cluster and never on this machine is awaited, because the machine replaces a lost one.
+//! in the cluster and never on this machine is awaited, because the machine replaces a lost one. So is one
+//! whose disk is not mounted.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -14,8 +15,11 @@ use serde::{Deserialize, Serialize};
 use skiff_folders::{Folder, State, is_id};
 use skiff_runtime::{durable, private};
 
+use crate::storage::folder_disks::{Disks, MountTable, is_filled_since};
+use crate::storage::local_volumes::sandbox_failures;
+
 /// A folder with only these has no data: they come with a new file system, or with a checkout of the project.
-const PLACEHOLDERS: [&str; 5] = ["lost+found", ".gitkeep", ".gitignore", ".keep", STAGING];
+pub(super) const PLACEHOLDERS: [&str; 5] = ["lost+found", ".gitkeep", ".gitignore", ".keep", STAGING];
 /// The name, or its end, of a copy that is not yet in place.
 const STAGING: &str = ".skiff-restoring";
 /// A single file that a service mounts counts as a folder. Its copy is a tree with only this entry.
@@ -30,12 +34,28 @@ pub enum FolderError {
         folder.path, folder.id()
     )]
     Awaited { folder: Folder },
+    #[error(
+        "the folder {} had data on a disk that is not mounted at {mount_point}; mount it. If the disk is lost, run \
+         `skiff backup restore FILE --volume {folder}`. To go on with what is there now, run `skiff start-empty volume \
+         {}` on the node",
+        folder.path, folder.id()
+    )]
+    DiskMissing { folder: Box<Folder>, mount_point: PathBuf },
     #[error("{0} is missing from the node; mount its disk, or restore it")]
     Missing(String),
     #[error("{path} leads to {real_path}, where no pod has mounted it; replace the link with a folder or a bind mount")]
     Redirected { path: String, real_path: PathBuf },
-    #[error("{0} is a mount point and has data; move that away first")]
+    #[error(
+        "{0} is a mount point and has data, which a restore cannot move aside; stop its services, move its content \
+         elsewhere, and repeat the restore"
+    )]
     MountPoint(String),
+    #[error(
+        "a disk is mounted inside {path}, at {mount_point}, and would move aside with the present data; stop its \
+         services, unmount the disk, and repeat the restore. Then move the files restored there onto the disk, and \
+         mount it again"
+    )]
+    MountInside { path: String, mount_point: PathBuf },
     #[error("{0}")]
     Unsupported(&'static str),
     #[error("no pod on this machine has mounted it")]
@@ -49,9 +69,8 @@ pub enum FolderError {
 struct Record {
     folder: Folder,
     is_awaited: bool,
-    /// That of the file system on which the folder was.
-    #[serde(default)]
-    mount_point: PathBuf,
+    #[serde(flatten)]
+    disks: Disks,
 }
 
 /// All methods block.
@@ -78,6 +97,10 @@ impl LocalFolders {
         let is_related = |folder: &Folder| folder.contains(mounted) || mounted.contains(folder);
         let is_known = |folder: &Folder| records.iter().any(|record| record.folder.contains(folder));
 
+        for record in records.iter().filter(|record| is_related(&record.folder)) {
+            self.check_disks(record)?;
+        }
+
         // The outermost first, because its restore brings the others back, also those that are empty.
         let mut unknown: Vec<_> = used.iter().filter(|folder| is_related(folder) && !is_known(folder)).collect();
         unknown.sort_by_key(|folder| folder.path.len());
@@ -95,6 +118,51 @@ impl LocalFolders {
             }
         }
         Ok(())
+    }
+
+    /// Reports the missing disks for which a pod in `pods_dir` waits. It touches no other folder, whose disk may hang.
+    pub fn faults(&self, pods_dir: &Path) -> Vec<FolderError> {
+        let records = match self.all() {
+            Ok(records) => records,
+            Err(error) => return vec![error.into()],
+        };
+        if records.is_empty() {
+            return Vec::new();
+        }
+
+        let failures: Vec<_> = sandbox_failures(pods_dir).collect();
+        let is_awaited = |record: &&Record| failures.iter().any(|message| message.contains(&record.folder.id()));
+        records.iter().filter(is_awaited).filter_map(|record| self.check_disks(record).err()).collect()
+    }
+
+    fn check_disks(&self, record: &Record) -> Result<(), FolderError> {
+        let missing = |mount_point| FolderError::DiskMissing { folder: record.folder.clone().into(), mount_point };
+        self.missing_disk(record)?.map(missing).map_or(Ok(()), Err)
+    }
+
+    /// The mount point of a disk that had data of the folder, unless it is mounted or a user has moved the data.
+    fn missing_disk(&self, record: &Record) -> io::Result<Option<PathBuf>> {
+        let Record { folder, disks, .. } = record;
+        let path = Path::new(&folder.path);
+        let real_path = Path::new(&folder.real_path);
+        let file = self.records.join(folder.id());
+
+        // This comes first, because it triggers an automount.
+        let has_data = has_data(&folder.path)?;
+        if has_data && resolve(path)? != real_path {
+            return Ok(None);
+        }
+
+        let table = MountTable::read()?;
+        if let Some(point) = disks.absent(real_path, &table) {
+            return Ok((!is_filled_since(path, &file)?).then(|| point.into()));
+        }
+        for point in disks.absent_inside(&table) {
+            if point.try_exists()? && !is_filled_since(point, &file)? {
+                return Ok(Some(point.into()));
+            }
+        }
+        Ok(None)
     }
 
     /// Records a folder that a pod is about to write to, after [`check_present`](Self::check_present).
@@ -127,12 +195,18 @@ impl LocalFolders {
 
     /// Whether pods of this machine have used the folder that is there, which may always have been empty.
     fn is_own(&self, folder: &Folder) -> io::Result<bool> {
-        Ok(self.read(&folder.id())?.is_some_and(|record| !record.is_awaited) && Path::new(&folder.path).is_dir())
+        let Some(record) = self.read(&folder.id())? else { return Ok(false) };
+        Ok(!self.is_missing(&record)? && Path::new(&folder.path).is_dir())
+    }
+
+    fn is_missing(&self, record: &Record) -> io::Result<bool> {
+        Ok(record.is_awaited || self.missing_disk(record)?.is_some())
     }
 
     /// The folder with this ID, if its pods wait for it.
     pub fn awaited(&self, id: &str) -> io::Result<Option<Folder>> {
-        Ok(self.read(id)?.filter(|record| record.is_awaited).map(|record| record.folder))
+        let Some(record) = self.read(id)? else { return Ok(None) };
+        Ok(self.is_missing(&record)?.then_some(record.folder))
     }
 
     /// `is_mounted` is whether a running pod writes to it. An older release may have started that without a record.
@@ -140,9 +214,10 @@ impl LocalFolders {
         if is_mounted && self.read(&folder.id())?.is_none() {
             self.accept(folder)?;
         }
-        let Some(record) = self.read(&folder.id())?.filter(|record| !record.is_awaited) else {
+        let Some(record) = self.read(&folder.id())? else { return Ok(State::Unknown) };
+        if self.is_missing(&record)? {
             return Ok(State::Unknown);
-        };
+        }
 
         let real_path = Path::new(&record.folder.real_path);
         let found = match real_path.metadata() {
@@ -158,7 +233,11 @@ impl LocalFolders {
 
     /// The recorded folder with this ID, if a backup may read its `real_path`.
     pub fn readable(&self, id: &str) -> Result<Folder, FolderError> {
-        let Record { folder, is_awaited, mount_point } = self.read(id)?.ok_or(FolderError::NotRecorded)?;
+        let record = self.read(id)?.ok_or(FolderError::NotRecorded)?;
+        // What an unmounted disk uncovers must not count as a newer copy.
+        self.check_disks(&record)?;
+
+        let Record { folder, is_awaited, .. } = record;
         if is_awaited {
             return Err(FolderError::Missing(folder.path));
         }
@@ -168,18 +247,47 @@ impl LocalFolders {
             return Err(FolderError::Redirected { path: folder.path, real_path });
         }
 
-        // What an unmounted disk uncovers must not count as a newer copy.
-        if !real_path.exists() || !durable::mount_point(&real_path)?.starts_with(mount_point) {
+        if !real_path.exists() {
             return Err(FolderError::Missing(folder.path));
         }
         self.check_outside_data_dir(&real_path).map(|()| folder)
     }
 
+    /// Notes the disks that a [`readable`](Self::readable) folder is on now, which may be newer than its pods.
+    pub fn note_disks(&self, folder: &Folder) {
+        if let Err(error) = self.write(folder.clone(), false) {
+            tracing::warn!(%folder, "cannot record the folder's disks: {error}");
+        }
+    }
+
+    /// Returns where a restore would write, or why it cannot.
+    pub fn check_restorable(&self, folder: &Folder) -> Result<PathBuf, FolderError> {
+        let target = self.target(folder)?;
+        let table = MountTable::read()?;
+
+        if let Some(point) = table.inside(&target) {
+            return Err(FolderError::MountInside { path: folder.path.clone(), mount_point: point.into() });
+        }
+        if table.covering(&target) == target && has_data(&folder.path)? {
+            return Err(FolderError::MountPoint(folder.path.clone()));
+        }
+        Ok(target)
+    }
+
+    /// The folders of other namespaces that a restore of this one replaces too.
+    pub fn others_inside(&self, folder: &Folder) -> io::Result<Vec<Folder>> {
+        let real_path = resolve(Path::new(&folder.path))?;
+        let is_inside = |other: &Folder| {
+            let path = Path::new(&other.real_path);
+            other.namespace != folder.namespace && path.starts_with(&real_path) && path.exists()
+        };
+        Ok(self.all()?.into_iter().map(|record| record.folder).filter(is_inside).collect())
+    }
+
     /// Returns the new path at which a copy is built for [`install`](Self::install), on the folder's file system.
     pub fn stage(&self, folder: &Folder) -> Result<PathBuf, FolderError> {
-        let target = self.target(folder)?;
+        let target = self.check_restorable(folder)?;
         let staging = match is_mount_point(&target)? {
-            true if has_data(&folder.path)? => return Err(FolderError::MountPoint(folder.path.clone())),
             true => target.join(STAGING),
             // A running pod would keep a folder that is replaced.
             false if self.is_own(folder)? && !has_data(&folder.path)? => target.join(STAGING),
@@ -212,6 +320,11 @@ impl LocalFolders {
         }
 
         nix::unistd::syncfs(File::open(&target)?).map_err(io::Error::from)?;
+        for inner in self.all()?.iter().filter(|record| folder.contains(&record.folder)) {
+            if self.missing_disk(inner)?.is_some() {
+                self.accept(&inner.folder)?;
+            }
+        }
         self.accept(folder)?;
         Ok(aside)
     }
@@ -256,10 +369,12 @@ impl LocalFolders {
     fn write(&self, folder: Folder, is_awaited: bool) -> io::Result<()> {
         let _turn = RECORDING.lock().unwrap_or_else(PoisonError::into_inner);
         let id = folder.id();
-        let existing = Path::new(&folder.real_path).ancestors().find(|above| above.exists()).filter(|_| !is_awaited);
-        let mount_point = existing.map(durable::mount_point).transpose()?.unwrap_or_default();
+        let real_path = Path::new(&folder.real_path);
+        // The agent's own mounts come and go.
+        let has_disks = !is_awaited && self.check_outside_data_dir(real_path).is_ok();
+        let disks = if has_disks { Disks::of(real_path, &MountTable::read()?) } else { Disks::default() };
 
-        let record = Record { folder, is_awaited, mount_point };
+        let record = Record { folder, is_awaited, disks };
         if self.read(&id)?.as_ref() == Some(&record) {
             return Ok(());
         }
@@ -395,6 +510,40 @@ mod tests {
             create(&data, "rows");
             folders.check_present(&folder(mounted), &used).unwrap();
         }
+    }
+
+    #[test]
+    fn a_folder_whose_disk_is_not_mounted_is_missing_until_it_is_filled_or_accepted() {
+        let temp = skiff_test_support::temp_dir("folders");
+        let (folders, folder) = machine(temp.path());
+        let data = folder("disk/db");
+        let record_on_disk = |seconds_ago: i64| {
+            let known = Folder { real_path: data.path.clone(), ..data.clone() };
+            let record = skiff_json::json!({"folder": known, "isAwaited": false, "mountPoint": folder("disk").path});
+            let file = folders.records.join(data.id());
+            private::dir(&folders.records).unwrap();
+            fs::write(&file, record.to_string()).unwrap();
+
+            let seconds = file.metadata().unwrap().mtime() - seconds_ago;
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.unsigned_abs());
+            File::open(file).unwrap().set_modified(time).unwrap();
+        };
+        let waits = |name| matches!(folders.check_present(&folder(name), &[]), Err(FolderError::DiskMissing { .. }));
+
+        record_on_disk(60);
+        assert!(waits("disk/db") && waits("disk") && waits("disk/db/inner") && !waits("other"));
+        assert!(matches!(folders.readable(&data.id()), Err(FolderError::DiskMissing { .. })));
+        assert_eq!(folders.state(&data, false).unwrap(), State::Unknown);
+
+        create(&folder("disk/db/empty"), ".keep");
+        assert!(waits("disk/db"));
+        create(&data, "rows");
+        assert!(!waits("disk/db"), "the data was moved here");
+
+        record_on_disk(-60);
+        assert!(waits("disk/db"), "the disk covered this copy");
+        folders.accept(&folders.awaited(&data.id()).unwrap().unwrap()).unwrap();
+        assert!(!waits("disk/db"));
     }
 
     #[test]

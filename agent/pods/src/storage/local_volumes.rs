@@ -114,11 +114,7 @@ impl LocalVolumes {
             Err(error) => return vec![error],
         };
 
-        let is_awaited = |name: &&String| {
-            let pods = fs::read_dir(pods_dir).into_iter().flatten().flatten();
-            let mut sandboxes = pods.filter_map(|pod| PodRecord::load(&pod.path())).map(|pod| pod.observed.sandbox);
-            sandboxes.any(|sandbox| matches!(sandbox, Sandbox::Failed { message, .. } if message.contains(*name)))
-        };
+        let is_awaited = |name: &&String| sandbox_failures(pods_dir).any(|message| message.contains(*name));
         missing.iter().filter(is_awaited).filter_map(|name| self.check(name).err()).collect()
     }
 
@@ -202,6 +198,15 @@ impl LocalVolumes {
         private::dir(&self.records)?;
         durable::write(&self.records.join(name), text.as_bytes())
     }
+}
+
+/// Why the pods in `pods_dir` that have no sandbox wait.
+pub(super) fn sandbox_failures(pods_dir: &Path) -> impl Iterator<Item = String> {
+    let pods = fs::read_dir(pods_dir).into_iter().flatten().flatten();
+    pods.filter_map(|pod| match PodRecord::load(&pod.path())?.observed.sandbox {
+        Sandbox::Failed { message, .. } => Some(message),
+        _ => None,
+    })
 }
 
 /// Whether what was `found` at a path only stands in for the `recorded` directory. Another inode alone proves nothing,

@@ -4,6 +4,7 @@ pub mod atomic;
 pub mod disk_usage;
 pub mod etc_files;
 pub mod exposed;
+mod folder_disks;
 pub mod folders;
 pub mod fs_group;
 pub mod kept_layers;

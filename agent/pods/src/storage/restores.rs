@@ -185,8 +185,12 @@ impl VolumeRestores {
 
         let has_data = has_data(&folder.path)?;
         let inspect =
-            || folders::Response { has_data, writers: self.ctx.running.writers_of(&folder.path), set_aside: None };
-        let folders::Action::Install(copy) = &request.action else { return Ok(inspect()) };
+            || folders::Response { has_data, writers: self.ctx.running.writers_of(&folder.path), ..Default::default() };
+        let folders::Action::Install(copy) = &request.action else {
+            let obstacle = local.check_restorable(folder).err().map(|error| error.to_string());
+            let others_inside = if obstacle.is_none() { local.others_inside(folder)? } else { Vec::new() };
+            return Ok(folders::Response { obstacle, others_inside, ..inspect() });
+        };
 
         let dir = self.copy_dir(copy)?;
         ensure!(dir.join(DATA).try_exists()?, "the uploaded copy is gone");

@@ -17,6 +17,15 @@ pub fn is_name(name: &str) -> bool {
     name.contains(':') || skiff_folders::is_id(name)
 }
 
+/// Explains that a folder which a user names is in the copy of one of the `known` ones.
+pub fn part_of_outer(known: &[&Folder], name: &str) -> Option<String> {
+    let (namespace, path) = name.split_once(':')?;
+    let outer = known.iter().find(|outer| outer.contains(&Folder::new(namespace, &outer.node, path)))?;
+    Some(format!(
+        "the backup has {name} only as a part of the folder {outer}; --volume {outer} restores all of that folder"
+    ))
+}
+
 /// The copies that are unpacked beside their folders. Those that are not installed are removed.
 pub struct Staged<'b> {
     local: LocalFolders,
@@ -30,10 +39,14 @@ pub struct Staged<'b> {
 /// Unpacks the folders of `node` that have no data here. If there are `names`, it unpacks those, whatever they have.
 pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[String]) -> anyhow::Result<Staged<'b>> {
     let own: Vec<_> = of(data.backup).filter(|(folder, _)| folder.node == node).collect();
+    let known: Vec<_> = own.iter().filter(|(_, copy)| copy.is_included()).map(|(folder, _)| *folder).collect();
     for name in names.iter().filter(|name| is_name(name)) {
         ensure!(
-            own.iter().any(|(folder, copy)| folder.has_name(name) && copy.is_included()),
-            "the backup has no copy of the folder {name} of node {node}; see `skiff backup verify`, and try another"
+            known.iter().any(|folder| folder.has_name(name)),
+            "{}",
+            part_of_outer(&known, name).unwrap_or_else(|| format!(
+                "the backup has no copy of the folder {name} of node {node}; see `skiff backup verify`, and try another"
+            ))
         );
     }
 
@@ -80,9 +93,13 @@ impl<'b> Staged<'b> {
     pub fn install(&self) -> anyhow::Result<Vec<String>> {
         let mut lines = Vec::new();
         for (folder, staging) in &self.copies {
+            let others = self.local.others_inside(folder).with_context(|| format!("reading {folder}"))?;
             let aside = self.local.install(folder, staging).with_context(|| format!("restoring {folder}"))?;
             let aside = aside.map(|aside| format!("; what was there is in {}", aside.display()));
             lines.push(format!("folder {folder}: restored{}", aside.unwrap_or_default()));
+            lines.extend(
+                others.iter().map(|other| format!("folder {other}: replaced too, because it is inside {folder}")),
+            );
         }
 
         for (folder, copy) in self.skipped.iter().filter(|(_, copy)| !copy.is_excluded) {

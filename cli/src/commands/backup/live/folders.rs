@@ -24,6 +24,8 @@ pub struct FolderPlan<'b> {
     folder: &'b Folder,
     copy: &'b Volume,
     step: Step,
+    /// The folders of other projects that it replaces too.
+    others_inside: Vec<Folder>,
 }
 
 #[derive(PartialEq)]
@@ -52,8 +54,11 @@ pub async fn plan_named<'b>(
             folders::of(backup).filter(|(_, copy)| copy.is_included()).map(|(folder, _)| folder).collect();
         ensure!(
             known.iter().any(|folder| folder.has_name(name)),
-            "the backup has no copy of the folder {name}; its folders are [{}]",
-            Vec::from_iter(known.iter().map(ToString::to_string)).join(", ")
+            "{}",
+            folders::part_of_outer(&known, name).unwrap_or_else(|| format!(
+                "the backup has no copy of the folder {name}; its folders are [{}]",
+                Vec::from_iter(known.iter().map(ToString::to_string)).join(", ")
+            ))
         );
     }
 
@@ -67,8 +72,9 @@ pub async fn plan_named<'b>(
         );
 
         let found = call(api, folder, Action::Inspect).await?;
-        check_restartable(view, folder, &found.writers)?;
-        plans.push(FolderPlan { folder, copy, step: if found.has_data { Step::Replace } else { Step::Restore } });
+        check_restorable(view, folder, &found)?;
+        let step = if found.has_data { Step::Replace } else { Step::Restore };
+        plans.push(FolderPlan { folder, copy, step, others_inside: others_inside(view, found) });
     }
     Ok(plans)
 }
@@ -80,20 +86,34 @@ pub async fn plan_namespace<'b>(api: &Api, view: &View, backup: &'b Backup) -> a
         folders::of(backup).filter(|(folder, copy)| folder.namespace == api.namespace && !copy.is_excluded)
     {
         if !is_up(view, &folder.node) {
-            plans.push(FolderPlan { folder, copy, step: Step::NodeDown });
+            plans.push(FolderPlan { folder, copy, step: Step::NodeDown, others_inside: Vec::new() });
             continue;
         }
 
         let found = call(api, folder, Action::Inspect).await?;
         let step = match copy.is_included() {
             _ if found.has_data => Step::Keep,
-            true => check_restartable(view, folder, &found.writers).map(|()| Step::Restore)?,
+            true => check_restorable(view, folder, &found).map(|()| Step::Restore)?,
             false if found.writers.is_empty() => Step::Wait,
             false => Step::Keep,
         };
-        plans.push(FolderPlan { folder, copy, step });
+        let others_inside = if step == Step::Restore { others_inside(view, found) } else { Vec::new() };
+        plans.push(FolderPlan { folder, copy, step, others_inside });
     }
     Ok(plans)
+}
+
+/// A node also remembers the folders of deleted namespaces.
+fn others_inside(view: &View, found: Response) -> Vec<Folder> {
+    let exists = |other: &Folder| view.namespaces.get(&Key::new("", &other.namespace)).is_some();
+    found.others_inside.into_iter().filter(exists).collect()
+}
+
+fn check_restorable(view: &View, folder: &Folder, found: &Response) -> anyhow::Result<()> {
+    if let Some(obstacle) = &found.obstacle {
+        anyhow::bail!("on node {}, {}", folder.node, obstacle.replace(char::is_control, "?"));
+    }
+    check_restartable(view, folder, &found.writers)
 }
 
 fn check_restartable(view: &View, folder: &Folder, writers: &[(String, String)]) -> anyhow::Result<()> {
@@ -124,7 +144,7 @@ impl FolderPlan<'_> {
     }
 
     pub async fn restore(&self, api: &Api, data: &Data<'_>) -> anyhow::Result<()> {
-        let FolderPlan { folder, copy, step: Step::Restore | Step::Replace } = self else { return Ok(()) };
+        let FolderPlan { folder, copy, step: Step::Restore | Step::Replace, .. } = self else { return Ok(()) };
 
         let name = MovedVolume {
             name: copy.name.clone(),
@@ -219,6 +239,11 @@ impl std::fmt::Display for FolderPlan<'_> {
             Step::NodeDown => {
                 write!(f, "skip the folder {copy}; repeat this command when a node of that name is ready")
             }
+        }?;
+
+        for other in &self.others_inside {
+            write!(f, "\n    this also replaces the folder {other} of another project, which is inside it")?;
         }
+        Ok(())
     }
 }
