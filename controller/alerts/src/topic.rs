@@ -19,6 +19,7 @@ fn family(kind: Kind) -> &'static str {
         Kind::QuorumLost => QUORUM,
         Kind::NodePressure | Kind::DiskFull | Kind::DiskFilling | Kind::VolumeFull | Kind::VolumeFilling => "capacity",
         Kind::BackupFailing | Kind::BackupOverdue => "backups",
+        Kind::BackupDamaged => "damage",
         Kind::BackupOnSameMachine | Kind::NotBackedUp => "coverage",
         Kind::StoreFull => "store",
         Kind::HostFault | Kind::IngressPortTaken => "host",

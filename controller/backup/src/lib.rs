@@ -10,6 +10,7 @@ mod bucket;
 mod bucket_storage;
 #[cfg(test)]
 mod bucket_tests;
+mod census;
 mod coverage;
 mod download;
 mod folder_storage;
@@ -30,6 +31,7 @@ mod transport;
 
 pub use archive::{Backup, Writer, read, read_entry};
 pub use bucket::{Bucket, BucketOptions};
+pub use census::Census;
 pub use coverage::{REPLACE_NODE, same_machine_gap};
 pub use format::{BLOBS, Contents, Manifest, PASSWORDS, SERVER_FILES, SNAPSHOT, Snapshot, Summary, Volume, VolumeCopy};
 pub use keys::{Identities, Recipient, encrypt, generate_identity};
@@ -39,6 +41,8 @@ pub use repository_files::RepositoryFiles;
 pub use retention::{Held, Inventories, Inventory, Protected};
 pub use schedule::{Schedule, next_and_deadline};
 pub use sparing::{DiskThreshold, SparingFile};
-pub use status::{ClusterStatus, Copies, DataItem, Export, Failure, GoodCopy, IMAGES, OBJECTS, Scope, ServerStatus};
+pub use status::{
+    ClusterStatus, Copies, DataItem, Export, Failure, GoodCopy, IMAGES, Loss, OBJECTS, Scope, ServerStatus,
+};
 pub use stored::{NewFile, Series, Stored, is_on_file_server, list_folder};
 pub use tracking::{Sighting, Tracked, track};

@@ -4,6 +4,7 @@
 //! digests of the stored bytes. That of a backup file is taken while it is written. A repository's files are named by
 //! theirs.
 
+use crate::Census;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use skiff_restic::{CONFIG, INDEX, KEYS, PACKS, Password, Repository, SNAPSHOTS, Storage, WHOLE_FILE};
@@ -62,6 +63,8 @@ pub struct CheckedStorage {
     storage: Arc<dyn Storage>,
     /// The size of each file, by its path.
     written: Mutex<BTreeMap<String, u64>>,
+    /// The same for all files: those at the start, with the changes that were made through this.
+    expected: Mutex<BTreeMap<String, u64>>,
 }
 
 /// The result of [`CheckedStorage::read_back`].
@@ -74,8 +77,15 @@ pub struct ReadBack {
 }
 
 impl CheckedStorage {
-    pub fn new(storage: Arc<dyn Storage>) -> Arc<CheckedStorage> {
-        Arc::new(CheckedStorage { storage, written: Mutex::default() })
+    pub fn open(storage: Arc<dyn Storage>) -> io::Result<Arc<CheckedStorage>> {
+        let mut files = list_files(&*storage)?;
+        files.extend(storage.read(CONFIG, WHOLE_FILE)?.map(|config| (CONFIG.into(), config.len() as u64)));
+        Ok(Arc::new(CheckedStorage { storage, written: Mutex::default(), expected: Mutex::new(files) }))
+    }
+
+    /// Describes the files that the repository has, unless someone else has changed it since it was opened.
+    pub fn census(&self) -> Census {
+        Census::of(&self.expected.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Checks the size of every new file. Reads the new files other than packs, and the share of all packs that follows
@@ -86,11 +96,7 @@ impl CheckedStorage {
         interval: Duration,
         proceed: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<ReadBack> {
-        let mut stored = BTreeMap::new();
-        for dir in [INDEX, KEYS, PACKS, SNAPSHOTS] {
-            stored.extend(self.storage.list(dir)?.into_iter().filter_map(|(id, bytes)| Some((path(dir, &id)?, bytes))));
-        }
-
+        let stored = list_files(&*self.storage)?;
         let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
         let is_due = |(path, bytes): &(&String, &u64)| !path.starts_with(PACKS) || stored.get(*path) != Some(*bytes);
         let new = written.iter().filter(|(path, _)| path.contains('/')).filter(is_due).map(|(path, _)| path);
@@ -107,7 +113,8 @@ impl CheckedStorage {
     }
 
     /// Moves the damaged files other than packs away, because they would fail every backup. Returns their paths.
-    pub fn check_metadata(&self, password: &Password) -> io::Result<Vec<String>> {
+    /// Only `config` needs the password.
+    pub fn check_metadata(&self, password: Option<&Password>) -> io::Result<Vec<String>> {
         let mut faulty = Vec::new();
         for dir in [INDEX, KEYS, SNAPSHOTS] {
             for path in self.storage.list(dir)?.iter().filter_map(|(id, _)| path(dir, id)) {
@@ -117,7 +124,7 @@ impl CheckedStorage {
             }
         }
 
-        let Some(config) = self.storage.read(CONFIG, WHOLE_FILE)? else { return Ok(faulty) };
+        let Some((config, password)) = self.storage.read(CONFIG, WHOLE_FILE)?.zip(password) else { return Ok(faulty) };
         if Repository::new(self.storage.clone(), password.clone()).has_damaged_config()? {
             self.move_aside(CONFIG, config)?;
             faulty.push(CONFIG.into());
@@ -144,8 +151,17 @@ impl CheckedStorage {
             return Err(io::Error::other(format!("the storage returns other data than it was given, for {path}")));
         }
 
-        self.storage.remove(path)
+        self.remove(path)
     }
+}
+
+/// The size of each file but `config`, by its path.
+fn list_files(storage: &dyn Storage) -> io::Result<BTreeMap<String, u64>> {
+    let mut files = BTreeMap::new();
+    for dir in [INDEX, KEYS, PACKS, SNAPSHOTS] {
+        files.extend(storage.list(dir)?.into_iter().filter_map(|(id, bytes)| Some((path(dir, &id)?, bytes))));
+    }
+    Ok(files)
 }
 
 /// `None` for a file that is not restic's.
@@ -183,11 +199,13 @@ impl Storage for CheckedStorage {
         let bytes = parts.iter().map(|part| part.len() as u64).sum();
         self.storage.write(path, parts)?;
         self.written.lock().unwrap_or_else(PoisonError::into_inner).insert(path.into(), bytes);
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner).insert(path.into(), bytes);
         Ok(())
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner).remove(path);
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner).remove(path);
         self.storage.remove(path)
     }
 }
@@ -217,7 +235,8 @@ mod tests {
         let temp = skiff_test_support::temp_dir("read-back");
         let dir = temp.path();
         let storage =
-            CheckedStorage::new(Arc::new(FolderStorage { folder: dir.into(), dir: dir.into(), threshold: None }));
+            CheckedStorage::open(Arc::new(FolderStorage { folder: dir.into(), dir: dir.into(), threshold: None }))
+                .unwrap();
         let write = |kind, content: &'static str| {
             let path = path(kind, &hex::encode(Sha256::digest(content))).unwrap();
             storage.write(&path, vec![content.into()]).map(|()| path).unwrap()
@@ -240,7 +259,7 @@ mod tests {
 
         let metadata = [write(INDEX, "older index"), write(KEYS, "key"), write(SNAPSHOTS, "older"), CONFIG.into()];
         metadata.iter().for_each(|path| std::fs::write(dir.join(path), "odd").unwrap());
-        let check = || storage.check_metadata(&Password("password".into())).unwrap();
+        let check = || storage.check_metadata(Some(&Password("password".into()))).unwrap();
         assert_eq!(check(), metadata);
         assert_eq!(storage.list(DAMAGED).unwrap().len(), 6);
         assert_eq!(check(), [""; 0]);

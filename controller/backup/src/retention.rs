@@ -23,9 +23,17 @@ pub struct Inventory {
     pub sha256: Option<String>,
     /// For a backup in the bucket that was read back from there, when it was taken.
     pub proven: Option<Timestamp>,
+    /// `NAMESPACE:PATH` by the ID of each folder.
+    pub folders: BTreeMap<String, String>,
 }
 
 impl Inventory {
+    /// Names a key of `copies` for a user.
+    pub fn describe(&self, item: &str) -> String {
+        let folder = item.strip_prefix("volume ").and_then(|id| self.folders.get(id));
+        folder.map_or_else(|| item.into(), |folder| format!("folder {folder}"))
+    }
+
     /// The volumes and folders that the backup has, and whether each copy is consistent.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
         self.copies.iter().filter_map(|(item, is_consistent)| Some((item.strip_prefix("volume ")?, *is_consistent)))
@@ -75,7 +83,8 @@ impl Protected {
         }
 
         self.sequence += 1;
-        Inventory { sequence: self.sequence, bytes, copies, ..Inventory::default() }
+        let folders = summary.data().filter_map(|copy| Some((copy.name.clone(), copy.folder.as_ref()?.to_string())));
+        Inventory { sequence: self.sequence, bytes, copies, folders: folders.collect(), ..Inventory::default() }
     }
 
     /// Selects the backups to hold among those after the first `keep`. At most `keep` are held for deleted items.

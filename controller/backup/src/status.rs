@@ -36,6 +36,20 @@ impl Failure {
     }
 }
 
+/// The backups that no longer restore a volume, a folder or the images, because their repository has lost files.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Loss {
+    /// When the latest of it was found.
+    pub found: Timestamp,
+    /// What the repository holds, as a user knows it.
+    pub content: String,
+    /// The folder or the bucket.
+    pub place: String,
+    /// The names of the backups, oldest first.
+    pub backups: Vec<String>,
+}
+
 /// A consistent copy that was read back.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GoodCopy {
@@ -97,6 +111,7 @@ pub struct ServerStatus {
     pub good_copies: BTreeMap<String, Timestamp>,
     /// The volumes and folders whose copy is not of one moment, by the name of the backup.
     pub torn: BTreeMap<String, Vec<String>>,
+    pub losses: Vec<Loss>,
 }
 
 impl ServerStatus {

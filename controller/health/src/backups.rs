@@ -1,4 +1,4 @@
-//! Problems of backups: failing, overdue, only on the machine that has the data, or lacking a volume or a folder.
+//! Problems of backups: failing, overdue, damaged, only on the machine that has the data, or lacking some data.
 //!
 //! Data that a schedule covers is judged by that schedule's attempts and not by the age of its copy, so the time for
 //! which a cluster was off raises no problem.
@@ -11,6 +11,9 @@ use skiff_health::{Kind, Problem, Severity, Subject, SubjectKind};
 const NEW_FOR: SignedDuration = SignedDuration::from_hours(1);
 /// A weekly manual backup may be a day late.
 const MANUAL_AGE_MAX: SignedDuration = SignedDuration::from_hours(8 * 24);
+/// A damaged backup may be held forever, and nobody may be able to repair it.
+const LOSS_REPORTED_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
+const LOSSES_LISTED_MAX: usize = 5;
 const ADD_VOLUMES: &str = "run `skiff install server --backup-incremental` on one server";
 const ADD_BUCKET: &str = "copy backups to a bucket with `skiff install server --backup-s3 URL --backup-recipient KEY`";
 
@@ -18,7 +21,8 @@ const ADD_BUCKET: &str = "copy backups to a bucket with `skiff install server --
 pub fn problems(status: &ClusterStatus) -> Vec<Problem> {
     let of_servers = status.servers.iter().filter_map(|server| of_server(status, server).or_else(|| of_images(server)));
     let wanted = status.data.iter().filter(|item| !item.is_excluded && !item.is_ephemeral);
-    of_servers.chain(of_objects(status)).chain(wanted.filter_map(|item| of_data(status, item))).collect()
+    let damaged = status.servers.iter().filter_map(|server| of_losses(status, server));
+    of_servers.chain(damaged).chain(of_objects(status)).chain(wanted.filter_map(|item| of_data(status, item))).collect()
 }
 
 /// The backups of a server, or those of the cluster for an empty name.
@@ -47,6 +51,27 @@ fn of_server(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
     let problem = Problem::new(Kind::BackupOverdue, backups(name), Severity::Warning, deadline, summary, next_step);
     let last = server.last.map(|last| format!("its last scheduled backup was at {last:.0}"));
     Some(Problem { cause: Some(Subject::machine(name)), ..problem.with_evidence(last) })
+}
+
+fn of_losses(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
+    let recent = server.losses.iter().filter(|loss| status.now.duration_since(loss.found) < LOSS_REPORTED_FOR);
+    let since = recent.clone().map(|loss| loss.found).min()?;
+    let evidence = recent.take(LOSSES_LISTED_MAX).map(|loss| {
+        let newest = loss.backups.last().map_or("", String::as_str);
+        let others = match loss.backups.len() {
+            0 | 1 => String::new(),
+            count => format!(" and {} earlier", count - 1),
+        };
+        format!("files that {newest}{others} need for {} are lost or damaged in {}", loss.content, loss.place)
+    });
+
+    let name = &server.server;
+    let summary = format!("some backups of server {name} have lost data");
+    let next_step = "find what deletes or changes files there, such as a bucket's lifecycle rule or a failing disk; \
+                     `skiff backup list` names the backups. If you can put the files back, run `skiff backup create` \
+                     afterwards. This warning ends when those backups expire, or after 7 days";
+    let problem = Problem::new(Kind::BackupDamaged, backups(name), Severity::Warning, since, summary, next_step);
+    Some(problem.with_evidence(evidence))
 }
 
 fn of_images(server: &ServerStatus) -> Option<Problem> {
@@ -239,7 +264,7 @@ impl Data<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_backup::{Scope, Stored};
+    use skiff_backup::{Loss, Scope, Stored};
 
     fn hours_ago(hours: i64) -> Timestamp {
         Timestamp::from_second((1000 - hours) * 3600).unwrap()
@@ -270,6 +295,8 @@ mod tests {
                 "three-servers" => status.server_count = 3,
                 "accepted" => status.are_objects_excluded = true,
                 "failing" => server.failure = Some(failure()),
+                "lost" => server.losses.push(Loss { found: hours_ago(1), ..Loss::default() }),
+                "lost-long-ago" => server.losses.push(Loss { found: hours_ago(200), ..Loss::default() }),
                 "overdue" => server.deadline = Some(hours_ago(1)),
                 "images-failed" => drop(server.failed_copies.insert(IMAGES.into(), failure())),
                 "copy-failed" => drop(server.failed_copies.insert("v".into(), failure())),
@@ -307,6 +334,8 @@ mod tests {
             ("nfs", "Warning NotBackedUp Volume shop/db < Backups"),
             ("nfs excluded", ""),
             ("copied failing", "Warning BackupFailing Backups s1"),
+            ("copied lost", "Warning BackupDamaged Backups s1"),
+            ("copied lost-long-ago", ""),
             ("copied overdue", "Warning BackupOverdue Backups s1 < Machine s1"),
             ("copied images-failed", "Warning NotBackedUp Backups s1"),
             ("failing", "Warning BackupFailing Backups s1; Warning NotBackedUp Volume shop/db < Backups s1"),

@@ -130,6 +130,7 @@ pub enum Kind {
     CertificateExpiring,
     BackupFailing,
     BackupOverdue,
+    BackupDamaged,
     BackupOnSameMachine,
     NotBackedUp,
     AlertsFailing,

@@ -9,13 +9,15 @@ use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, 
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 /// Blobs up to this size are read with their neighbours, in windows of which the last few are cached.
 const SMALL_BYTES: u32 = 128 << 10;
 const WINDOW_BYTES: u64 = 1 << 20;
 const WINDOWS_MAX: usize = 16;
+/// A pack ends with the length of its header, which the library reads without checking the pack's size.
+const PACK_BYTES_MIN: u32 = 4;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The part of a repository that cannot be read.
@@ -29,15 +31,13 @@ pub enum Damage {
 
 impl Damage {
     fn message(self) -> String {
-        const REBUILT: &str = "put it back from a copy of the repository, or run `skiff backup create` on the server \
-                               that writes to the repository, which rebuilds it";
         const LOST: &str = "put it back from a copy of the repository, or use another backup";
 
         match self {
-            Damage::Config => format!("the repository's file `config` is damaged or missing; {REBUILT}"),
-            Damage::Index => format!("a file in the repository's `index` is damaged; {REBUILT}"),
+            Damage::Config => format!("the repository's file `config` is damaged or missing; {LOST}"),
+            Damage::Index => format!("a file in the repository's `index` is damaged; {LOST}"),
             Damage::Snapshot => format!("the backup's file in the repository's `snapshots` is damaged; {LOST}"),
-            Damage::Data => format!("a file in the repository's `data` or `index` is damaged or missing; {LOST}"),
+            Damage::Data => format!("a file in the repository's `data` is damaged or missing; {LOST}"),
         }
     }
 }
@@ -49,6 +49,8 @@ pub struct Backend {
     /// By pack and offset, the most recently used first.
     windows: Mutex<VecDeque<((Id, u64), Bytes)>>,
     last_ping: Mutex<Instant>,
+    /// Locked for reading during each call of the library.
+    is_closed: RwLock<bool>,
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -72,7 +74,13 @@ impl Backend {
             unpublished: Mutex::default(),
             windows: Mutex::default(),
             last_ping: Mutex::new(Instant::now()),
+            is_closed: RwLock::new(false),
         })
+    }
+
+    /// Waits for the calls in progress, and rejects later ones. The library's threads go on reading after an error.
+    pub fn close(&self) {
+        *self.is_closed.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
     /// Returns the first error so far.
@@ -124,6 +132,10 @@ impl Backend {
     }
 
     fn call<T>(&self, operation: impl FnOnce() -> io::Result<T>) -> RusticResult<T> {
+        let is_closed = self.is_closed.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_closed {
+            return Err(RusticError::new(ErrorKind::Backend, "the repository is closed"));
+        }
         self.guard(operation).map_err(|error| RusticError::with_source(ErrorKind::Backend, "the storage failed", error))
     }
 
@@ -163,6 +175,7 @@ impl ReadBackend for Backend {
         let files = self.call(|| self.storage.list(file_type.dirname()))?;
         let mut files: Vec<_> =
             files.iter().filter_map(|(name, size)| Some((name.parse().ok()?, *size as u32))).collect();
+        files.retain(|(_, size)| file_type != FileType::Pack || *size >= PACK_BYTES_MIN);
         if file_type == FileType::Snapshot {
             files.extend(lock(&self.unpublished).iter().map(|(id, bytes)| (*id, bytes.len() as u32)));
         }

@@ -10,6 +10,7 @@ mod backend;
 mod keys;
 mod nodes;
 mod read;
+mod rebuilt;
 pub mod remote;
 mod repository;
 mod save;

@@ -6,9 +6,9 @@ use crate::repository::{Indexed, Repository};
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use rustic_core::repofile::{BlobType, Node, SnapshotFile, SnapshotId};
-use rustic_core::{DataId, RusticResult};
+use rustic_core::{DataId, RusticResult, TreeId};
 use skiff_tree::{DEPTH_MAX, Entry, Packer};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::mpsc;
@@ -20,29 +20,86 @@ impl Repository {
     /// Sends the tree of a snapshot. Damage to the repository is an error of the kind `InvalidData`.
     pub fn read(&self, id: &str, packer: &mut Packer) -> io::Result<()> {
         let id: SnapshotId = self.backend.result(id.parse())?;
-        let mut reader = Reader { repository: self, index: self.load_index()? };
+        let mut reader = match self.load_index() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Reader::new(self.rebuilt()?)?,
+            index => Reader { repository: self, index: index?, may_rebuild: true },
+        };
 
         let snapshot: SnapshotFile = self.backend.intact(reader.index.get_file(&id), Damage::Snapshot)?;
         let root = reader.fetch(|index| index.node_from_path(snapshot.tree, Path::new(ROOT)))?;
         reader.send_tree(&root, packer)
     }
+
+    /// Selects the snapshots that are lost, or need a blob that no pack has. It reads no content of files.
+    pub fn incomplete(&self, ids: &[&str]) -> io::Result<BTreeSet<String>> {
+        let repository = self.rebuilt()?;
+        let index = repository.load_index()?;
+        let mut complete = HashSet::new();
+        let mut incomplete = BTreeSet::new();
+
+        for id in ids {
+            match trees_of(&index, id, &complete) {
+                Ok(trees) => complete.extend(trees),
+                Err(error) => {
+                    repository.backend.check()?;
+                    tracing::debug!(snapshot = id, "the snapshot is incomplete: {}", error.display_log());
+                    incomplete.insert((*id).to_owned());
+                }
+            }
+        }
+        Ok(incomplete)
+    }
+}
+
+/// Lists the trees of a snapshot that are not known to be `complete`. Fails if the index lacks one of their blobs.
+fn trees_of(index: &Indexed, id: &str, complete: &HashSet<TreeId>) -> RusticResult<HashSet<TreeId>> {
+    let id: SnapshotId = id.parse()?;
+    let snapshot: SnapshotFile = index.get_file(&id)?;
+    let mut pending = vec![snapshot.tree];
+    let mut seen = HashSet::new();
+
+    while let Some(tree) = pending.pop() {
+        if complete.contains(&tree) || !seen.insert(tree) {
+            continue;
+        }
+        for node in index.get_tree(&tree)?.nodes {
+            pending.extend(node.subtree);
+            node.content.iter().flatten().try_for_each(|blob| index.get_index_entry(blob).map(drop))?;
+        }
+    }
+    Ok(seen)
 }
 
 struct Reader<'a> {
     repository: &'a Repository,
     index: Indexed,
+    may_rebuild: bool,
 }
 
 /// A file that is created, with the files below it that are still to be sent.
 type Unfinished = (Entry, std::vec::IntoIter<Node>);
 
-impl Reader<'_> {
-    /// Tries again with a new index, because a prune may have moved the blobs to other packs.
+impl<'a> Reader<'a> {
+    fn new(rebuilt: &'a Repository) -> io::Result<Reader<'a>> {
+        Ok(Reader { repository: rebuilt, index: rebuilt.load_index()?, may_rebuild: false })
+    }
+
+    /// Tries again with a new index, because a prune may have moved the blobs to other packs, and then with a rebuilt
+    /// one, because a file of the index may be lost.
     fn fetch<T>(&mut self, read: impl Fn(&Indexed) -> RusticResult<T>) -> io::Result<T> {
-        read(&self.index).or_else(|_| {
+        let result = read(&self.index).or_else(|_| {
             self.index = self.repository.load_index()?;
             self.repository.backend.intact(read(&self.index), Damage::Data)
-        })
+        });
+
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData && self.may_rebuild => {
+                let repository = self.repository;
+                *self = Reader::new(repository.rebuilt()?)?;
+                self.repository.backend.intact(read(&self.index), Damage::Data)
+            }
+            result => result,
+        }
     }
 
     fn send_tree(&mut self, root: &Node, packer: &mut Packer) -> io::Result<()> {

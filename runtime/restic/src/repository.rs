@@ -2,6 +2,7 @@
 
 use crate::backend::{Backend, Damage};
 use crate::keys::Password;
+use crate::rebuilt::Overlay;
 use crate::storage::{CONFIG, KEYS, SNAPSHOTS, Storage, WHOLE_FILE, is_id};
 use ring::digest::{SHA256, digest};
 use rustic_core::repofile::{Chunker, ConfigFile};
@@ -10,7 +11,7 @@ use rustic_core::{
     RepositoryBackends, RepositoryOptions,
 };
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Chunks have a fixed size, because databases change their files in place, and because the library sets up its
 /// content-defined chunker anew for each file.
@@ -28,11 +29,34 @@ pub struct Repository {
     storage: Arc<dyn Storage>,
     pub(crate) backend: Arc<Backend>,
     password: Password,
+    rebuilt: OnceLock<Box<Repository>>,
+}
+
+impl Drop for Repository {
+    fn drop(&mut self) {
+        self.backend.close();
+    }
 }
 
 impl Repository {
     pub fn new(storage: Arc<dyn Storage>, password: Password) -> Repository {
-        Repository { backend: Backend::new(storage.clone()), storage, password }
+        Repository { backend: Backend::new(storage.clone()), storage, password, rebuilt: OnceLock::new() }
+    }
+
+    /// The same repository, with a new `config` and an index that matches its packs. Both are only in memory.
+    pub(crate) fn rebuilt(&self) -> io::Result<&Repository> {
+        if let Some(rebuilt) = self.rebuilt.get() {
+            return Ok(rebuilt);
+        }
+
+        let rebuilt = Repository::new(Arc::new(Overlay::new(self.storage.clone())?), self.password.clone());
+        rebuilt.prepare()?;
+        Ok(self.rebuilt.get_or_init(|| Box::new(rebuilt)))
+    }
+
+    /// Whether reading had to do without the stored `config` or a part of the index.
+    pub fn was_rebuilt(&self) -> bool {
+        self.rebuilt.get().is_some()
     }
 
     pub(crate) fn without_errors(&self) -> Repository {

@@ -193,7 +193,7 @@ fn a_prune_frees_only_what_no_snapshot_needs() {
 }
 
 #[test]
-fn damaged_metadata_is_named_and_a_backup_rebuilds_it_once_it_is_removed() {
+fn a_reader_does_without_damaged_metadata_and_a_backup_rebuilds_it_once_it_is_removed() {
     let damages: [fn(&[u8]) -> Vec<u8>; 4] = [
         |_| Vec::new(),
         |_| b"a few bytes of a text".into(),
@@ -208,8 +208,11 @@ fn damaged_metadata_is_named_and_a_backup_rebuilds_it_once_it_is_removed() {
         let (path, intact) = files.iter().find(|(path, _)| path.starts_with(kind)).unwrap();
         for damage in damages {
             volume.storage.write(path, vec![damage(intact).into()]).unwrap();
-            let error = pack(&mut io::sink(), |packer| volume.repository().read(&id, packer)).unwrap_err();
-            assert!(error.to_string().contains(&format!("`{kind}` is damaged")), "{error}");
+            let repository = volume.repository();
+            match pack(&mut io::sink(), |packer| repository.read(&id, packer)) {
+                Ok(()) => assert!(kind != SNAPSHOTS && repository.was_rebuilt()),
+                Err(error) => assert!(error.to_string().contains("`snapshots` is damaged"), "{kind}: {error}"),
+            }
             assert_eq!(volume.repository().has_damaged_config().unwrap(), kind == CONFIG);
         }
 
@@ -219,6 +222,27 @@ fn damaged_metadata_is_named_and_a_backup_rebuilds_it_once_it_is_removed() {
             assert_eq!(volume.restore(&id).unwrap(), *volume.at_pause.borrow());
             assert_eq!(volume.storage.list(KEYS).unwrap().len(), 1);
         }
+    }
+}
+
+#[test]
+fn only_the_snapshots_that_need_a_deleted_file_are_incomplete() {
+    let mut volume = Volume::new("echo 1 >old");
+    let old = volume.round_trip();
+    let old_files = volume.storage.files.lock().unwrap().clone();
+    sh(&volume.root, "rm old; echo 2 >new");
+    let new = volume.round_trip();
+    let all_files = volume.storage.files.lock().unwrap().clone();
+
+    for path in old_files.keys() {
+        volume.storage.remove(path).unwrap();
+        let before = volume.storage.files.lock().unwrap().clone();
+        let is_needed = path.starts_with(PACKS) || path.starts_with(SNAPSHOTS);
+
+        let incomplete = volume.repository().incomplete(&[&old, &new]).unwrap();
+        assert_eq!(Vec::from_iter(incomplete), Vec::from_iter(is_needed.then(|| old.clone())), "{path}");
+        assert_eq!(volume.restore(&old).is_err(), is_needed, "{path}");
+        assert_eq!(std::mem::replace(&mut *volume.storage.files.lock().unwrap(), all_files.clone()), before);
     }
 }
 

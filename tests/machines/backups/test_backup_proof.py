@@ -68,19 +68,51 @@ def check_failures_are_reported(cluster, bucket):
 
 
 def damage_packs(bucket):
-    for key in [key for key in bucket.objects if "/folder_" in key and "/data/" in key]:
-        content = bucket.objects[key]
-        bucket.objects[key] = bytes([content[0] ^ 1]) + content[1:]
+    intact = delete_from_repositories(bucket, "/data/")
+    bucket.objects.update({key: bytes([content[0] ^ 1]) + content[1:] for key, content in intact.items()})
+    return intact
 
 
-def check_a_damaged_config_is_named_and_rebuilt(cluster, bucket, verify):
+def delete_from_repositories(bucket, part):
+    keys = [key for key in bucket.objects if "/folder_" in key and part in key]
+    return {key: bucket.objects.pop(key) for key in keys}
+
+
+def check_lost_metadata_costs_no_backup(cluster, bucket, verify):
+    delete_from_repositories(bucket, "/index/")
     for key in [key for key in bucket.objects if key.endswith("/config")]:
         bucket.objects[key] = b"damaged"
-    assert re.search(r"/repositories/.*`config` is damaged.*skiff backup create", verify(check=False).stderr)
+    assert re.search(r"warning: .*/repositories/.*`config` or `index` is damaged", verify().stderr)
 
     take(cluster["s1"])
-    assert "(config)" in str(cluster.events("BackupDamaged"))
-    verify()
+    events = str(cluster.events("BackupDamaged"))
+    assert "(config)" in events and "(index)" in events
+    assert "/repositories/" not in verify().stderr
+    assert "has lost data" not in cluster["s1"].skiff("backup", "list").stderr
+
+
+def check_lost_data_is_a_problem_until_it_returns(cluster, bucket, lost):
+    s1 = cluster["s1"]
+    first = take(s1)
+    wait_until("the loss is a problem", lambda: problems(cluster) == {("BackupDamaged", "Backups")})
+    assert re.search("the copy of shop:.* has lost data", s1.skiff("backup", "list").stderr)
+
+    bucket.objects.update(lost)
+    take(s1)
+    wait_until("the problem ends", lambda: problems(cluster) == set())
+    return first
+
+
+def check_a_disk_inside_blocks_a_restore_and_is_missed(cluster, restore):
+    s1, a1 = cluster.machines
+    a1.sh(f"mkdir {DATA}/wal; mount -t tmpfs disk {DATA}/wal")
+    assert f"a disk is mounted inside {DATA}" in restore("--dry-run", check=False).stderr
+    take(s1)
+
+    a1.sh(f"umount {DATA}/wal")
+    failed = s1.skiff("backup", "create", check=False)
+    assert failed.returncode == 1 and f"not mounted at {DATA}/wal" in failed.stderr
+    a1.skiff("start-empty", "volume", re.search(r"start-empty volume (\w+)", failed.stderr)[1], "--yes")
 
 
 def check_a_replaced_folder_fails_its_backup(cluster):
@@ -123,21 +155,21 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
         assert f"{CACHE} on node a1, as the annotation" in lacking
         check_failures_are_reported(cluster, bucket)
 
-        damage_packs(bucket)
-        backup = take(s1)
+        backup = check_lost_data_is_a_problem_until_it_returns(cluster, bucket, damage_packs(bucket))
         assert cluster.events("BackupDamaged")
         described = json.loads(s1.skiff("backup", "verify", backup, "-o", "json", *source).stdout)
         copies = {folder["folder"]["path"]: folder["copy"] for folder in described["folders"]}
         assert copies == {DATA: "consistent", SETTINGS: "consistent", CACHE: "notRequested"}
         assert re.search(rf"{FOLDER} +a1 .*Z +Folder", s1.skiff("volume", "ls").stdout)
 
-        check_a_damaged_config_is_named_and_rebuilt(
-            cluster, bucket, partial(s1.skiff, "backup", "verify", backup, *source)
-        )
+        check_lost_metadata_costs_no_backup(cluster, bucket, partial(s1.skiff, "backup", "verify", backup, *source))
+        check_lost_data_is_a_problem_until_it_returns(cluster, bucket, delete_from_repositories(bucket, "/snapshots/"))
         check_a_replaced_folder_fails_its_backup(cluster)
 
+        restore = partial(s1.skiff, "backup", "restore", backup, "--volume", FOLDER, *source)
+        check_a_disk_inside_blocks_a_restore_and_is_missed(cluster, restore)
         project.sh("db", "echo mistake >/d/rows")
-        s1.skiff("backup", "restore", backup, "--volume", FOLDER, *source)
+        restore()
         wait_for_rows(project, "precious")
         wait_until("the reader has the restored folder", lambda: project.sh("reader", "cat /d/rows") == "precious")
         assert a1.sh(f"cat {DATA}.before-restore-1/rows").stdout == "mistake\n"

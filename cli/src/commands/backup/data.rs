@@ -39,6 +39,21 @@ impl Tree {
     }
 }
 
+fn read_snapshot(repository: &Repository, folder: &str, id: &str, packer: &mut Packer) -> io::Result<()> {
+    repository.read(id, packer).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => io::Error::new(error.kind(), format!("{folder}: {error}")),
+        _ => error,
+    })?;
+
+    if repository.was_rebuilt() {
+        eprintln!(
+            "warning: {folder}: its `config` or `index` is damaged or missing; all data was read without it, but check \
+             the storage"
+        );
+    }
+    Ok(())
+}
+
 impl Data<'_> {
     /// A volume that was not extracted is read from the backup again, so that it needs no space here.
     pub async fn volume(&self, volume: &Volume) -> anyhow::Result<Tree> {
@@ -83,11 +98,7 @@ impl Data<'_> {
 
             if tokio::task::block_in_place(|| repository.has_snapshot(&id))? {
                 let folder = format!("{location}/{REPOSITORIES}/{path}");
-                let locate = move |error: io::Error| match error.kind() {
-                    io::ErrorKind::InvalidData => io::Error::new(error.kind(), format!("{folder}: {error}")),
-                    _ => error,
-                };
-                return Ok(Tree(Box::new(move |packer| repository.read(&id, packer).map_err(locate))));
+                return Ok(Tree(Box::new(move |packer| read_snapshot(&repository, &folder, &id, packer))));
             }
         }
 

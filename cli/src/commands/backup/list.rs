@@ -71,6 +71,10 @@ async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
             let volume = status.name_of(volume);
             eprintln!("warning: the copy of {volume} in {} is not consistent", backup.location);
         }
+        let losses = status.servers.iter().flat_map(|server| &server.losses);
+        for loss in losses.filter(|loss| loss.backups.iter().any(|name| name == backup.name())) {
+            eprintln!("warning: the copy of {} in {} has lost data", loss.content, backup.location);
+        }
     }
 
     coverage::print(status.gaps());

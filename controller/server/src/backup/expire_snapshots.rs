@@ -1,20 +1,22 @@
-//! Deletes the snapshots of expired backups, and the data that no other snapshot needs.
+//! Deletes the snapshots of expired backups, and the data that no other snapshot needs. Inspects what remains.
 
 use super::budget::Budget;
+use super::damage::Inspection;
 use super::incremental::{self, has_kind};
 use super::index::{Index, RepositoryRecord};
 use super::node_job;
 use crate::ServerState;
 use jiff::Timestamp;
-use skiff_backup::{Place, Stored, list_folder};
+use skiff_backup::{CheckedStorage, Stored, Summary, list_folder};
 use skiff_restic::remote::Job;
 use skiff_restic::{Repository, SNAPSHOTS, Storage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-/// It blocks. A repository that fails is tried again after the next backup.
-pub(super) fn run(server: &Arc<ServerState>) -> anyhow::Result<()> {
+/// It blocks. A repository that fails is tried again after the next backup. `latest` is the backup that was just
+/// taken, unless it failed.
+pub(super) fn run(server: &Arc<ServerState>, latest: Option<&Summary>) -> anyhow::Result<()> {
     let schedule = &server.options.backup;
     let mut index = Index::load(server)?;
     if index.repositories.is_empty() {
@@ -30,13 +32,19 @@ pub(super) fn run(server: &Arc<ServerState>) -> anyhow::Result<()> {
     for place in former.into_iter().chain([incremental::place(server)]) {
         let Some(records) = index.repositories.get_mut(&place.location()) else { continue };
         records.retain(|path, record| {
+            let is_idle = latest.is_some_and(|summary| !has_added_to(summary, &place.location(), path));
             !path.starts_with(&own)
-                || expire(server, &place, path, record, &kept)
+                || expire(&Inspection { server, place: &place, path }, record, &kept, is_idle)
                     .inspect_err(|error| tracing::warn!(repository = path, "cannot delete expired data yet: {error:#}"))
                     .unwrap_or(true)
         });
     }
     index.save(server)
+}
+
+fn has_added_to(summary: &Summary, place: &str, repository: &str) -> bool {
+    let mut snapshots = summary.data().filter_map(|volume| volume.snapshot.as_ref()).chain(&summary.image_snapshot);
+    summary.place.as_deref() == Some(place) && snapshots.any(|snapshot| snapshot.repository == repository)
 }
 
 /// The backups whose snapshots must stay. One that is missing from the folder, which may be unmounted, counts for as
@@ -63,50 +71,62 @@ fn kept_backups(index: &Index, listed: BTreeSet<String>, retention: usize) -> BT
 
 /// Returns whether the repository remains.
 fn expire(
-    server: &Arc<ServerState>,
-    place: &Place,
-    path: &str,
+    repository: &Inspection,
     record: &mut RepositoryRecord,
     kept: &BTreeSet<String>,
+    is_idle: bool,
 ) -> anyhow::Result<bool> {
-    let storage = place.repository(path)?;
+    let files = repository.place.repository(repository.path)?;
+    let storage = CheckedStorage::open(files.clone())?;
+    repository.compare(storage.census(), record);
+
+    let is_needed = tidy(repository, &storage, record, kept, is_idle);
+    record.census = storage.census();
+    if is_needed? {
+        return Ok(true);
+    }
+
+    record.census = Default::default();
+    files.remove_all()?;
+    tracing::info!(repository = repository.path, "deleted a repository that no backup needs");
+    Ok(false)
+}
+
+/// Returns whether a backup needs the repository.
+fn tidy(
+    repository: &Inspection,
+    storage: &Arc<CheckedStorage>,
+    record: &mut RepositoryRecord,
+    kept: &BTreeSet<String>,
+    is_idle: bool,
+) -> anyhow::Result<bool> {
     for (id, _) in record.snapshots.iter().filter(|(_, backup)| !kept.contains(backup)) {
         storage.remove(&format!("{SNAPSHOTS}/{id}"))?;
         record.needs_prune = true;
     }
     record.snapshots.retain(|(_, backup)| kept.contains(backup));
 
-    if record.interrupted.as_ref().is_some_and(|backup| kept.contains(backup)) {
-        return Ok(true);
-    }
-    if record.snapshots.is_empty() && storage.list(SNAPSHOTS)?.is_empty() {
-        storage.remove_all()?;
-        tracing::info!(repository = path, "deleted a repository that no backup needs");
+    let is_interrupted = record.interrupted.as_ref().is_some_and(|backup| kept.contains(backup));
+    if !is_interrupted && record.snapshots.is_empty() && storage.list(SNAPSHOTS)?.is_empty() {
         return Ok(false);
     }
 
-    if record.needs_prune {
-        prune(server, storage, path, record)?;
+    if is_idle {
+        repository.read_idle(storage, record)?;
+    }
+    repository.assess(storage, record)?;
+
+    if record.needs_prune && !is_interrupted {
+        prune(repository, storage.clone(), record)?;
         record.needs_prune = false;
     }
     Ok(true)
 }
 
 /// Without its password, a repository keeps its size until its last snapshot expires.
-fn prune(
-    server: &Arc<ServerState>,
-    storage: Arc<dyn Storage>,
-    path: &str,
-    record: &RepositoryRecord,
-) -> anyhow::Result<()> {
-    let has_left = |node: &String| server.view.read().nodes.get(&skiff_view::Key::new("", node)).is_none();
-    if record.node.as_ref().is_some_and(has_left) {
-        return Ok(());
-    }
-    let password = incremental::password(server, record.node.as_deref(), &record.scope)?;
-    if !path.ends_with(&password.fingerprint()) {
-        return Ok(());
-    }
+fn prune(repository: &Inspection, storage: Arc<dyn Storage>, record: &RepositoryRecord) -> anyhow::Result<()> {
+    let server = repository.server;
+    let Some(password) = repository.password(record)? else { return Ok(()) };
 
     let prune = |repack| match &record.node {
         Some(node) => {
@@ -123,7 +143,7 @@ fn prune(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_backup::{Inventory, Summary, Volume, VolumeCopy};
+    use skiff_backup::{Inventory, Volume, VolumeCopy};
 
     #[test]
     fn a_held_backup_keeps_its_snapshots_while_the_folder_is_unmounted() {

@@ -30,7 +30,8 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
         let saved = write(&shared, &series(&shared, reason), &abandoned);
 
         // Also after a failure, whose cause may be a full disk.
-        if let Err(error) = expire_snapshots::run(&shared) {
+        let summary = saved.as_ref().ok().map(|(_, summary)| summary);
+        if let Err(error) = expire_snapshots::run(&shared, summary) {
             tracing::warn!("cannot delete expired snapshots: {error:#}");
         }
         saved

@@ -4,6 +4,7 @@
 //! The passwords go into the backup file and nowhere else. See docs/decisions/0046.
 
 use super::budget::{Budget, Stopped};
+use super::damage::Inspection;
 use super::index::{Index, RepositoryRecord};
 use super::reader::{self, Reader};
 use super::{event, node_job};
@@ -40,6 +41,11 @@ pub(super) fn folder(server: &ServerState) -> Place {
     let disk = |dir: &Path| dir.metadata().ok().map(|dir| dir.dev());
     let threshold = schedule.disk_threshold.clone().filter(|_| disk(&schedule.dir) == disk(&server.options.data_dir));
     Place::Folder { dir: schedule.dir.clone(), threshold }
+}
+
+/// The time between two backups, for the share that each reads back.
+pub(super) fn interval(server: &ServerState) -> Duration {
+    server.options.backup.interval.map_or(MANUAL_INTERVAL, |interval| interval.unsigned_abs())
 }
 
 /// The folder of this server's repositories.
@@ -109,7 +115,7 @@ impl<'a> Run<'a> {
 
     fn save_images(&mut self) -> anyhow::Result<Snapshot> {
         let blobs = self.server.options.data_dir.join("server").join(BLOBS);
-        let saved = self.save(None, IMAGES, &|storage, password, options| {
+        let saved = self.save(None, IMAGES, "the registry's images", &|storage, password, options| {
             let list = || Pass::list(&blobs, SystemTime::now(), Arc::new(|| Ok(())));
             Ok(Repository::new(storage, password.clone()).save(&list, None, &options)?)
         });
@@ -124,7 +130,7 @@ impl<'a> Run<'a> {
         let Reader { node, is_idle } = reader::choose(server, volume)?;
         let name = format!("{node}/{:.200}", volume.name);
 
-        self.save(Some(&node), &name, &|storage, password, mut options| {
+        self.save(Some(&node), &name, &volume.to_string(), &|storage, password, mut options| {
             options.tags.extend(volume.folder.as_ref().map(ToString::to_string).or(volume.claim.clone()));
             let claim = volume.claim.clone().unwrap_or_default();
             let job = match volume.is_replicated() {
@@ -146,42 +152,42 @@ impl<'a> Run<'a> {
     }
 
     /// Adds a snapshot to the repository of `name`, and reads it back. Also returns whether it is of one moment.
-    fn save(&mut self, node: Option<&str>, name: &str, write: &Save) -> anyhow::Result<(Snapshot, bool)> {
+    fn save(
+        &mut self,
+        node: Option<&str>,
+        name: &str,
+        content: &str,
+        write: &Save,
+    ) -> anyhow::Result<(Snapshot, bool)> {
         let mut faulty = Vec::new();
         // The second snapshot stores again what the first one found to be lost.
         for _ in 0..2 {
-            let (snapshot, is_consistent, storage) = self.save_once(node, name, write)?;
+            let (snapshot, is_consistent, storage) = self.save_once(node, name, content, write)?;
             faulty = self.read_back(&snapshot.repository, &storage).context("reading the repository back")?;
             if faulty.is_empty() {
                 return Ok((snapshot, is_consistent));
             }
-            self.report_damage(&snapshot.repository, &faulty);
         }
         anyhow::bail!("{} of its repository is lost or damaged; check the backup's disk or bucket", faulty[0])
     }
 
-    fn report_damage(&self, repository: &str, faulty: &[String]) {
-        let Some(first) = faulty.first() else { return };
-        let others = if faulty.len() > 1 { format!(" and {} more", faulty.len() - 1) } else { String::new() };
-
-        let message = format!(
-            "the repository {repository} had lost or damaged files ({first}{others}), and earlier backups may need them; \
-             check those with `skiff backup verify`, and check the storage of {}",
-            self.place.location()
-        );
-        Handle::current().block_on(event::warn(self.server, "BackupDamaged", &message));
+    fn inspection<'s>(&'s self, path: &'s str) -> Inspection<'s> {
+        Inspection { server: self.server, place: &self.place, path }
     }
 
     /// Returns the faulty files. The position in the rotation advances only past intact ones.
     fn read_back(&self, repository: &str, storage: &CheckedStorage) -> anyhow::Result<Vec<String>> {
-        let interval = self.server.options.backup.interval.map_or(MANUAL_INTERVAL, |interval| interval.unsigned_abs());
         let proceed = || if self.abandoned.is_cancelled() { Err(io::Error::other(Stopped::Abandoned)) } else { Ok(()) };
 
         let cursor = self.update(repository, |record| record.checked_until.clone())?;
-        let result = storage.read_back(&cursor, interval, &proceed)?;
-        if result.faulty.is_empty() {
-            self.update(repository, |record| record.checked_until = result.cursor)?;
-        }
+        let result = storage.read_back(&cursor, interval(self.server), &proceed)?;
+        self.update(repository, |record| {
+            self.inspection(repository).report(&result.faulty, record);
+            record.census = storage.census();
+            if result.faulty.is_empty() {
+                record.checked_until.clone_from(&result.cursor);
+            }
+        })?;
         Ok(result.faulty)
     }
 
@@ -189,6 +195,7 @@ impl<'a> Run<'a> {
         &mut self,
         node: Option<&str>,
         name: &str,
+        content: &str,
         write: &Save,
     ) -> anyhow::Result<(Snapshot, bool, Arc<CheckedStorage>)> {
         // Other recipients get other repositories, so that a former key opens nothing new.
@@ -200,10 +207,14 @@ impl<'a> Run<'a> {
         let repository = format!("{name}-{}", password.fingerprint());
         let storage = self.place.repository(&repository)?;
         storage.remove_unfinished()?;
-        let storage = CheckedStorage::new(storage);
-        self.report_damage(&repository, &storage.check_metadata(&password)?);
+        let storage = CheckedStorage::open(storage)?;
+        let found = storage.census();
+        let faulty = storage.check_metadata(Some(&password))?;
 
         let parent = self.update(&repository, |record| {
+            self.inspection(&repository).compare(found, record);
+            self.inspection(&repository).report(&faulty, record);
+            record.content = content.into();
             record.node = node.map(Into::into);
             record.scope = scope;
             record.interrupted = Some(self.backup.into());
@@ -217,6 +228,7 @@ impl<'a> Run<'a> {
             record.snapshots.extend(result.iter().map(|saved| (saved.id.clone(), self.backup.into())));
             record.interrupted.take_if(|_| result.is_ok() || is_full);
             record.needs_prune |= is_full;
+            record.census = storage.census();
         })?;
 
         let Saved { id, is_consistent, bytes, files } = result?;

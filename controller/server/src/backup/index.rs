@@ -3,9 +3,9 @@
 use crate::ServerState;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
-use skiff_backup::{Failure, IMAGES, Inventories, Protected, Series, Stored, Summary, VolumeCopy};
+use skiff_backup::{Census, Failure, IMAGES, Inventories, Loss, Protected, Series, Stored, Summary, VolumeCopy};
 use skiff_runtime::durable;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// Held while the index or the backups change. Backups also share the name of their unfinished file.
@@ -38,6 +38,16 @@ pub(super) struct RepositoryRecord {
     pub needs_prune: bool,
     /// The last pack that was read back.
     pub checked_until: String,
+    /// What it holds, as a user knows it.
+    pub content: String,
+    /// The files that this server has left in it.
+    pub census: Census,
+    /// Its files have changed otherwise, so `lost` may be outdated.
+    pub is_suspect: bool,
+    pub has_lost_packs: bool,
+    /// The snapshots that no longer restore, and when the latest of them was found.
+    pub lost: BTreeSet<String>,
+    pub lost_at: jiff::Timestamp,
 }
 
 /// The file is hidden, so that no release copies it into a backup.
@@ -59,6 +69,24 @@ impl Index {
     pub fn save(&self, shared: &ServerState) -> anyhow::Result<()> {
         let path = path(shared);
         durable::write(&path, &skiff_json::to_vec(self)?).with_context(|| format!("writing {}", path.display()))
+    }
+
+    /// What the backups that still exist have lost.
+    pub fn losses(&self) -> Vec<Loss> {
+        let exists = |backup: &String| self.folder.contains_key(backup) || self.bucket.contains_key(backup);
+        let mut losses = Vec::new();
+
+        for (place, records) in &self.repositories {
+            for (path, record) in records {
+                let lost = record.snapshots.iter().filter(|(id, backup)| record.lost.contains(id) && exists(backup));
+                let backups = lost.map(|(_, backup)| backup.clone()).collect();
+                let content = if record.content.is_empty() { path } else { &record.content };
+                losses.push(Loss { found: record.lost_at, content: content.clone(), place: place.clone(), backups });
+            }
+        }
+
+        losses.retain(|loss| !loss.backups.is_empty());
+        losses
     }
 
     /// Replaces the failures with those of a new backup.
@@ -97,7 +125,8 @@ impl Index {
                 let was_held = status.held.remove(&backup.location).is_some();
                 let Some(items) = held.get(backup.name()) else { continue };
                 let more = if items.len() > 1 { format!(" and {} more", items.len() - 1) } else { String::new() };
-                let items = format!("{}{more}", items[0]);
+                let first = inventories.get(backup.name()).map(|inventory| inventory.describe(&items[0]));
+                let items = format!("{}{more}", first.as_ref().unwrap_or(&items[0]));
                 if !was_held {
                     tracing::info!("keeping the expired backup {} for the last good copy of {items}", backup.location);
                 }

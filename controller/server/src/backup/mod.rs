@@ -3,6 +3,7 @@
 mod api;
 mod budget;
 mod create;
+mod damage;
 mod data;
 mod event;
 mod expire_snapshots;

@@ -82,6 +82,7 @@ fn read_folder(shared: &ServerState) -> anyhow::Result<()> {
         status.torn = torn.collect();
         status.good_copies = copies.newest().map(|(volume, time)| (volume.clone(), time)).collect();
         status.copies = copies;
+        status.losses = index.losses();
         status.failed_copies = index.failed_copies.clone();
     });
     Ok(())
