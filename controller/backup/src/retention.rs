@@ -158,6 +158,16 @@ mod tests {
     }
 
     #[test]
+    fn an_inventory_names_a_folder_by_its_path() {
+        let folder = Volume::of_folder(skiff_folders::Folder::new("shop", "n1", "/srv/db"));
+        let folders = vec![Volume { copy: VolumeCopy::Consistent, ..folder }];
+        let inventory = Protected::default().note(&Summary { folders, ..summary("a+") }, false, 9);
+
+        let names = inventory.copies.keys().map(|item| inventory.describe(item));
+        assert_eq!(Vec::from_iter(names), ["volume a", "folder shop:/srv/db"]);
+    }
+
+    #[test]
     fn retention_holds_the_last_good_copy() {
         for (case, oldest_first, expect) in [
             ("all is well", "a+ I+, a+ I+, a+ I+", ""),

@@ -168,6 +168,9 @@ def test_a_folder_survives_a_faulty_bucket_and_the_loss_of_its_machine(bench):
 
         restore = partial(s1.skiff, "backup", "restore", backup, "--volume", FOLDER, *source)
         check_a_disk_inside_blocks_a_restore_and_is_missed(cluster, restore)
+        nested = s1.skiff("backup", "restore", backup, "--volume", f"{FOLDER}/wal", *source, check=False)
+        assert f"only as a part of the folder {FOLDER};" in nested.stderr
+
         project.sh("db", "echo mistake >/d/rows")
         restore()
         wait_for_rows(project, "precious")

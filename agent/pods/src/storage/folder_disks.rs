@@ -10,6 +10,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use skiff_runtime::durable::unescape_mount_path;
 
+/// A folder with only these has no data: they come with a new file system, or with a checkout of the project.
+pub const PLACEHOLDERS: [&str; 5] = ["lost+found", ".gitkeep", ".gitignore", ".keep", STAGING];
+/// The name, or its end, of a copy that is not yet in place.
+pub const STAGING: &str = ".skiff-restoring";
 /// File systems that programs mount and remove as they run, perhaps the folder's own service.
 const TRANSIENT: [&str; 7] = ["fuse", "overlay", "nsfs", "squashfs", "proc", "sysfs", "devtmpfs"];
 
@@ -94,7 +98,7 @@ fn has_files(path: &Path) -> io::Result<bool> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if super::folders::PLACEHOLDERS.contains(&&*entry.file_name().to_string_lossy()) {
+            if PLACEHOLDERS.contains(&&*entry.file_name().to_string_lossy()) {
                 continue;
             }
             if !entry.file_type()?.is_dir() {

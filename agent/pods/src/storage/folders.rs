@@ -15,13 +15,9 @@ use serde::{Deserialize, Serialize};
 use skiff_folders::{Folder, State, is_id};
 use skiff_runtime::{durable, private};
 
-use crate::storage::folder_disks::{Disks, MountTable, is_filled_since};
+use crate::storage::folder_disks::{Disks, MountTable, PLACEHOLDERS, STAGING, is_filled_since};
 use crate::storage::local_volumes::sandbox_failures;
 
-/// A folder with only these has no data: they come with a new file system, or with a checkout of the project.
-pub(super) const PLACEHOLDERS: [&str; 5] = ["lost+found", ".gitkeep", ".gitignore", ".keep", STAGING];
-/// The name, or its end, of a copy that is not yet in place.
-const STAGING: &str = ".skiff-restoring";
 /// A single file that a service mounts counts as a folder. Its copy is a tree with only this entry.
 pub const SINGLE_FILE: &str = ".skiff-file";
 static RECORDING: Mutex<()> = Mutex::new(());
@@ -563,6 +559,20 @@ mod tests {
         assert!(matches!(folders.readable(&data.id()), Err(FolderError::Redirected { .. })));
         assert!(matches!(folders.stage(&data), Err(FolderError::Redirected { .. })));
         assert!(matches!(folders.stage(&folder("skiff/server")), Err(FolderError::Unsupported(_))));
+    }
+
+    #[test]
+    fn a_restore_names_the_folders_of_other_projects_that_it_replaces() {
+        let temp = skiff_test_support::temp_dir("folders");
+        let (folders, folder) = machine(temp.path());
+        let of_blog = |name| Folder { namespace: "blog".into(), ..folder(name) };
+        for known in [folder("all"), folder("all/own"), of_blog("all/blog"), of_blog("allotment")] {
+            create(&known, "rows");
+            folders.record(&known).unwrap();
+        }
+
+        let others = folders.others_inside(&folder("all")).unwrap();
+        assert_eq!(Vec::from_iter(others.iter().map(Folder::id)), [of_blog("all/blog").id()]);
     }
 
     #[test]

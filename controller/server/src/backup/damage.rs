@@ -1,14 +1,23 @@
 //! Finds the lost and damaged files of repositories, and the backups that no longer restore because of them.
 
 use super::index::RepositoryRecord;
-use super::{data, event, incremental};
+use super::{data, event, node_job};
 use crate::ServerState;
 use jiff::Timestamp;
 use skiff_backup::{Census, CheckedStorage, Place};
 use skiff_restic::{PACKS, Password, Repository, SNAPSHOTS, Storage as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
+
+/// Decides the share of a repository that a server without a schedule reads back.
+const MANUAL_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// The time between two backups, for the share that each reads back.
+pub(super) fn interval(server: &ServerState) -> Duration {
+    server.options.backup.interval.map_or(MANUAL_INTERVAL, |interval| interval.unsigned_abs())
+}
 
 /// One repository of this server. Its methods block.
 pub(super) struct Inspection<'a> {
@@ -49,7 +58,7 @@ impl Inspection<'_> {
         // A prune also rebuilds what is missing.
         record.needs_prune |= metadata.iter().any(|path| !path.starts_with(SNAPSHOTS));
 
-        let result = storage.read_back(&record.checked_until, incremental::interval(self.server), &|| Ok(()))?;
+        let result = storage.read_back(&record.checked_until, interval(self.server), &|| Ok(()))?;
         self.report(&result.faulty, record);
         record.checked_until = result.cursor;
         Ok(())
@@ -93,7 +102,7 @@ impl Inspection<'_> {
             return Ok(None);
         }
 
-        let password = incremental::password(self.server, record.node.as_deref(), &record.scope)?;
+        let password = node_job::repository_password(self.server, record.node.as_deref(), &record.scope)?;
         Ok(self.path.ends_with(&password.fingerprint()).then_some(password))
     }
 

@@ -4,7 +4,7 @@
 //! The passwords go into the backup file and nowhere else. See docs/decisions/0046.
 
 use super::budget::{Budget, Stopped};
-use super::damage::Inspection;
+use super::damage::{Inspection, interval};
 use super::index::{Index, RepositoryRecord};
 use super::reader::{self, Reader};
 use super::{event, node_job};
@@ -23,8 +23,6 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Decides the share of a repository that a server without a schedule reads back.
-const MANUAL_INTERVAL: Duration = Duration::from_secs(86_400);
 /// A backup whose connection to a node breaks continues this often, each time if the node is back in time.
 const RESUMES_MAX: u32 = 5;
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,23 +41,9 @@ pub(super) fn folder(server: &ServerState) -> Place {
     Place::Folder { dir: schedule.dir.clone(), threshold }
 }
 
-/// The time between two backups, for the share that each reads back.
-pub(super) fn interval(server: &ServerState) -> Duration {
-    server.options.backup.interval.map_or(MANUAL_INTERVAL, |interval| interval.unsigned_abs())
-}
-
 /// The folder of this server's repositories.
 pub(super) fn owner(server: &ServerState) -> String {
     Series::owner(&server.options.name, server.store.cluster_id())
-}
-
-/// Gets a password from a node, or else derives it from this server's secret.
-pub(super) fn password(server: &Arc<ServerState>, node: Option<&str>, scope: &str) -> anyhow::Result<Password> {
-    match node {
-        Some(node) => node_job::password(server, node, scope),
-        // The file is hidden, so that no release copies it into a backup.
-        None => Ok(Password::derive(&server.options.data_dir.join("server/.backup.key"), scope)?),
-    }
 }
 
 pub(super) fn has_kind(error: &anyhow::Error, kind: ErrorKind) -> bool {
@@ -202,7 +186,7 @@ impl<'a> Run<'a> {
         let recipients: BTreeSet<_> = self.server.options.backup.recipients.iter().map(Recipient::as_str).collect();
         let name = format!("{}/{name}", owner(self.server));
         let scope = format!("{name} {}", Vec::from_iter(recipients).join(" "));
-        let password = password(self.server, node, &scope)?;
+        let password = node_job::repository_password(self.server, node, &scope)?;
 
         let repository = format!("{name}-{}", password.fingerprint());
         let storage = self.place.repository(&repository)?;

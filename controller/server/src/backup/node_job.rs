@@ -24,6 +24,19 @@ pub(super) fn password(server: &Arc<ServerState>, node: &str, scope: &str) -> an
     wait(async move { node::call(&server, &node, "/repository/password", &scope).await })?
 }
 
+/// Gets a password from a node, or else derives it from this server's secret.
+pub(super) fn repository_password(
+    server: &Arc<ServerState>,
+    node: Option<&str>,
+    scope: &str,
+) -> anyhow::Result<Password> {
+    match node {
+        Some(node) => password(server, node, scope),
+        // The file is hidden, so that no release copies it into a backup.
+        None => Ok(Password::derive(&server.options.data_dir.join("server/.backup.key"), scope)?),
+    }
+}
+
 /// It blocks. A lost connection is an I/O error of the kind `ConnectionAborted`.
 pub(super) fn run(
     server: &Arc<ServerState>,
