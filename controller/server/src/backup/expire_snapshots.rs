@@ -26,6 +26,10 @@ pub(super) fn run(server: &Arc<ServerState>, latest: Option<&Summary>) -> anyhow
     let listed = list_folder(&schedule.dir)?.iter().map(|file| file.name().to_owned()).collect();
     let kept = kept_backups(&index, listed, schedule.retention);
     let own = incremental::owner(server) + "/";
+    // Expiry must also work on a full disk.
+    if let Err(error) = announce_deletions(server, &kept) {
+        tracing::warn!("cannot note which repositories will shrink: {error:#}");
+    }
 
     // The folder still has the repositories from before there was a bucket.
     let former = schedule.bucket.is_some().then(|| incremental::folder(server));
@@ -38,6 +42,19 @@ pub(super) fn run(server: &Arc<ServerState>, latest: Option<&Summary>) -> anyhow
                     .inspect_err(|error| tracing::warn!(repository = path, "cannot delete expired data yet: {error:#}"))
                     .unwrap_or(true)
         });
+    }
+    index.save(server)
+}
+
+/// Forgets on disk which files the repositories have that are about to shrink, so that after a crash this server's own
+/// deletions do not pass for damage. A repository without a census is inspected without an event.
+fn announce_deletions(server: &ServerState, kept: &BTreeSet<String>) -> anyhow::Result<()> {
+    let mut index = Index::load(server)?;
+    for record in index.repositories.values_mut().flat_map(BTreeMap::values_mut) {
+        if record.needs_prune || record.snapshots.iter().any(|(_, backup)| !kept.contains(backup)) {
+            record.census = Default::default();
+            record.is_suspect = true;
+        }
     }
     index.save(server)
 }
