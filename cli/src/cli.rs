@@ -146,7 +146,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         // This must run before any thread is spawned, because it creates namespaces.
         Command::LocalSupervisor { spec } => skiff_local::supervisor_main(&spec)?,
         Command::Store(args) => return store::run(args),
-        Command::Version => tell!("skiff {}", skiff_daemon::process::version()),
+        Command::Version => outln!("skiff {}", skiff_daemon::process::version()),
         Command::Completion { shell } => print_completion(shell)?,
         Command::ManPages { dir } => clap_mangen::generate_to(command(), dir).context("writing the man pages")?,
         Command::Demo(args) => return block_on(2, demo::run(args)),

@@ -6,9 +6,9 @@ pub use skiff_daemon::escape::Escape;
 
 /// Prints a line to stdout, ignoring errors such as a closed pipe (`skiff status | head -1`).
 #[macro_export]
-macro_rules! tell {
+macro_rules! outln {
     () => {
-        $crate::tell!("")
+        $crate::outln!("")
     };
     ($($text:tt)+) => {{
         use std::io::Write as _;

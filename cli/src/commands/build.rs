@@ -171,10 +171,10 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         }
     };
     if args.quiet {
-        tell!("{}", record.id);
+        outln!("{}", record.id);
     } else {
         let name = names.first().map_or("an image without a name", String::as_str);
-        tell!("built {name} {} {}", record.id, image::size(record.size_bytes));
+        outln!("built {name} {} {}", record.id, image::size(record.size_bytes));
     }
     deliver(&args, builder.images(), &record).await?;
     // Clean up last, because this removes untagged images.

@@ -57,7 +57,7 @@ pub async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         );
         recover_running(&args, &args.cluster.api()?).await?;
     }
-    tell!(
+    outln!(
         "To add servers, run `skiff token create --server`. On a former server, run `skiff start-empty server` first."
     );
     Ok(ExitCode::SUCCESS)
@@ -65,9 +65,9 @@ pub async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 
 fn confirm(args: &RecoverArgs, others: &[String]) -> anyhow::Result<()> {
     ensure!(!others.is_empty(), "this is the cluster's only server, so no quorum is lost; start it, and read its log");
-    tell!("This makes one server the whole cluster, and keeps a copy of its store.");
-    tell!("It drops {}. They must never start again with their data.", others.join(", "));
-    tell!("Writes that only they have are lost.");
+    outln!("This makes one server the whole cluster, and keeps a copy of its store.");
+    outln!("It drops {}. They must never start again with their data.", others.join(", "));
+    outln!("Writes that only they have are lost.");
     args.confirm.ask()
 }
 
@@ -77,12 +77,12 @@ async fn recover_stopped(args: &RecoverArgs, data_dir: &Path) -> anyhow::Result<
     let addresses = plan.lost.iter().map(|member| member.client_addr.clone());
     match Api::from_kubeconfig(&data_dir.join("server/admin.kubeconfig")) {
         Ok(api) => check_no_quorum(&api, addresses).await?,
-        Err(error) => tell!("warning: The other servers cannot be queried: {error:#}"),
+        Err(error) => outln!("warning: The other servers cannot be queried: {error:#}"),
     }
-    tell!("warning: The server is stopped, so the nodes cannot report whether the others still have a quorum.");
+    outln!("warning: The server is stopped, so the nodes cannot report whether the others still have a quorum.");
     confirm(args, &plan.lost.into_iter().map(|member| member.name).collect::<Vec<_>>())?;
     let recovery = restored::recover(data_dir)?;
-    tell!("recovered; the old store is in {}. Start the server now", recovery.backup.display());
+    outln!("recovered; the old store is in {}. Start the server now", recovery.backup.display());
     Ok(())
 }
 
@@ -103,7 +103,7 @@ async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     drop(step);
 
     for warning in &lost.warnings {
-        tell!("warning: {}", warning.one_line());
+        outln!("warning: {}", warning.one_line());
     }
     confirm(args, &others.map(|member| format!("{} ({})", member.name, member.status)).collect::<Vec<_>>())?;
     let step = args.progress.step("waiting for the server to restart");
@@ -117,7 +117,7 @@ async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     };
     tokio::time::timeout(RESTART_TIMEOUT, serving).await.context("the server did not come back; read its log")?;
     drop(step);
-    tell!("recovered; {} serves the cluster alone", lost.server);
+    outln!("recovered; {} serves the cluster alone", lost.server);
     Ok(())
 }
 
@@ -144,8 +144,8 @@ async fn follow(args: &RecoverArgs, dir: &Path, cluster: &str) -> anyhow::Result
     if !is_done()? {
         let servers = load()?.others.remove(cluster);
         let servers = servers.with_context(|| format!("this node sees no cluster {cluster:?}; see `skiff status`"))?;
-        tell!("This node will follow the servers at {}.", servers.join(", "));
-        tell!("It will STOP THE PODS that they do not know. The data of their volumes stays on disk.");
+        outln!("This node will follow the servers at {}.", servers.join(", "));
+        outln!("It will STOP THE PODS that they do not know. The data of their volumes stays on disk.");
         args.confirm.ask()?;
         durable::write(&dir.join(CHOICE_FILE), cluster.as_bytes()).context("writing the request for the agent")?;
     }
@@ -156,6 +156,6 @@ async fn follow(args: &RecoverArgs, dir: &Path, cluster: &str) -> anyhow::Result
     }
     durable::remove(&dir.join(CHOICE_FILE))?;
     ensure!(is_done()?, "the agent did not change over; check that it is running and reaches that cluster");
-    tell!("this node follows cluster {cluster}");
+    outln!("this node follows cluster {cluster}");
     Ok(())
 }

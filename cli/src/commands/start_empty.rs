@@ -75,9 +75,9 @@ impl Machine {
     fn server(&self) -> anyhow::Result<()> {
         self.check_not_clone()?;
         let _stopped = self.reserve_server()?;
-        tell!("This sets aside this server's store, keys and images. Its pods, volumes and backups stay.");
-        tell!("It needs other servers that have a quorum; in a cluster of two, run `skiff recover` on the other.");
-        tell!("On the only server, use `skiff backup restore` instead.");
+        outln!("This sets aside this server's store, keys and images. Its pods, volumes and backups stay.");
+        outln!("It needs other servers that have a quorum; in a cluster of two, run `skiff recover` on the other.");
+        outln!("On the only server, use `skiff backup restore` instead.");
         self.confirm.ask()?;
 
         if self.is_installed {
@@ -85,27 +85,29 @@ impl Machine {
         }
         self.set_aside([(None, "server".into())])?;
 
-        tell!("On a server of the cluster:");
-        tell!("  skiff member rm NAME           # this server, if `skiff member ls` lists it");
+        outln!("On a server of the cluster:");
+        outln!("  skiff member rm NAME           # this server, if `skiff member ls` lists it");
         if !self.data_dir.join("agent/node.key").exists() {
             self.forget("agent")?;
-            tell!("  kubectl delete node NAME       # this machine's Node, if it had one");
+            outln!("  kubectl delete node NAME       # this machine's Node, if it had one");
         }
-        tell!("  skiff token create --server    # then run the printed command here");
+        outln!("  skiff token create --server    # then run the printed command here");
         Ok(())
     }
 
     fn cluster(&self) -> anyhow::Result<()> {
         let _stopped = self.reserve_server()?;
         self.check_agent_stopped()?;
-        tell!("This sets aside the cluster's objects, keys and images, so that this server creates an EMPTY CLUSTER.");
-        tell!("The pods on this machine will stop, and other nodes must join again. Volumes and backups stay on disk.");
+        outln!("This sets aside the cluster's objects, keys and images, so that this server creates an EMPTY CLUSTER.");
+        outln!(
+            "The pods on this machine will stop, and other nodes must join again. Volumes and backups stay on disk."
+        );
         self.confirm.ask()?;
 
         self.set_aside(set_aside::node_identity().chain([(None, "server".into())]))?;
         self.forget("agent")?;
         self.forget("server")?;
-        tell!("A waiting server now continues; start a stopped one. If its settings have `join`, remove that first.");
+        outln!("A waiting server now continues; start a stopped one. If its settings have `join`, remove that first.");
         Ok(())
     }
 
@@ -113,15 +115,15 @@ impl Machine {
         self.check_not_clone()?;
         self.check_had("agent")?;
         self.check_agent_stopped()?;
-        tell!("This sets aside this node's identity, so that it joins as a new machine. Its volumes stay on disk.");
+        outln!("This sets aside this node's identity, so that it joins as a new machine. Its volumes stay on disk.");
         self.confirm.ask()?;
 
         self.set_aside(set_aside::node_identity())?;
         self.forget("agent")?;
-        tell!("On a server of the cluster:");
-        tell!("  kubectl delete node NAME    # this machine's former Node");
+        outln!("On a server of the cluster:");
+        outln!("  kubectl delete node NAME    # this machine's former Node");
         if !self.data_dir.join("server/ca.key").exists() {
-            tell!("  skiff token create          # then run the printed command here");
+            outln!("  skiff token create          # then run the printed command here");
         }
         Ok(())
     }
@@ -129,12 +131,12 @@ impl Machine {
     fn volume(&self, name: &str) -> anyhow::Result<()> {
         let folders = LocalFolders::new(&self.volume_dir());
         if let Some(folder) = folders.awaited(name).context("reading the node's folder records")? {
-            tell!("The pods of the folder {folder} will start WITHOUT ITS DATA, on whatever is at that path now.");
-            tell!("New backups will replace those that have the data, so copy one out of the backup folder first.");
+            outln!("The pods of the folder {folder} will start WITHOUT ITS DATA, on whatever is at that path now.");
+            outln!("New backups will replace those that have the data, so copy one out of the backup folder first.");
             self.confirm.ask()?;
 
             folders.accept(&folder).with_context(|| format!("recording {folder}"))?;
-            tell!("the pods of the folder {folder} can start");
+            outln!("the pods of the folder {folder} can start");
             return Ok(());
         }
 
@@ -150,12 +152,12 @@ impl Machine {
             return Err(error.into());
         }
 
-        tell!("The pods of the volume {name} will start WITHOUT ITS DATA.");
-        tell!("New backups will replace those that have the data, so copy one out of the backup folder first.");
+        outln!("The pods of the volume {name} will start WITHOUT ITS DATA.");
+        outln!("New backups will replace those that have the data, so copy one out of the backup folder first.");
         self.confirm.ask()?;
 
         volumes.accept_volume(name).with_context(|| format!("creating {name} in {}", self.volume_dir().display()))?;
-        tell!("the pods of the volume {name} can start");
+        outln!("the pods of the volume {name} can start");
         Ok(())
     }
 
@@ -168,16 +170,16 @@ impl Machine {
             Ok(()) => anyhow::bail!("no disk is missing from {}; nothing was changed", dir.display()),
         }
 
-        tell!(
+        outln!(
             "This node will use {} as it is now. A disk that is mounted there later hides new volumes.",
             dir.display()
         );
         self.confirm.ask()?;
 
         volumes.accept_disk().with_context(|| format!("creating {}", dir.display()))?;
-        tell!("new volumes can be created");
+        outln!("new volumes can be created");
         for name in volumes.missing()? {
-            tell!("{name} is still missing; restore it, or run `skiff start-empty volume {name}`");
+            outln!("{name} is still missing; restore it, or run `skiff start-empty volume {name}`");
         }
         Ok(())
     }
@@ -221,7 +223,7 @@ impl Machine {
 
     fn set_aside(&self, moves: impl IntoIterator<Item = set_aside::Move>) -> anyhow::Result<()> {
         for folder in set_aside::replace(&self.data_dir, "before-start-empty", &Vec::from_iter(moves))? {
-            tell!("moved the existing data to {}", folder.display());
+            outln!("moved the existing data to {}", folder.display());
         }
         Ok(())
     }

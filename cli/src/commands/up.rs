@@ -93,15 +93,15 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
         eprintln!("`skiff up` does not remove nodes: for a smaller cluster, {DOWN_FIRST}");
     }
     let machines = format!("{} and {}", count(servers, "server"), count(agents, "agent"));
-    tell!("{machines} are ready ({:.2} s)", begun.elapsed().as_secs_f64());
+    outln!("{machines} are ready ({:.2} s)", begun.elapsed().as_secs_f64());
     for port in &folder.manifest.published {
-        tell!("{} leads to port {} of the nodes", port.listen, port.node_port);
+        outln!("{} leads to port {} of the nodes", port.listen, port.node_port);
     }
     merge_contexts(&mut folder, merge_into)?;
     let is_roots = std::env::var_os("SUDO_UID").is_some() && folder.manifest.merged.is_empty();
     let access = if is_roots { " Use sudo, or repeat this command with --merge-kubeconfig." } else { "" };
-    tell!("Next: `skiff apply -f FILE`, `skiff compose up` or `skiff dashboard`.{access}");
-    tell!("export KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
+    outln!("Next: `skiff apply -f FILE`, `skiff compose up` or `skiff dashboard`.{access}");
+    outln!("export KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -140,7 +140,7 @@ fn merge_contexts(folder: &mut Folder, selected: Option<MergedKubeconfig>) -> an
     }
     for file in &mut folder.manifest.merged {
         match user_kubeconfig::add(file, &name, &own, is_selected(file)) {
-            Ok(()) => tell!("{} has the context {name}", file.path.display()),
+            Ok(()) => outln!("{} has the context {name}", file.path.display()),
             Err(error) if is_selected(file) => return Err(error.context("the cluster is running, but has no context")),
             Err(error) => eprintln!("the context {name} was not added: {error:#}"),
         }
@@ -179,7 +179,7 @@ fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()>
     }
     for node in host.status()?.nodes.into_iter().filter(|node| node.pid.is_none()) {
         host.restart(&node.name)?;
-        tell!("{} was not running; restarted it", node.name);
+        outln!("{} was not running; restarted it", node.name);
     }
     Ok(())
 }
@@ -196,18 +196,18 @@ pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
         }
     }
     if args.keep_data && Folder::find(&dir)?.is_some() {
-        tell!("stopped the local cluster in {}; `skiff up` starts it again", dir.display());
+        outln!("stopped the local cluster in {}; `skiff up` starts it again", dir.display());
         return Ok(ExitCode::SUCCESS);
     }
     // Read again: the files of a demo are removed with its processes.
     let kept = Folder::find(&dir)?.map(Folder::remove).transpose()?.unwrap_or_default();
     if had_files || was_running {
-        tell!("removed the local cluster in {}", dir.display());
+        outln!("removed the local cluster in {}", dir.display());
     } else {
-        tell!("there is no local cluster in {}; nothing was removed", dir.display());
+        outln!("there is no local cluster in {}; nothing was removed", dir.display());
     }
     if !kept.is_empty() {
-        tell!("kept files that the cluster did not create: {}", kept.join(", "));
+        outln!("kept files that the cluster did not create: {}", kept.join(", "));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -25,7 +25,7 @@ pub(crate) fn skiff(args: &[&str], dir: Option<&Path>) -> anyhow::Result<String>
 pub(crate) fn remove_untied() {
     for dir in UNTIED.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
         if let Err(error) = skiff(&["down"], Some(&dir)) {
-            tell!("    could not remove the cluster in {}: {error:#}", dir.display());
+            outln!("    could not remove the cluster in {}: {error:#}", dir.display());
         } else {
             // `skiff down` leaves the benchmark's own files.
             let _ = std::fs::remove_dir_all(&dir);
@@ -40,7 +40,7 @@ pub(crate) fn folder(name: &str) -> PathBuf {
 
 /// Starts a cluster that stops when it is dropped or this process exits, or else in [`remove_untied`].
 pub(crate) async fn cluster(name: &str, servers: usize, agents: usize) -> anyhow::Result<LocalCluster> {
-    tell!("\n==> {name}: {servers} servers, {agents} agents");
+    outln!("\n==> {name}: {servers} servers, {agents} agents");
     if *IS_OLD_RELEASE {
         let dir = folder(name);
         UNTIED.lock().unwrap_or_else(PoisonError::into_inner).push(dir.clone());

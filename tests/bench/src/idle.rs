@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 pub async fn measure(rest: Duration, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("idle", 1, 2).await?;
-    tell!("    idling for {} s", rest.as_secs());
+    outln!("    idling for {} s", rest.as_secs());
     tokio::time::sleep(rest / 2).await;
     let total_cpu_time = |pids: &[i32]| pids.iter().copied().map(cpu_time).sum::<anyhow::Result<Duration>>();
     let mut nodes = Vec::new();

@@ -136,6 +136,6 @@ fn kill_and_clean_up(process: &mut Child, dir: &Path) {
         return;
     }
     if let Err(e) = std::fs::remove_dir_all(dir) {
-        tell!("    could not remove {}: {e}", dir.display());
+        outln!("    could not remove {}: {e}", dir.display());
     }
 }

@@ -37,7 +37,7 @@ pub async fn measure(requests: usize, table: &mut ResultTable) -> anyhow::Result
         rounds += 1;
         round(&world, rounds).await?;
         let traffic = between(&world, from, now_ms()).await?;
-        tell!("    round {rounds}: {} succeeded, {} failed {:?}", traffic.ok, traffic.failed, traffic.errors);
+        outln!("    round {rounds}: {} succeeded, {} failed {:?}", traffic.ok, traffic.failed, traffic.errors);
         if traffic.ok + traffic.failed >= requests as u64 {
             break traffic;
         }

@@ -5,7 +5,7 @@ use super::samples::{ResultTable, Samples};
 use std::time::Instant;
 
 pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
-    tell!("\n==> up: 1 server, 2 agents, until all are Ready");
+    outln!("\n==> up: 1 server, 2 agents, until all are Ready");
     let mut samples = Samples::default();
     let run = |args: &'static [&str]| tokio::task::spawn_blocking(move || skiff(args, Some(&folder("up"))));
     for _ in 0..runs {

@@ -85,7 +85,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     step.set_message(format!("reading {} back", path.display()));
     tokio::task::block_in_place(|| new.finish_verified(path, &sha256))?;
     drop(step);
-    tell!("wrote {}", path.display());
+    outln!("wrote {}", path.display());
     if args.recipient.is_empty() {
         eprintln!(
             "the file holds the cluster's keys and is not encrypted; for one that leaves the server, use --recipient"
@@ -124,7 +124,7 @@ async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
     let step = progress.step(format!("waiting for {} to take a backup", api.host()));
     let taken = api.post(NOW, &skiff_json::Value::Null).await.map_err(explain)?;
     drop(step);
-    tell!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());
+    outln!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());
     for volume in taken["torn"].as_array().into_iter().flatten().filter_map(|volume| volume.as_str()) {
         warn_torn(volume);
     }
@@ -165,7 +165,7 @@ pub fn keygen(args: &KeygenArgs) -> anyhow::Result<()> {
     let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&args.file);
     let written = file.and_then(|mut file| file.write_all(secret.as_bytes()).and_then(|()| file.sync_all()));
     written.with_context(|| format!("creating {}", args.file.display()))?;
-    tell!("{public}");
+    outln!("{public}");
     eprintln!("keep {} away from the servers; a restore is impossible without it", args.file.display());
     Ok(())
 }

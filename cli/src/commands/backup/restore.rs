@@ -120,26 +120,26 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     for volume in restored.iter().copied().chain(own_folders).filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
         eprintln!("warning: the copy of {volume} is not consistent; check its data, or restore an older backup");
     }
-    aside.iter().for_each(|aside| tell!("moved the existing data to {}", aside.display()));
+    aside.iter().for_each(|aside| outln!("moved the existing data to {}", aside.display()));
     if args.volumes_only {
-        restored.iter().for_each(|volume| tell!("restored the volume of {volume}"));
-        folder_lines.iter().for_each(|line| tell!("{line}"));
-        tell!("pods that already use these volumes keep the old data until you delete them");
+        restored.iter().for_each(|volume| outln!("restored the volume of {volume}"));
+        folder_lines.iter().for_each(|line| outln!("{line}"));
+        outln!("pods that already use these volumes keep the old data until you delete them");
         return staged.check_complete();
     }
 
-    tell!("restored the cluster as it was at {:.0} into {}", backup.manifest.created, data_dir.display());
+    outln!("restored the cluster as it was at {:.0} into {}", backup.manifest.created, data_dir.display());
     for volume in &backup.summary.volumes {
-        tell!("volume of {volume}: {}", volume_state(volume, restored.contains(&volume), exists(volume)));
+        outln!("volume of {volume}: {}", volume_state(volume, restored.contains(&volume), exists(volume)));
     }
-    folder_lines.iter().for_each(|line| tell!("{line}"));
+    folder_lines.iter().for_each(|line| outln!("{line}"));
     for folder in backup.summary.folders.iter().filter(|folder| folder.node != *node) {
-        tell!("folder {folder}: {}", volume_state(folder, false, false));
+        outln!("folder {folder}: {}", volume_state(folder, false, false));
     }
     coverage::print(backup.summary.unsupported.iter().map(|name| format!("{name}; restore it with its own tool")));
     if !has_images && !backup.summary.images.is_empty() {
         let images = backup.summary.images.join(", ");
-        tell!("the backup has no images; push or import again those that this server did not have: {images}");
+        outln!("the backup has no images; push or import again those that this server did not have: {images}");
     }
 
     print_next_steps(&backup, data_dir, args.node.as_deref().filter(|node| *node != host));
@@ -154,7 +154,7 @@ fn accept_restored(data_dir: &Path, volumes: &[&Volume], has_server: bool) -> an
         local.accept_volume(name)?;
     }
     if let Err(error) = local.check_disk() {
-        tell!("warning: {error}");
+        outln!("warning: {error}");
     }
 
     if has_server && data_location::is_installed(data_dir) {
@@ -239,12 +239,12 @@ fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
     let flags = stored.chain([("data-dir", &*data_dir)]).chain(name.map(|name| ("name", name)));
     let quote = |(flag, value): (&str, &str)| format!(" --{flag} '{}'", value.replace('\'', r"'\''"));
     let flags: String = flags.filter(|flag| !DEFAULTS.contains(flag)).map(quote).collect();
-    tell!("\nMake sure that the former servers ({}) stay stopped. Then:", backup.manifest.servers.join(", "));
-    tell!("  1. Start this server, with any other flags that it had: skiff install server{flags}");
-    tell!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");
-    tell!("  3. Join more servers (skiff token create --server), and remove lost nodes (kubectl delete node NAME)");
+    outln!("\nMake sure that the former servers ({}) stay stopped. Then:", backup.manifest.servers.join(", "));
+    outln!("  1. Start this server, with any other flags that it had: skiff install server{flags}");
+    outln!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");
+    outln!("  3. Join more servers (skiff token create --server), and remove lost nodes (kubectl delete node NAME)");
     if backup.summary.data().any(|volume| volume.is_included() && !volume.is_replicated()) {
-        tell!("Restore a lost machine's volumes on its replacement, before that joins.");
+        outln!("Restore a lost machine's volumes on its replacement, before that joins.");
     }
 }
 
@@ -254,19 +254,19 @@ fn print_replicated_steps(backup: &Backup, file: &Path) {
         return;
     }
 
-    tell!(
+    outln!(
         "\nReplicated volumes keep their newest data if the storage has survived. Their pods wait until its machines"
     );
-    tell!("have joined again; see `skiff storage status`.");
+    outln!("have joined again; see `skiff storage status`.");
     let claims = volumes.iter().filter(|volume| volume.is_included()).filter_map(|volume| volume.claim.as_ref());
     let flags: String = claims.map(|claim| format!(" --volume {claim}")).collect();
     if flags.is_empty() {
         return;
     }
 
-    tell!("Only if the storage is lost, once this server runs (add the same --identity and --s3 flags):");
-    tell!("  a. skiff backup restore {}{flags} --class local-path --to NODE", file.display());
-    tell!("  b. kubectl delete node NAME for each lost machine, and then skiff storage disable");
-    tell!("  c. Once the cluster has three machines: skiff storage enable");
-    tell!("  d. For each claim: skiff volume move NAMESPACE/CLAIM --class replicated");
+    outln!("Only if the storage is lost, once this server runs (add the same --identity and --s3 flags):");
+    outln!("  a. skiff backup restore {}{flags} --class local-path --to NODE", file.display());
+    outln!("  b. kubectl delete node NAME for each lost machine, and then skiff storage disable");
+    outln!("  c. Once the cluster has three machines: skiff storage enable");
+    outln!("  d. For each claim: skiff volume move NAMESPACE/CLAIM --class replicated");
 }

@@ -88,7 +88,7 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
     survey.stored.save(objects).await?;
     for (name, image) in survey.stored.record.images.iter().filter(|_| !args.progress.quiet) {
         if before.get(name) != Some(image) {
-            tell!("{name} is now {}", meta::str_at(image, &["Id"]));
+            outln!("{name} is now {}", meta::str_at(image, &["Id"]));
         }
     }
 

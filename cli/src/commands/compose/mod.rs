@@ -104,7 +104,7 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
         Command::Ls(args) => ls::run(&project.connect_to(String::new())?, &args).await?,
         Command::Config(args) => config::config(&project, &args)?,
         Command::Version { short } => {
-            tell!("{}{}", if short { "" } else { "skiff compose " }, env!("CARGO_PKG_VERSION"))
+            outln!("{}{}", if short { "" } else { "skiff compose " }, env!("CARGO_PKG_VERSION"))
         }
         Command::Convert(args) => config::convert(&project, &args)?,
     }

@@ -76,7 +76,7 @@ pub async fn run(project: &ProjectArgs, args: RunArgs) -> anyhow::Result<ExitCod
     let plain = prepare_job(&mut deployment.conversion, &args)?;
     deployment.apply().await?;
     if args.process.detach {
-        tell!("{}", one_off.name);
+        outln!("{}", one_off.name);
         return Ok(ExitCode::SUCCESS);
     }
 

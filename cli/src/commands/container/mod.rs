@@ -188,7 +188,7 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
             let found = remove::prune_and_list(&place()?).await?;
             let shown: Vec<_> = found.iter().filter(|one| all || one.is_running()).collect();
             match quiet {
-                true => shown.iter().for_each(|one| tell!("{}", one.name())),
+                true => shown.iter().for_each(|one| outln!("{}", one.name())),
                 false => output.print(&list::json(&shown), || list::table(&shown, host::now_ms()) + "\n")?,
             }
         }
@@ -218,14 +218,14 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
             let place = place()?;
             for name in &names {
                 remove::stop(&place, name, time).await?;
-                tell!("{name}");
+                outln!("{name}");
             }
         }
         Verb::Rm(RmArgs { force, names, volumes: _ }) => {
             let place = place()?;
             for name in &names {
                 remove::remove(&place, &place.find(name).await?, force).await?;
-                tell!("{name}");
+                outln!("{name}");
             }
         }
     }

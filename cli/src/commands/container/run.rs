@@ -207,7 +207,7 @@ async fn start(
     if args.detach {
         let pid = pod.start_container(spec).await?;
         ports::open(published, address, pid)?;
-        tell!("{}", pod.spec().id);
+        outln!("{}", pod.spec().id);
         restart::watch(host, pod, &args.restart)?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -40,7 +40,7 @@ fn routes() -> Router<Upstream> {
 
 /// Starts the dashboard with `extra` routes, prints its link and opens the browser.
 pub async fn start(api: Api, args: &ServeArgs, extra: Router<Upstream>) -> anyhow::Result<Dashboard> {
-    let show_link = |link: &str| tell!("Dashboard: {link}");
+    let show_link = |link: &str| outln!("Dashboard: {link}");
     let dashboard = Dashboard::start(api, args.port, routes().merge(extra), show_link).await?;
     if !args.no_open
         && let Err(error) = dashboard.open_browser().await

@@ -38,7 +38,7 @@ pub fn raise(instance: &str) -> anyhow::Result<Option<RaisedWeight>> {
 impl Drop for RaisedWeight {
     fn drop(&mut self) {
         if let Err(error) = fs::write(&self.file, &self.previous) {
-            tell!("warning: restoring {}: {error}", self.file.display());
+            outln!("warning: restoring {}: {error}", self.file.display());
         }
     }
 }

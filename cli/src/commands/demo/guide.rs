@@ -24,7 +24,7 @@ impl Guide {
         let text = "Three servers and three nodes run on this machine.".into();
         let caption = watch::Sender::new(Caption { step: 0, steps: STEPS, text });
         let dashboard = dashboard::start(api, args, caption_route(caption.subscribe())).await?;
-        tell!("The demo begins when the dashboard is open.");
+        outln!("The demo begins when the dashboard is open.");
         dashboard.opened().await;
         self.0 = Some((dashboard, caption));
         Ok(())
@@ -59,7 +59,7 @@ impl Guide {
         // The first poll subscribes to the signal, which must come before the prompt.
         if futures_util::poll!(&mut interrupt).is_pending() {
             caption.send_modify(|caption| (caption.step, caption.text) = (STEPS, text.into()));
-            tell!("\nThe dashboard stays open. Press Ctrl-C to end the demo.");
+            outln!("\nThe dashboard stays open. Press Ctrl-C to end the demo.");
             let _ = interrupt.await;
         }
     }

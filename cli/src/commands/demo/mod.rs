@@ -73,7 +73,7 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
             guide.open(cluster.api.clone(), &args.serve).await?;
         }
         let _weight = cpu_weight::raise(cluster.host.instance())
-            .inspect_err(|error| tell!("warning: requests may time out on a busy machine: {error:#}"));
+            .inspect_err(|error| outln!("warning: requests may time out on a busy machine: {error:#}"));
 
         match args.storage {
             true => storage::run(&cluster, &guide, &mut report).await,
@@ -105,8 +105,8 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         guide.finish(last_caption).await;
     }
     if args.keep {
-        tell!("\nexport KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
-        tell!("skiff down --dir {}   # when you are done", cluster.dir.display());
+        outln!("\nexport KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
+        outln!("skiff down --dir {}   # when you are done", cluster.dir.display());
     } else {
         if report.failed() && std::env::var_os("SKIFF_DEMO_LOGS").is_some() {
             save_logs(&cluster.dir);
@@ -126,7 +126,7 @@ fn save_logs(dir: &std::path::Path) {
             let _ = std::fs::copy(entry.path(), to.join(entry.file_name()));
         }
     }
-    tell!("the logs are in {}", to.display());
+    outln!("the logs are in {}", to.display());
 }
 
 async fn run_steps(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Prints a step heading.
 pub fn step(text: &str) {
-    tell!("\n==> {text}");
+    outln!("\n==> {text}");
 }
 
 struct Row {
@@ -26,7 +26,7 @@ impl DemoReport {
     }
 
     fn add(&mut self, what: &str, measured: String, wanted: String, passed: bool) {
-        tell!(
+        outln!(
             "    {} {what}: {measured}{}",
             if passed { "ok  " } else { "FAIL" },
             if passed { String::new() } else { format!(" (wanted: {wanted})") }
@@ -69,16 +69,18 @@ impl DemoReport {
     pub fn print(&self) {
         let failed: Vec<_> = self.lines.iter().filter(|line| !line.passed).collect();
         if failed.is_empty() {
-            tell!("\nNext: `sudo skiff up` starts a cluster that stays, and `sudo skiff install server` a real one.");
-            tell!("all {} checks passed", self.lines.len());
+            outln!("\nNext: `sudo skiff up` starts a cluster that stays, and `sudo skiff install server` a real one.");
+            outln!("all {} checks passed", self.lines.len());
             return;
         }
 
-        tell!();
+        outln!();
         for Row { what, measured, wanted, .. } in &failed {
-            tell!("{what}: {measured} (wanted: {wanted})   <-- FAILED");
+            outln!("{what}: {measured} (wanted: {wanted})   <-- FAILED");
         }
-        tell!("Next: on a busy machine, pass --no-time-limits. --keep leaves the cluster and its logs for inspection.");
-        tell!("{} of {} checks failed", failed.len(), self.lines.len());
+        outln!(
+            "Next: on a busy machine, pass --no-time-limits. --keep leaves the cluster and its logs for inspection."
+        );
+        outln!("{} of {} checks failed", failed.len(), self.lines.len());
     }
 }

@@ -63,7 +63,7 @@ pub async fn start_traffic(world: &DemoClient<'_>, report: &mut DemoReport) -> a
 fn failed(report: &mut DemoReport, what: &str, traffic: &super::traffic::Traffic) {
     report.exactly(what, traffic.failed, 0);
     if traffic.failed > 0 {
-        tell!("         {}", traffic.describe_errors());
+        outln!("         {}", traffic.describe_errors());
     }
 }
 

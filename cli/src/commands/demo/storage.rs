@@ -29,7 +29,7 @@ pub async fn run(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport)
     step("images of PostgreSQL and Ceph, built from Debian's packages; `skiff storage enable`");
     let dockerfile = include_str!("../../../../manifests/demo/storage/Dockerfile");
     skiff(cluster, &["build", "--push", "--tag", "skiff.local/demo-postgres:1", "-"], dockerfile).await?;
-    tell!("{}", skiff(cluster, &["storage", "enable", "--size", "2Gi"], "").await?);
+    outln!("{}", skiff(cluster, &["storage", "enable", "--size", "2Gi"], "").await?);
 
     guide.announce("PostgreSQL starts on node a3, with a replicated volume. Two clients log each commit.").await;
     step("PostgreSQL on a replicated volume, and two clients that log each commit");
@@ -78,7 +78,7 @@ async fn fail_over(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::R
         0,
     );
 
-    tell!("\n{}", skiff(cluster, &["timeline", &format!("node/{NODE}")], "").await?);
+    outln!("\n{}", skiff(cluster, &["timeline", &format!("node/{NODE}")], "").await?);
     Ok(())
 }
 

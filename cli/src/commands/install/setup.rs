@@ -122,9 +122,9 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
     }
     let (name, seconds) = (plan.settings.name(), begun.elapsed().as_secs_f64());
     let unchanged = if changes.is_empty() { "; nothing was changed" } else { "" };
-    tell!("the {} {name} is ready ({seconds:.2} s){unchanged}", role.name());
+    outln!("the {} {name} is ready ({seconds:.2} s){unchanged}", role.name());
     if role == Role::Server {
-        tell!("export KUBECONFIG={}", plan.settings.data_dir().join("server/admin.kubeconfig").display());
+        outln!("export KUBECONFIG={}", plan.settings.data_dir().join("server/admin.kubeconfig").display());
         crate::commands::backup::print_schedule(&Role::server_options(&plan.config)?.backup, &name);
     } else {
         eprintln!("backups cover this node's volumes and Compose folders only if a server has --backup-incremental");
@@ -159,16 +159,16 @@ fn check_host(settings: &Settings) -> anyhow::Result<()> {
 }
 
 fn print_plan(plan: &Plan, changes: &[String]) {
-    changes.iter().for_each(|change| tell!("would {change}"));
+    changes.iter().for_each(|change| outln!("would {change}"));
     if changes.is_empty() {
-        tell!("nothing would change");
+        outln!("nothing would change");
     }
     let mut keys = plan.settings.keys.clone();
     keys.entry("data-dir").or_insert(DEFAULT_DATA_DIR.into());
-    tell!("settings:");
+    outln!("settings:");
     for (key, value) in &keys {
         let is_secret = key.ends_with("token") || key.contains("secret");
-        tell!("  {}", if is_secret { format!("{key}: (hidden)") } else { config_edit::line(key, value) });
+        outln!("  {}", if is_secret { format!("{key}: (hidden)") } else { config_edit::line(key, value) });
     }
 }
 

@@ -45,7 +45,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     let _turn = systemd::lock()?;
     let all = installed(args.data_dir.as_deref())?;
     let data: Vec<_> = all.iter().map(Data::of).collect();
-    tell!("This stops the pods on this machine, and removes Skiff's services, settings, images and logs.");
+    outln!("This stops the pods on this machine, and removes Skiff's services, settings, images and logs.");
     let mut leaving = Vec::new();
     for (settings, data) in all.iter().zip(&data) {
         let is_server = Role::of_data(&data.dir) == Some(Role::Server);
@@ -56,7 +56,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
             _ => {}
         }
         check_storage(data, &args).await?;
-        consequences(settings, data, departure.as_ref(), args.purge)?.iter().for_each(|line| tell!("{line}"));
+        consequences(settings, data, departure.as_ref(), args.purge)?.iter().for_each(|line| outln!("{line}"));
     }
     args.confirm.ask()?;
 
@@ -68,7 +68,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     for settings in leaving {
         step.set_message("leaving the cluster");
         match membership::leave(settings).await {
-            Err(error) if args.force => tell!("continuing because of --force: {error:#}"),
+            Err(error) if args.force => outln!("continuing because of --force: {error:#}"),
             left => left?,
         }
     }
@@ -121,12 +121,12 @@ async fn check_storage(data: &Data, args: &UninstallArgs) -> anyhow::Result<()> 
         Some(format!("this machine may have the last copy of the replicated volumes, and Ceph cannot tell ({error:#})"))
     });
     match reason {
-        Some(reason) if args.force => tell!("Continuing because of --force: {reason}."),
+        Some(reason) if args.force => outln!("Continuing because of --force: {reason}."),
         Some(reason) => anyhow::bail!("{reason}; wait until `skiff storage status` is healthy, or pass --force"),
-        None => tell!("Replicated volumes lose a copy; afterwards, run `skiff storage add NEW --replace THIS-NODE`."),
+        None => outln!("Replicated volumes lose a copy; afterwards, run `skiff storage add NEW --replace THIS-NODE`."),
     }
 
-    tell!("It {} Ceph's data in {}.", if args.purge { "DELETES" } else { "keeps" }, paths.data.display());
+    outln!("It {} Ceph's data in {}.", if args.purge { "DELETES" } else { "keeps" }, paths.data.display());
     Ok(())
 }
 
@@ -265,16 +265,16 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
 }
 
 fn report(data: &[Data], has_local_cluster: bool) {
-    tell!("uninstalled Skiff");
+    outln!("uninstalled Skiff");
     let settings = super::mounts::entries("/etc/skiff".as_ref());
-    data.iter().flat_map(Data::leftovers).chain(settings).for_each(|path| tell!("kept {}", path.display()));
+    data.iter().flat_map(Data::leftovers).chain(settings).for_each(|path| outln!("kept {}", path.display()));
     for data in data.iter().filter(|data| data.dir != Path::new(DEFAULT_DATA_DIR) && !data.volumes().is_empty()) {
-        tell!("to delete the volumes later, run `skiff uninstall --purge --data-dir {}`", data.dir.display());
+        outln!("to delete the volumes later, run `skiff uninstall --purge --data-dir {}`", data.dir.display());
     }
     if has_local_cluster && Path::new(BINARY).exists() {
-        tell!("kept {BINARY} for the local cluster that is running; after `skiff down`, run this command again");
+        outln!("kept {BINARY} for the local cluster that is running; after `skiff down`, run this command again");
     }
     if systemd::has_package() {
-        tell!("{PACKAGE_BINARY} and its units belong to a package; remove it with `apt remove skiff`");
+        outln!("{PACKAGE_BINARY} and its units belong to a package; remove it with `apt remove skiff`");
     }
 }

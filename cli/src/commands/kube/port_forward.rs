@@ -60,7 +60,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let forwarder = Arc::new(Forwarder { options, target: Mutex::new(target.clone()) });
     for (index, (local, remote)) in target.ports.iter().enumerate() {
         for listener in listen(&forwarder.options.address, *local).await? {
-            tell!("Forwarding from {} -> {remote}", listener.local_addr()?);
+            outln!("Forwarding from {} -> {remote}", listener.local_addr()?);
             tokio::spawn(forwarder.clone().accept(listener, index));
         }
     }
@@ -162,7 +162,7 @@ impl Forwarder {
                 continue;
             };
             let (forwarder, port) = (self.clone(), listener.local_addr().map_or(0, |address| address.port()));
-            tell!("Handling connection for {port}");
+            outln!("Handling connection for {port}");
             tokio::spawn(async move {
                 if let Err(error) = async { relay(client, forwarder.open(index).await?).await }.await {
                     eprintln!("{}", format_error(&error.context(format!("forwarding port {port}"))));

@@ -52,7 +52,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
 
     match (machine::read(args.data_dir.as_deref()).await, &args.data_dir) {
         (Ok(Some(status)), _) => {
-            tell!("{}", if args.output.is_some() { skiff_json::to_string_pretty(&status)? } else { status.text() });
+            outln!("{}", if args.output.is_some() { skiff_json::to_string_pretty(&status)? } else { status.text() });
             Ok(exit_code(!status.problems.is_empty() || args.fail_on.is_met(status.health.0.as_ref().ok())))
         }
         (Ok(None), Some(dir)) => anyhow::bail!("{} has no data of a server or an agent", dir.display()),
@@ -79,20 +79,20 @@ async fn of_cluster(args: &StatusArgs, api: skiff_client::Api) -> anyhow::Result
         report.problems.iter().any(|problem| problem.kind == Kind::QuorumLost) || args.fail_on.is_met(Some(&report));
 
     match args.output {
-        Some(_) => tell!("{}", skiff_json::to_string_pretty(&skiff_json::json!({"health": report}))?),
-        None => tell!("{}", health::screen(&Ok(report), &[], false)),
+        Some(_) => outln!("{}", skiff_json::to_string_pretty(&skiff_json::json!({"health": report}))?),
+        None => outln!("{}", health::screen(&Ok(report), &[], false)),
     }
     Ok(exit_code(has_failed))
 }
 
 async fn of_local_cluster(args: &StatusArgs, cluster: &LocalCluster) -> anyhow::Result<ExitCode> {
     if let Some(name) = &args.restart {
-        tell!("restarted {name} (pid {} in the cluster)", cluster.host.restart(name)?);
+        outln!("restarted {name} (pid {} in the cluster)", cluster.host.restart(name)?);
         return Ok(ExitCode::SUCCESS);
     }
 
     let status = local::read(cluster).await?;
-    tell!("{}", if args.output.is_some() { skiff_json::to_string_pretty(&status)? } else { status.text() });
+    outln!("{}", if args.output.is_some() { skiff_json::to_string_pretty(&status)? } else { status.text() });
 
     let has_failing_task = status.failing_tasks.iter().any(|task| task.persistent);
     Ok(exit_code(has_failing_task || args.fail_on.is_met(status.health.0.as_ref().ok())))

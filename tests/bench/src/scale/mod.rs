@@ -79,9 +79,9 @@ impl ScaleParams {
 pub async fn measure(size: ScaleParams, table: &mut ResultTable) -> anyhow::Result<()> {
     size.check()?;
     skiff_server::raise_descriptors();
-    tell!("\n==> scale: 1 server, {} fake nodes, {} pods", size.nodes, size.pods);
+    outln!("\n==> scale: 1 server, {} fake nodes, {} pods", size.nodes, size.pods);
     let server = BenchServer::start(&super::folder("scale")).await?;
-    tell!("    the server is process {}", server.pid());
+    outln!("    the server is process {}", server.pid());
     let mut run = ScaleRun::begin(size, server)?;
     run.nodes(table).await?;
     let without_pods = run.since;

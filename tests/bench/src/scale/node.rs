@@ -127,7 +127,7 @@ pub async fn run_fake_node(
     if let Err(e) = run(&identity, &trust, &common, permit).await {
         // Print only the first loss.
         if common.counts.lost.fetch_add(1, Ordering::Relaxed) == 0 {
-            tell!("    the fake node {} was lost: {e:#}", identity.name);
+            outln!("    the fake node {} was lost: {e:#}", identity.name);
         }
     }
 }

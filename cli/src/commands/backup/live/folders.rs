@@ -165,7 +165,7 @@ impl FolderPlan<'_> {
             if response.writers.is_empty() {
                 response
                     .set_aside
-                    .inspect(|aside| tell!("moved the former data of {folder} to {}", aside.escape_debug()));
+                    .inspect(|aside| outln!("moved the former data of {folder} to {}", aside.escape_debug()));
                 return restart_readers(api, folder).await;
             }
 
@@ -194,7 +194,7 @@ async fn restart_readers(api: &Api, folder: &Folder) -> anyhow::Result<()> {
 
         match api.delete(&format!("{path}/{name}"), &json!({})).await {
             Err(error) if !is_missing(&error) => return Err(error.context(format!("deleting the pod {name}"))),
-            _ => tell!("restarted the pod {name}, which reads {folder}"),
+            _ => outln!("restarted the pod {name}, which reads {folder}"),
         }
     }
     Ok(())

@@ -91,7 +91,7 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     let folders = folders.context("nothing was changed")?;
 
     let steps = folders.iter().fold(plan.to_string(), |steps, folder| format!("{steps}  {folder}\n"));
-    tell!("from the backup of {:.0}:\n{}", backup.manifest.created, steps.trim_end());
+    outln!("from the backup of {:.0}:\n{}", backup.manifest.created, steps.trim_end());
     if volumes.is_empty() {
         warn_of_other_data(&backup, &api.namespace, args.name.is_some());
     }
@@ -109,7 +109,7 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     let mut without_data = plan.without_data.clone();
     without_data.extend(folders.iter().filter_map(FolderPlan::without_data));
     ensure!(without_data.is_empty(), "the backup has no data for {}", without_data.join(", "));
-    tell!("the restore is complete");
+    outln!("the restore is complete");
     Ok(())
 }
 
