@@ -5,7 +5,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-#[macro_use(tell)]
+#[macro_use(outln)]
 extern crate skiff_cli;
 
 mod agents;
