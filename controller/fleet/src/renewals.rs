@@ -1,5 +1,5 @@
-//! Renewal of the fencing leases that nodes need to run at-most-once pods (see `skiff_types::fencing`). The leader renews
-//! the lease of a reachable node once the node knows which pods were moved while it was lost.
+//! Renewal of the fencing leases that nodes need to run at-most-once pods (see `skiff_types::fencing`). The leader
+//! renews the lease of a reachable node once the node knows which pods were moved while it was lost.
 //!
 //! A lost node's pods are only moved while its Node is marked unreachable, and the mark is only removed afterwards. A
 //! returning node therefore gets a lease once the mark is gone, and uses it once it has applied all changes up to then.
