@@ -199,6 +199,8 @@ def slow_disk(scene):
         while not is_repaired.is_set():
             with victim.disk_hung():
                 is_repaired.wait(4)
+            # A server's quick writes between the stalls must not hide them.
+            is_repaired.wait(0.7 if victim in scene.cluster.servers else 0)
 
     thread = threading.Thread(target=stutter)
     thread.start()
