@@ -66,6 +66,8 @@ pub struct CheckedStorage {
     written: Mutex<BTreeMap<String, u64>>,
     /// The same for all files: those at the start, with the changes that were made through this.
     expected: Mutex<BTreeMap<String, u64>>,
+    /// The paths of the packs that the backup has read.
+    packs_read: Mutex<BTreeSet<String>>,
 }
 
 /// The result of [`CheckedStorage::read_back`].
@@ -81,7 +83,9 @@ impl CheckedStorage {
     pub fn open(storage: Arc<dyn Storage>) -> io::Result<Arc<CheckedStorage>> {
         let mut files = list_files(&*storage)?;
         files.extend(storage.read(CONFIG, WHOLE_FILE)?.map(|config| (CONFIG.into(), config.len() as u64)));
-        Ok(Arc::new(CheckedStorage { storage, written: Mutex::default(), expected: Mutex::new(files) }))
+
+        let expected = Mutex::new(files);
+        Ok(Arc::new(CheckedStorage { storage, written: Mutex::default(), expected, packs_read: Mutex::default() }))
     }
 
     /// Describes the files that the repository has, unless someone else has changed it since it was opened.
@@ -103,14 +107,40 @@ impl CheckedStorage {
         let new = written.iter().filter(|(path, _)| path.contains('/')).filter(is_due).map(|(path, _)| path);
         let share = share(&stored, cursor, interval);
 
-        let mut result = ReadBack { faulty: Vec::new(), cursor: share.last().map_or(cursor, |last| last).into() };
-        for path in BTreeSet::from_iter(new.chain(share)) {
+        let cursor = share.last().map_or(cursor, |last| last).into();
+        let faulty = self.check_each(BTreeSet::from_iter(new.chain(share)), proceed)?;
+        Ok(ReadBack { faulty, cursor })
+    }
+
+    /// Finds out whether a backup failed because of a damaged pack, which would fail the next one too. If so, it checks
+    /// every pack, since a backup stops at the first damage. Returns the faulty ones.
+    pub fn check_after_failure(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<Vec<String>> {
+        let packs_read = std::mem::take(&mut *self.packs_read.lock());
+        let stored = list_files(&*self.storage)?;
+        let packs = stored.keys().filter(|path| path.starts_with(PACKS));
+        let (suspects, others): (Vec<_>, Vec<_>) = packs.partition(|path| packs_read.contains(*path));
+
+        let mut faulty = self.check_each(suspects, proceed)?;
+        if !faulty.is_empty() {
+            faulty.extend(self.check_each(others, proceed)?);
+        }
+        Ok(faulty)
+    }
+
+    /// Returns the paths of the faulty files.
+    fn check_each<'p>(
+        &self,
+        paths: impl IntoIterator<Item = &'p String>,
+        proceed: &dyn Fn() -> io::Result<()>,
+    ) -> io::Result<Vec<String>> {
+        let mut faulty = Vec::new();
+        for path in paths {
             proceed()?;
             if !self.check(path)? {
-                result.faulty.push(path.clone());
+                faulty.push(path.clone());
             }
         }
-        Ok(result)
+        Ok(faulty)
     }
 
     /// Moves the damaged files other than packs away, because they would fail every backup. Returns their paths.
@@ -193,6 +223,9 @@ impl Storage for CheckedStorage {
     }
 
     fn read(&self, path: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
+        if path.starts_with(PACKS) {
+            self.packs_read.lock().insert(path.into());
+        }
         self.storage.read(path, range)
     }
 
@@ -215,6 +248,8 @@ impl Storage for CheckedStorage {
 mod tests {
     use super::*;
     use crate::folder_storage::FolderStorage;
+    use skiff_restic::SaveOptions;
+    use std::time::SystemTime;
 
     #[test]
     fn the_shares_of_a_week_cover_every_pack() {
@@ -231,13 +266,50 @@ mod tests {
         assert_eq!(read.len(), stored.len());
     }
 
+    fn open(dir: &std::path::Path) -> Arc<CheckedStorage> {
+        CheckedStorage::open(Arc::new(FolderStorage { folder: dir.into(), dir: dir.into(), threshold: None })).unwrap()
+    }
+
+    #[test]
+    fn a_backup_that_fails_on_a_damaged_directory_succeeds_after_the_check() {
+        let temp = skiff_test_support::temp_dir("damaged-tree");
+        let source = temp.path().join("source");
+        let dir = temp.path().join("repository");
+        std::fs::create_dir_all(source.join("inner")).unwrap();
+        std::fs::write(source.join("inner/rows"), "precious").unwrap();
+
+        // Files that have long been unchanged give the same directories in each snapshot, which are stored only once.
+        let later = SystemTime::now() + Duration::from_secs(3600);
+        let save = |storage: &Arc<CheckedStorage>| {
+            let list = || skiff_tree::Pass::list(&source, later, Arc::new(|| Ok(())));
+            Repository::new(storage.clone(), Password("password".into())).save(&list, None, &SaveOptions::default())
+        };
+        let first = open(&dir);
+        save(&first).unwrap();
+        assert_eq!(first.check_after_failure(&|| Ok(())).unwrap(), [""; 0]);
+
+        let packs: BTreeSet<_> =
+            list_files(&*first).unwrap().into_keys().filter(|path| path.starts_with(PACKS)).collect();
+        for pack in &packs {
+            let mut content = std::fs::read(dir.join(pack)).unwrap();
+            content[0] ^= 1;
+            std::fs::write(dir.join(pack), content).unwrap();
+        }
+
+        let second = open(&dir);
+        save(&second).unwrap_err();
+        assert_eq!(BTreeSet::from_iter(second.check_after_failure(&|| Ok(())).unwrap()), packs);
+
+        let third = open(&dir);
+        save(&third).unwrap();
+        assert_eq!(third.read_back("", ROTATION, &|| Ok(())).unwrap().faulty, [""; 0]);
+    }
+
     #[test]
     fn lost_and_damaged_files_are_found_and_nothing_is_deleted() {
         let temp = skiff_test_support::temp_dir("read-back");
         let dir = temp.path();
-        let storage =
-            CheckedStorage::open(Arc::new(FolderStorage { folder: dir.into(), dir: dir.into(), threshold: None }))
-                .unwrap();
+        let storage = open(dir);
         let write = |kind, content: &'static str| {
             let path = path(kind, &hex::encode(Sha256::digest(content))).unwrap();
             storage.write(&path, vec![content.into()]).map(|()| path).unwrap()

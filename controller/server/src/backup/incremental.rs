@@ -53,6 +53,13 @@ pub(super) fn has_kind(error: &anyhow::Error, kind: ErrorKind) -> bool {
 /// Writes one snapshot.
 type Save<'a> = dyn Fn(Arc<dyn Storage>, &Password, SaveOptions) -> anyhow::Result<Saved> + 'a;
 
+/// One attempt to add a snapshot to a repository.
+struct Attempt {
+    repository: String,
+    storage: Arc<CheckedStorage>,
+    result: anyhow::Result<Saved>,
+}
+
 /// The part of one backup that goes into repositories. Its methods block.
 pub(super) struct Run<'a> {
     server: &'a Arc<ServerState>,
@@ -146,10 +153,15 @@ impl<'a> Run<'a> {
         let mut faulty = Vec::new();
         // The second snapshot stores again what the first one found to be lost.
         for _ in 0..2 {
-            let (snapshot, is_consistent, storage) = self.save_once(node, name, content, write)?;
-            faulty = self.read_back(&snapshot.repository, &storage).context("reading the repository back")?;
+            let Attempt { repository, storage, result } = self.save_once(node, name, content, write)?;
+
+            faulty = match &result {
+                Ok(_) => self.read_back(&repository, &storage).context("reading the repository back")?,
+                Err(_) => self.find_damage(&repository, &storage)?,
+            };
             if faulty.is_empty() {
-                return Ok((snapshot, is_consistent));
+                let Saved { id, is_consistent, bytes, files } = result?;
+                return Ok((Snapshot { repository, id, bytes, files }, is_consistent));
             }
         }
         anyhow::bail!("{} of its repository is lost or damaged; check the backup's disk or bucket", faulty[0])
@@ -159,12 +171,29 @@ impl<'a> Run<'a> {
         Inspection { server: self.server, place: &self.place, path }
     }
 
+    fn proceed(&self) -> io::Result<()> {
+        if self.abandoned.is_cancelled() { Err(io::Error::other(Stopped::Abandoned)) } else { Ok(()) }
+    }
+
+    /// Returns the faulty files, if one of them has failed an attempt.
+    fn find_damage(&self, repository: &str, storage: &CheckedStorage) -> anyhow::Result<Vec<String>> {
+        // The attempt's own error says more than this one, which usually has the same cause.
+        let faulty = storage.check_after_failure(&|| self.proceed()).unwrap_or_else(|error| {
+            tracing::debug!(repository, "cannot check the repository after a failed backup: {error}");
+            Vec::new()
+        });
+
+        self.update(repository, |record| {
+            self.inspection(repository).report(&faulty, record);
+            record.census = storage.census();
+        })?;
+        Ok(faulty)
+    }
+
     /// Returns the faulty files. The position in the rotation advances only past intact ones.
     fn read_back(&self, repository: &str, storage: &CheckedStorage) -> anyhow::Result<Vec<String>> {
-        let proceed = || if self.abandoned.is_cancelled() { Err(io::Error::other(Stopped::Abandoned)) } else { Ok(()) };
-
         let cursor = self.update(repository, |record| record.checked_until.clone())?;
-        let result = storage.read_back(&cursor, interval(self.server), &proceed)?;
+        let result = storage.read_back(&cursor, interval(self.server), &|| self.proceed())?;
         self.update(repository, |record| {
             self.inspection(repository).report(&result.faulty, record);
             record.census = storage.census();
@@ -175,13 +204,7 @@ impl<'a> Run<'a> {
         Ok(result.faulty)
     }
 
-    fn save_once(
-        &mut self,
-        node: Option<&str>,
-        name: &str,
-        content: &str,
-        write: &Save,
-    ) -> anyhow::Result<(Snapshot, bool, Arc<CheckedStorage>)> {
+    fn save_once(&mut self, node: Option<&str>, name: &str, content: &str, write: &Save) -> anyhow::Result<Attempt> {
         // Other recipients get other repositories, so that a former key opens nothing new.
         let recipients: BTreeSet<_> = self.server.options.backup.recipients.iter().map(Recipient::as_str).collect();
         let name = format!("{}/{name}", owner(self.server));
@@ -215,9 +238,10 @@ impl<'a> Run<'a> {
             record.census = storage.census();
         })?;
 
-        let Saved { id, is_consistent, bytes, files } = result?;
-        self.passwords.insert(repository.clone(), password);
-        Ok((Snapshot { repository, id, bytes, files }, is_consistent, storage))
+        if result.is_ok() {
+            self.passwords.insert(repository.clone(), password);
+        }
+        Ok(Attempt { repository, storage, result })
     }
 
     fn update<T>(&self, repository: &str, change: impl FnOnce(&mut RepositoryRecord) -> T) -> anyhow::Result<T> {
