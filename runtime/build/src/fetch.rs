@@ -1,5 +1,6 @@
 //! HTTP downloads for `ADD`. Source: Dockerfile reference, "Adding files from a URL".
 
+use skiff_daemon::errors::error_chain;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -77,7 +78,8 @@ pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<Str
 
 async fn download(mut response: Response, path: &Path) -> std::result::Result<String, String> {
     let mut file = File::create(path).map_err(|error| error.to_string())?;
-    let (mut hasher, mut bytes) = (Hasher(Sha256::new()), 0u64);
+    let mut hasher = Hasher(Sha256::new());
+    let mut bytes = 0u64;
     while let Some(piece) = response.chunk().await.map_err(|error| error_chain(&error))? {
         bytes += piece.len() as u64;
         if bytes > FILE_BYTES_MAX {
@@ -93,17 +95,6 @@ fn modified(response: &Response) -> SystemTime {
     let text = response.headers().get("last-modified").and_then(|value| value.to_str().ok());
     let time = text.and_then(|text| jiff::fmt::rfc2822::parse(text).ok());
     time.map_or(SystemTime::UNIX_EPOCH, |time| SystemTime::from(time.timestamp()))
-}
-
-/// Formats an error with its cause chain.
-fn error_chain(error: &reqwest::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

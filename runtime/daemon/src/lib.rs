@@ -11,6 +11,7 @@
 pub mod address;
 pub mod clock;
 pub mod debug;
+pub mod errors;
 pub mod escape;
 pub mod limiter;
 pub mod log;

@@ -1,6 +1,7 @@
 //! Backend connection pool, with power-of-two-choices load balancing.
 
 use parking_lot::Mutex;
+use skiff_daemon::errors::error_chain;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -145,7 +146,8 @@ impl Pool {
         let picked = pick_two(all, tried, begin)?;
         let (number, mut pods) = (tls.map_or(0, |tls| tls.id), self.pods.lock());
         let mut pod = |at| pods.entry((at, number)).or_insert_with(|| Arc::new(PodEndpoint::new(at, tls))).clone();
-        let (first, second) = (pod(picked[0]), (picked[1] != picked[0]).then(|| pod(picked[1])));
+        let first = pod(picked[0]);
+        let second = (picked[1] != picked[0]).then(|| pod(picked[1]));
         drop(pods);
         Some(second.filter(|second| second.in_flight() < first.in_flight()).unwrap_or(first))
     }
@@ -263,7 +265,8 @@ impl PodEndpoint {
                 Ok(response) => return Ok(response.map(PodBody::Http2)),
                 Err(error) => error,
             };
-            let (unsent, reason) = (error.take_message(), error_chain(&error.into_error()));
+            let unsent = error.take_message();
+            let reason = error_chain(&error.into_error());
             let Some(unsent) = unsent else {
                 let is_stale = is_pooled && connection.is_closed();
                 return Err(if is_stale { SendError::Stale { reason } } else { SendError::Lost { reason } });
@@ -292,12 +295,6 @@ impl PodEndpoint {
         tokio::spawn(async move { drop(connection.await) });
         Ok(sender)
     }
-}
-
-/// Formats an error with its causes.
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 #[cfg(test)]

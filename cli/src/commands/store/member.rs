@@ -47,15 +47,7 @@ impl MemberArgs {
 
     /// Formats a failed call with its cause chain. The endpoint is appended to `doing`.
     pub fn failed(&self, doing: &str, status: &tonic::Status) -> anyhow::Error {
-        let mut text = status.message().to_owned();
-        let mut cause = std::error::Error::source(status);
-        while let Some(error) = cause {
-            let message = error.to_string();
-            if !text.contains(&message) {
-                text = format!("{text}: {message}");
-            }
-            cause = error.source();
-        }
+        let mut text = skiff_daemon::errors::with_causes(status.message().to_owned(), status);
         // In TLS 1.3, a rejected client often sees only a closed connection.
         if std::error::Error::source(status).is_some() && self.endpoint.starts_with("https://") {
             text.push_str(" (if the member rejected the client certificate, its log has the reason)");

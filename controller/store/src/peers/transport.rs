@@ -217,18 +217,8 @@ impl Outbox for Transport {
     }
 }
 
-/// Formats a status with its chain of causes, because "transport error" alone is useless.
-fn error_chain(status: &tonic::Status) -> String {
-    let mut text = status.message().to_owned();
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        let cause_text = error.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        cause = error.source();
-    }
-    text
+fn describe_status(status: &tonic::Status) -> String {
+    skiff_daemon::errors::with_causes(status.message().to_owned(), status)
 }
 
 /// Takes one batch from the front of the queue, leaving the rest.
@@ -288,7 +278,7 @@ async fn send_messages(
             return shared.fail(removed(&format!("member {to:x} at {addr}")));
         }
 
-        let failure = failure.map(|status| error_chain(&status));
+        let failure = failure.map(|status| describe_status(&status));
 
         // A peer that is down is retried forever. Each error is logged once per outage.
         if started.elapsed() > UP_MIN {
@@ -341,7 +331,7 @@ async fn send_missing_chunks(shared: &Arc<Shared>, channel: Channel, message: Me
     chunks.try_send(first).map_err(|e| e.to_string())?;
     let mut client = client(channel);
     let call = client.snapshot(tokio_stream::wrappers::ReceiverStream::new(stream));
-    let mut replies = with_timeout(FIRST_REPLY_TIMEOUT, call).await?.map_err(|e| error_chain(&e))?.into_inner();
+    let mut replies = with_timeout(FIRST_REPLY_TIMEOUT, call).await?.map_err(|e| describe_status(&e))?.into_inner();
     let mut reply = next_reply(&mut replies, FIRST_REPLY_TIMEOUT).await?;
 
     let mut sent = reply.have;
@@ -376,7 +366,7 @@ async fn next_reply(
     replies: &mut tonic::Streaming<pb::SnapshotAnswer>,
     max: Duration,
 ) -> Result<pb::SnapshotAnswer, String> {
-    let reply = with_timeout(max, replies.message()).await?.map_err(|e| error_chain(&e))?;
+    let reply = with_timeout(max, replies.message()).await?.map_err(|e| describe_status(&e))?;
     reply.ok_or_else(|| "the receiver closed the stream without a reply".to_owned())
 }
 
@@ -513,7 +503,7 @@ pub async fn join(
                     return Err(crate::error::Error::Member { id: member.id, code: MemberCode::NameTaken, problem });
                 }
                 Err(e) => {
-                    problem = format!("{addr}: {}", error_chain(&e));
+                    problem = format!("{addr}: {}", describe_status(&e));
                     // In TLS 1.3 a rejected client often sees only a closed connection.
                     if std::error::Error::source(&e).is_some() && !problem.contains("refused") {
                         problem.push_str(" (do both sides use TLS for peers, with certificates from the same CA?)");
