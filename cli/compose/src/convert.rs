@@ -94,7 +94,8 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
     }
     let unset = project.variables.unset.borrow();
     let unset = unset.iter().map(|name| format!("the variable {name} is not set, so it is empty; set it in .env"));
-    context.result.warnings.splice(..0, unset);
+    context.result.variable_warnings = unset.collect();
+    context.result.warnings.splice(..0, context.result.variable_warnings.iter().cloned());
     context.result.check_names()?;
     Ok(context.result)
 }

@@ -59,6 +59,8 @@ pub struct Conversion {
     /// The label values of all services in the files, converted or not.
     pub defined: Vec<String>,
     pub warnings: Vec<String>,
+    /// Those of the warnings that are about variables which are not set.
+    pub variable_warnings: Vec<String>,
     /// What the manifests need but do not have. They can be printed, but would not run correctly.
     pub missing: Vec<String>,
     pub images: Vec<Image>,

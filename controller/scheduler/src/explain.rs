@@ -12,6 +12,9 @@ use crate::topology_rules::Part;
 use crate::{Key, Scheduler, choice};
 use std::collections::BTreeMap;
 
+/// Starts the second half of the message for an unschedulable pod.
+const PREEMPTION: &str = " no new claims to deallocate, preemption: ";
+
 /// Builds the message for a class that fits no node, by checking every node.
 pub fn explain(state: &State, class: &Class) -> String {
     let mut counts: BTreeMap<Reason, usize> = BTreeMap::new();
@@ -56,6 +59,26 @@ pub struct NodeEvaluation {
     pub score: Option<Score>,
     /// The reasons that it does not fit, as in the unschedulable message.
     pub against: Vec<String>,
+    /// The one of those reasons that has a common remedy.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// A reason that a pod does not fit, which a caller can give advice for.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Obstacle {
+    Cordoned,
+    /// The node has too little of a resource that the pod requests.
+    Resources,
+}
+
+impl Obstacle {
+    fn of(reason: &Reason<'_>) -> Option<Obstacle> {
+        match reason {
+            Reason::Cordoned => Some(Obstacle::Cordoned),
+            Reason::NeverEnough(_) | Reason::Insufficient(_) => Some(Obstacle::Resources),
+            _ => None,
+        }
+    }
 }
 
 impl Scheduler {
@@ -68,15 +91,19 @@ impl Scheduler {
         let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
 
         let evaluation = |(id, node): (NodeId, &Node)| {
-            let mut against: Vec<_> = against(state, class, home, (id, node)).iter().map(Reason::to_string).collect();
+            let reasons = against(state, class, home, (id, node));
+            let obstacle = reasons.iter().find_map(Obstacle::of);
+
+            let mut against: Vec<_> = reasons.iter().map(Reason::to_string).collect();
             let unmet =
                 class.facts.storage.unmet.clone().or_else(|| state.has_claim_conflict(class).then_some(Unmet::Taken));
             against.extend(unmet.map(|unmet| unmet.to_string()));
             if against.is_empty() && !has_devices(node) {
                 against.push(Reason::Devices.to_string());
             }
-            let score = || choice::evaluate(state, class, id, node, Part::All);
-            NodeEvaluation { node: node.name.to_string(), score: against.is_empty().then(score).flatten(), against }
+
+            let score = if against.is_empty() { choice::evaluate(state, class, id, node, Part::All) } else { None };
+            NodeEvaluation { node: node.name.to_string(), score, against, obstacle }
         };
 
         let mut all: Vec<_> = state.nodes.iter().map(evaluation).collect();
@@ -110,10 +137,15 @@ fn message(total: usize, mut reasons: Vec<String>, helpful: usize) -> String {
     preemption.sort();
 
     format!(
-        "0/{total} nodes are available: {}. no new claims to deallocate, preemption: 0/{total} nodes are available: {}.",
+        "0/{total} nodes are available: {}.{PREEMPTION}0/{total} nodes are available: {}.",
         reasons.join(", "),
         preemption.join(", ")
     )
+}
+
+/// The first half of the message for an unschedulable pod: why the nodes do not fit.
+pub fn without_preemption(message: &str) -> &str {
+    message.split_once(PREEMPTION).map_or(message, |(reasons, _)| reasons)
 }
 
 #[cfg(test)]
@@ -129,6 +161,14 @@ mod tests {
         check(Unmet::Claim("data".into()), "persistentvolumeclaim \"data\" not found");
         check(Unmet::Binding, "pod has unbound immediate PersistentVolumeClaims");
         check(Unmet::Volume, "2 node(s) didn't find available persistent volumes to bind");
+    }
+
+    #[test]
+    fn the_reasons_can_be_shown_alone() {
+        let reasons = || vec!["2 Insufficient cpu".to_owned()];
+
+        assert_eq!(without_preemption(&message(2, reasons(), 1)), "0/2 nodes are available: 2 Insufficient cpu.");
+        assert_eq!(without_preemption(&message(0, reasons(), 0)), "no nodes available to schedule pods");
     }
 
     #[test]

@@ -64,7 +64,7 @@ mod topology_rules;
 
 pub use class::{DEFAULT, RANDOM, ROUND_ROBIN};
 pub use devices::ClaimWrite;
-pub use explain::NodeEvaluation;
+pub use explain::{NodeEvaluation, Obstacle, without_preemption};
 pub use score::Score;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeSet, HashMap};

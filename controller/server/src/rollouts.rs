@@ -252,7 +252,7 @@ async fn write(client: &Client, kind: &Kind, workload: Value) -> Result<(), Stat
     };
 
     let name = meta::name(&workload);
-    let is_rollback = message.starts_with(cause::ROLLED_BACK);
+    let is_rollback = cause::is_rollback(message);
     let (level, reason) = if is_rollback { ("Warning", "RolledBack") } else { ("Normal", "ConfigChanged") };
     tracing::info!(reason, "changed the pod template of {} {namespace}/{name}", kind.kind);
 

@@ -5,7 +5,7 @@ use crate::rollouts::Rollout;
 use crate::tracker::{Slice, Tracker, workload_of};
 use crate::traffic::TrafficSource;
 use skiff_reconcile::Liveness;
-use skiff_reconcile::deploy::cause::ROLLED_BACK;
+use skiff_reconcile::deploy::cause::is_rollback;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -302,7 +302,7 @@ impl Recorder {
             self.templates.insert(uid.to_owned(), (generation, hash));
             if known.is_none_or(|(_, known)| known != hash) {
                 if let Some(id) = self.rollout_of(namespace, uid) {
-                    if cause.as_ref().is_some_and(|cause| cause.starts_with(ROLLED_BACK)) {
+                    if cause.as_deref().is_some_and(is_rollback) {
                         let workloads = self.incidents.get_mut(&id).into_iter().flat_map(|one| &mut one.workloads);
                         for workload in workloads {
                             workload.failure.get_or_insert_with(|| "it was rolled back".into());

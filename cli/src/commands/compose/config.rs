@@ -35,11 +35,7 @@ pub struct ConfigArgs {
 
 pub fn config(project: &ProjectArgs, args: &ConfigArgs) -> anyhow::Result<()> {
     let conversion = project.convert(&ConvertArgs::of(args.names.clone()))?;
-    conversion
-        .warnings
-        .iter()
-        .filter(|warning| warning.starts_with("the variable"))
-        .for_each(|warning| eprintln!("warning: {warning}"));
+    conversion.variable_warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     let mut file = project.load()?.to_file();
     if let Some(services) = file["services"].as_object_mut().filter(|_| !args.profiles) {
         services.retain(|name, _| conversion.images.iter().any(|image| image.service == dns_label(name)));

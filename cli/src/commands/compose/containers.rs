@@ -12,6 +12,53 @@ pub struct Container {
     pub service: String,
 }
 
+/// The state of a container, as `ps` shows it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum State {
+    #[default]
+    Pending,
+    /// With the node's reason.
+    Waiting(String),
+    Running,
+    NotReady,
+    Exited(i64),
+    Terminating,
+    /// Its service is stopped, so it has no pod.
+    Stopped,
+}
+
+impl State {
+    pub fn docker_name(&self) -> &'static str {
+        match self {
+            State::Running | State::NotReady => "running",
+            State::Exited(_) | State::Stopped => "exited",
+            State::Waiting(reason) if reason == "CrashLoopBackOff" => "restarting",
+            State::Terminating => "removing",
+            State::Pending | State::Waiting(_) => "created",
+        }
+    }
+}
+
+impl std::fmt::Display for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            State::Pending => "Pending",
+            State::Waiting(reason) => reason,
+            State::Running => "Running",
+            State::NotReady => "Running (not ready)",
+            State::Exited(code) => return write!(f, "Exited ({code})"),
+            State::Terminating => "Terminating",
+            State::Stopped => "Stopped",
+        })
+    }
+}
+
+impl serde::Serialize for State {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.to_string())
+    }
+}
+
 /// The containers of a pod or pod template.
 pub fn specs(pod: &Value) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers"].into_iter().flat_map(|list| meta::list_at(pod, &["spec", list]))
@@ -66,21 +113,21 @@ impl Container {
         is_final.then_some(code)
     }
 
-    /// Its state in a word.
-    pub fn summary(&self) -> String {
+    pub fn state(&self) -> State {
         let state = &self.status()["state"];
         let conditions = meta::list_at(&self.pod, &["status", "conditions"]);
         let has =
             |name: &str, value: &str| conditions.iter().any(|found| found["type"] == name && found["status"] == value);
         let is_lost =
             has(skiff_types::suspicion::SUSPECTED, "True") || (has("ContainersReady", "True") && !has("Ready", "True"));
+
         match (state["waiting"]["reason"].as_str(), state["terminated"]["exitCode"].as_i64()) {
-            _ if meta::is_being_deleted(&self.pod) => "Terminating".into(),
-            (Some(reason), _) => reason.into(),
-            (_, Some(code)) => format!("Exited ({code})"),
-            _ if !self.is_running() => "Pending".into(),
-            _ if self.status()["ready"] == true && !is_lost => "Running".into(),
-            _ => "Running (not ready)".into(),
+            _ if meta::is_being_deleted(&self.pod) => State::Terminating,
+            (Some(reason), _) => State::Waiting(reason.into()),
+            (_, Some(code)) => State::Exited(code),
+            _ if !self.is_running() => State::Pending,
+            _ if self.status()["ready"] == true && !is_lost => State::Running,
+            _ => State::NotReady,
         }
     }
 

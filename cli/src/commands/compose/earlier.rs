@@ -66,6 +66,25 @@ fn is_same_service(before: &Value, after: &Value) -> bool {
         && mount_points(before, false) == mount_points(after, false)
 }
 
+/// Whether a ConfigMap or Secret has other content than its live version.
+fn has_new_content(copy: &Value, live: &Value) -> bool {
+    live["data"] != copy["data"] || live["binaryData"] != copy["binaryData"]
+}
+
+/// Whether a pod template was written for this build of its image.
+fn runs_image(pod: &Value, id: &str) -> bool {
+    meta::annotation(pod, HASH_ANNOTATION).is_some_and(|hash| hash.ends_with(id))
+}
+
+/// Whether the files at `target` are in the container of `pod`, and the claim that they move to is still empty.
+fn needs_copy(pod: &Value, target: &str, claim: &str, workloads: &[Value]) -> bool {
+    // A claim with a user has data of its own.
+    let is_used = workloads.iter().flat_map(|workload| claims_of(template(workload))).any(|name| name == claim);
+    let is_mounted = mount_points(pod, false).iter().any(|point| point.trim_end_matches('/') == target);
+
+    !is_used && !is_mounted
+}
+
 /// Leaves the pods of each unedited service whose replicas would get empty volumes in place of their files.
 pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut Conversion) -> anyhow::Result<()> {
     let Conversion { services, images, record, .. } = conversion;
@@ -78,20 +97,17 @@ pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut 
             continue;
         }
 
-        let has_new_content = parts.iter().any(|part| {
-            survey.find(part).is_some_and(|old| old["data"] != part["data"] || old["binaryData"] != part["binaryData"])
-        });
+        let has_new_copy = parts.iter().any(|part| survey.find(part).is_some_and(|old| has_new_content(part, old)));
         let built = images.iter().find(|image| image.service == own.name && image.build.is_some());
-        let has_new_image = built.and_then(|image| record.images.get(&image.name)?["Id"].as_str()).is_some_and(|id| {
-            !meta::annotation(template(live), HASH_ANNOTATION).is_some_and(|hash| hash.ends_with(id))
-        });
+        let built_id = built.and_then(|image| record.images.get(&image.name)?["Id"].as_str());
+        let has_new_image = built_id.is_some_and(|id| !runs_image(template(live), id));
 
         let mut trial = workload.clone();
         if kind(live) == "Deployment" {
             trial["spec"]["strategy"] = live["spec"]["strategy"].clone();
         }
         let stored = objects.apply(&trial, true).await?;
-        if has_new_content || has_new_image || !is_same_service(template(live), template(&stored)) {
+        if has_new_copy || has_new_image || !is_same_service(template(live), template(&stored)) {
             eprintln!("warning: the files in {paths} end with the present pods of {}", own.name);
             continue;
         }
@@ -154,10 +170,7 @@ pub async fn copy_to_volumes<'s>(
 
     let mut copied = None;
     for (target, claim) in &service.image_volumes {
-        // A claim with a user has data of its own.
-        let is_used = survey.live.iter().flat_map(|live| claims_of(template(live))).any(|name| name == claim);
-        let is_mounted = mount_points(template(live), false).iter().any(|point| point.trim_end_matches('/') == target);
-        if is_used || is_mounted {
+        if !needs_copy(template(live), target, claim, &survey.live) {
             continue;
         }
 
@@ -277,6 +290,17 @@ async fn steady_archive(objects: &Objects, container: &Container, dir: &str) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_never_overwrites_a_volume_in_use() {
+        let container = json!({"volumeMounts": [{"name": "v", "mountPath": "/logs/"}]});
+        let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "used"}});
+        let workloads = [json!({"spec": {"template": {"spec": {"containers": [container], "volumes": [volume]}}}})];
+
+        for (target, claim, expected) in [("/db", "new", true), ("/db", "used", false), ("/logs", "new", false)] {
+            assert_eq!(needs_copy(template(&workloads[0]), target, claim, &workloads), expected, "{target} {claim}");
+        }
+    }
 
     #[test]
     fn only_an_edit_makes_a_service_differ() {

@@ -16,6 +16,16 @@ const START_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Allows for the provisioning of a volume.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The reasons of a waiting container that cannot start.
+const FAILURES: [&str; 6] = [
+    "ErrImagePull",
+    "ImagePullBackOff",
+    "ErrImageNeverPull",
+    "InvalidImageName",
+    "CreateContainerConfigError",
+    "CreateContainerError",
+];
+
 /// A pod that passes every Pod Security level and a quota.
 pub fn pod(objects: &Objects, image: &str, command: &[&str]) -> Value {
     let security = json!({
@@ -65,7 +75,7 @@ pub async fn started(objects: &Objects, pod: &Value) -> anyhow::Result<Container
         }
 
         let reason = meta::str_at(state, &["waiting", "reason"]);
-        if reason.contains("Image") || reason.contains("Err") {
+        if FAILURES.contains(&reason) {
             bail!("{reason}: {}", meta::str_at(state, &["waiting", "message"]));
         }
         ensure!(live["status"]["phase"] != "Failed", "{}", meta::str_at(&live, &["status", "message"]));

@@ -1,6 +1,7 @@
 //! `skiff compose`: runs a Compose project on the cluster. `skiff_compose` does the conversion.
 
 mod attached;
+mod claims;
 mod config;
 mod containers;
 mod cp;
@@ -25,9 +26,11 @@ mod refresh;
 mod removal;
 mod run;
 mod sites;
+mod stale;
 mod state;
 mod survey;
 mod up;
+mod update;
 mod writers;
 
 use project::{ConvertArgs, ProjectArgs};

@@ -1,13 +1,14 @@
 //! Works out what `up` would change, and rejects a state that cannot run before anything stops.
 
-use super::containers::specs;
+use super::claims::{LiveClaim, Verdict, WantedClaim, is_namesake};
 use super::objects::{
-    CLAIM, Objects, REQUESTS_MAX, claims_of, describe, if_permitted, is_one_off, is_stopped, is_workload, kind,
-    service, template,
+    CLAIM, Objects, REQUESTS_MAX, claims_of, describe, if_permitted, is_one_off, is_workload, kind, service, template,
 };
-use super::state::is_finished;
+use super::ports;
+use super::stale::{Fate, LiveObject, Scope};
 use super::survey::Survey;
-use super::{ports, writers};
+use super::update::{self, Comparison};
+use super::writers::{Conflict, Rival, Writer};
 use crate::commands::shared::Denial;
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
@@ -15,8 +16,12 @@ use futures_util::{StreamExt as _, stream};
 use skiff_compose::{Conversion, HOSTNAME, PROJECT_LABEL, Settings};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
+use skiff_scheduler::{NodeEvaluation, Obstacle};
 use skiff_types::meta;
 use skiff_view::Key;
+
+/// The number of nodes that a scheduling problem lists.
+const NODES_MAX: usize = 5;
 
 #[derive(Default)]
 pub struct Plan {
@@ -60,7 +65,8 @@ impl Plan {
         }
         plan.problems.extend(taken_ports?);
 
-        let orphans = plan.find_stale(survey, conversion, settings, removes_orphans);
+        let scope = Scope { is_whole_project: settings.services.is_empty(), removes_orphans };
+        let orphans = plan.find_stale(survey, conversion, scope);
         let workloads: Vec<_> =
             wanted.iter().copied().filter(|object| is_workload(object) && plan.changes(object)).collect();
         plan.check_writers(objects, survey, &workloads, &orphans).await?;
@@ -75,29 +81,16 @@ impl Plan {
 
     /// Finds what the converted services no longer have, such as a published port. Returns the workloads that stay
     /// although they are not in the file.
-    fn find_stale<'s>(
-        &mut self,
-        survey: &'s Survey,
-        conversion: &Conversion,
-        settings: &Settings,
-        removes_orphans: bool,
-    ) -> Vec<&'s Value> {
+    fn find_stale<'s>(&mut self, survey: &'s Survey, conversion: &Conversion, scope: Scope) -> Vec<&'s Value> {
         let mut orphans = Vec::new();
         for live in survey.live.iter().filter(|live| !is_one_off(live)) {
-            let name = service(live).to_owned();
-            let is_orphan = !conversion.defined.contains(&name);
-            let is_converted =
-                conversion.services.iter().any(|other| other.name == name || other.guests.contains(&name));
-            let is_wanted =
-                conversion.objects().any(|object| kind(object) == kind(live) && meta::name(object) == meta::name(live));
-            // An alias may belong to a service that was not selected.
-            let is_complete = settings.services.is_empty() || live["spec"]["clusterIP"] != "None";
-
-            if !is_wanted && ((is_converted && is_complete) || (is_orphan && removes_orphans)) {
-                self.stale.push(live.clone());
-            } else if is_orphan && is_workload(live) {
-                eprintln!("warning: {name} is no longer in the file; --remove-orphans removes it");
-                orphans.push(live);
+            match scope.fate(&LiveObject::read(live, conversion)) {
+                Fate::Kept => {}
+                Fate::Deleted => self.stale.push(live.clone()),
+                Fate::Orphaned => {
+                    eprintln!("warning: {} is no longer in the file; --remove-orphans removes it", service(live));
+                    orphans.push(live);
+                }
             }
         }
         orphans
@@ -110,46 +103,47 @@ impl Plan {
         workloads: &[&Value],
         orphans: &[&Value],
     ) -> anyhow::Result<()> {
-        let mut foreign = None;
-        for workload in workloads.iter().filter(|workload| !is_one_off(workload)) {
-            let name = service(workload);
-            let gained = writers::only_of(workload, survey.find(workload));
-            if gained.is_empty() {
-                continue;
-            }
+        let services = workloads.iter().copied().filter(|workload| !is_one_off(workload));
+        let gains = services.map(|workload| Writer::read(workload).except(survey.find(workload)));
+        let new_writers: Vec<_> = gains.filter(Writer::has_data).collect();
+        if new_writers.is_empty() {
+            return Ok(());
+        }
 
-            for orphan in orphans {
-                if let Some(data) = writers::shared(orphan, &gained) {
-                    self.problems.push(format!(
-                        "{name} would write to {data} while {}, which is no longer in the file, still does; replace it with \
-                         `skiff compose up --remove-orphans`",
-                        service(orphan)
-                    ));
-                }
-            }
-            for (next, live) in workloads.iter().filter_map(|next| Some((next, survey.find(next)?))) {
-                if !writers::only_of(live, Some(next)).is_disjoint(&gained) && !self.yielding.contains(live) {
-                    self.yielding.push(live.clone());
-                }
-            }
+        let deployments = objects.in_cluster("Deployment", PROJECT_LABEL).await?;
+        let mut rivals: Vec<_> = orphans.iter().map(|&live| (Rival::Orphan, live, Writer::read(live))).collect();
+        for &next in workloads {
+            rivals.extend(survey.find(next).map(|live| (Rival::Leaving, live, Writer::read(live).except(Some(next)))));
+        }
+        let foreign = deployments.iter().filter(|live| !objects.owns(live));
+        rivals.extend(foreign.map(|live| (Rival::Foreign, live, Writer::read(live))));
 
-            // The same service under another project name.
-            if foreign.is_none() {
-                foreign = Some(objects.in_cluster("Deployment", PROJECT_LABEL).await?);
-            }
-            let image = |workload| specs(template(workload)).next().map(|spec| &spec["image"]);
-            for other in foreign.iter().flatten().filter(|other| !objects.owns(other) && service(other) == name) {
-                if let Some(data) = writers::shared(other, &gained).filter(|_| image(other) == image(workload)) {
-                    self.problems.push(format!(
-                        "{name} already runs on {data} in the project {0}; use that project with -p {0}, or run `skiff compose \
-                         -p {0} -n {1} stop {name}`",
-                        meta::label(other, PROJECT_LABEL).unwrap_or_default(),
-                        meta::namespace(other)
-                    ));
+        for writer in &new_writers {
+            for (rival, live, other) in &rivals {
+                if let Some(conflict) = writer.conflict(other, *rival) {
+                    self.add_conflict(writer.service, conflict, live);
                 }
             }
         }
         Ok(())
+    }
+
+    fn add_conflict(&mut self, name: &str, conflict: Conflict<'_>, rival: &Value) {
+        match conflict {
+            Conflict::Handover if self.yielding.contains(rival) => {}
+            Conflict::Handover => self.yielding.push(rival.clone()),
+            Conflict::Orphan(data) => self.problems.push(format!(
+                "{name} would write to {data} while {}, which is no longer in the file, still does; replace it with \
+                 `skiff compose up --remove-orphans`",
+                service(rival)
+            )),
+            Conflict::Twin(data) => self.problems.push(format!(
+                "{name} already runs on {data} in the project {0}; use that project with -p {0}, or run `skiff compose \
+                 -p {0} -n {1} stop {name}`",
+                meta::label(rival, PROJECT_LABEL).unwrap_or_default(),
+                meta::namespace(rival)
+            )),
+        }
     }
 
     async fn check_claims(
@@ -174,33 +168,33 @@ impl Plan {
         for claim in conversion.objects().filter(|object| kind(object) == CLAIM) {
             let name = meta::name(claim);
             let is_global = conversion.global_claims.iter().any(|global| global == name);
-            match (survey.find(claim), class) {
-                (Some(live), _) if !objects.owns(live) && !is_global => self.problems.push(format!(
-                    "{} exists, but is not part of this project; mark the volume as external, or choose another namespace with -n",
-                    describe(live)
+            let live = survey
+                .find(claim)
+                .map(|live| LiveClaim { is_own: objects.owns(live), class: live["spec"]["storageClassName"].as_str() });
+            let wanted = WantedClaim { is_global, class, is_new_class };
+
+            match wanted.verdict(live) {
+                Verdict::Accept => {}
+                Verdict::Foreign => self.problems.push(format!(
+                    "{} exists, but is not part of this project; mark the volume as external, or choose another \
+                     namespace with -n",
+                    describe(claim)
                 )),
-                (Some(live), Some(class)) if live["spec"]["storageClassName"] != class => {
-                    let advice = match class {
-                        "replicated" | "local-path" => format!("move it with `skiff volume move {namespace}/{name} --class {class}`"),
-                        _ => "copy its data to a volume with a new name".into(),
-                    };
-                    let message = format!("the volume {name} is not in the class {class}; {advice}");
-                    if is_new_class { self.problems.push(message) } else { eprintln!("warning: {}", message.one_line()) }
+                Verdict::WrongClass(class) => self.problems.push(not_in_class(namespace, name, class)),
+                Verdict::StaysInFormerClass(class) => {
+                    eprintln!("warning: {}", not_in_class(namespace, name, class).one_line());
                 }
-                (None, _) if is_global => {
-                    let is_same = |other: &&Value| {
-                        meta::name(other) == name || format!("{}-{}", meta::namespace(other), meta::name(other)) == name
-                    };
-                    if let Some(other) = objects.in_cluster(CLAIM, PROJECT_LABEL).await?.iter().find(is_same) {
+                Verdict::FindNamesake => {
+                    let others = objects.in_cluster(CLAIM, PROJECT_LABEL).await?;
+                    if let Some(other) = others.iter().find(|other| is_namesake(other, name)) {
                         self.problems.push(format!(
-                            "the volume {name} is the PVC {0} in the namespace {1}, so this project would get an empty one; to \
-                             share it, give it `name: {0}` and pass -n {1}, or else remove its `name`",
+                            "the volume {name} is the PVC {0} in the namespace {1}, so this project would get an empty \
+                             one; to share it, give it `name: {0}` and pass -n {1}, or else remove its `name`",
                             meta::name(other),
                             meta::namespace(other)
                         ));
                     }
                 }
-                _ => {}
             }
         }
         Ok(())
@@ -235,9 +229,8 @@ impl Plan {
                 volumes.retain(|volume| is_bound(meta::str_at(volume, &["persistentVolumeClaim", "claimName"])));
             }
 
-            for index in
-                0..workload["spec"]["replicas"].as_u64().or(workload["spec"]["parallelism"].as_u64()).unwrap_or(0)
-            {
+            let replicas = workload["spec"]["replicas"].as_u64().or(workload["spec"]["parallelism"].as_u64());
+            for index in 0..replicas.unwrap_or(0) {
                 let key = Key::new(&objects.api.namespace, format!("{} {index}", service(workload)));
                 cluster.add_pod(&key, pod.clone())?;
                 let Some(nodes) = cluster.outlooks(&key) else { break };
@@ -246,9 +239,10 @@ impl Plan {
                     continue;
                 }
 
+                let listed = &nodes[..nodes.len().min(NODES_MAX)];
                 let reasons: Vec<_> =
-                    nodes.iter().take(5).map(|node| format!("{}: {}", node.node, node.against.join(", "))).collect();
-                let advice = advice(&cluster, &key, &pod, &reasons.concat());
+                    listed.iter().map(|node| format!("{}: {}", node.node, node.against.join(", "))).collect();
+                let advice = advice(&cluster, &key, &pod, listed);
                 self.problems.push(format!(
                     "{} cannot be scheduled ({}); {advice}",
                     service(workload),
@@ -261,8 +255,16 @@ impl Plan {
     }
 }
 
+fn not_in_class(namespace: &str, name: &str, class: &str) -> String {
+    let advice = match class {
+        "replicated" | "local-path" => format!("move it with `skiff volume move {namespace}/{name} --class {class}`"),
+        _ => "copy its data to a volume with a new name".into(),
+    };
+    format!("the volume {name} is not in the class {class}; {advice}")
+}
+
 /// The command that gives an unschedulable pod a node.
-fn advice(cluster: &WhatIf, key: &Key, pod: &Value, reasons: &str) -> String {
+fn advice(cluster: &WhatIf, key: &Key, pod: &Value, nodes: &[NodeEvaluation]) -> String {
     let home = |claim| {
         let volume = cluster.view.volume_of(&Key::new(&key.namespace, claim))?;
         let terms = &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
@@ -270,14 +272,15 @@ fn advice(cluster: &WhatIf, key: &Key, pod: &Value, reasons: &str) -> String {
     };
     let homes: Vec<(&str, String)> = claims_of(pod).filter_map(home).collect();
     let needed = pod["spec"]["nodeSelector"][HOSTNAME].as_str().or(homes.first().map(|(_, node)| node.as_str()));
+    let has = |obstacle| nodes.iter().any(|node| node.obstacle == Some(obstacle));
 
     match needed.zip(homes.iter().find(|(_, node)| Some(node.as_str()) != needed)) {
         Some((needed, (claim, node))) => format!(
             "it has to run on {needed}, but its volume {claim} is on {node}: run `skiff volume move {}/{claim} --to {needed}`",
             key.namespace
         ),
-        None if reasons.contains("Insufficient") => "lower its reservations or replicas, or add a node".into(),
-        None if reasons.contains("unschedulable") => format!("run `kubectl uncordon {}`", needed.unwrap_or("NODE")),
+        None if has(Obstacle::Resources) => "lower its reservations or replicas, or add a node".into(),
+        None if has(Obstacle::Cordoned) => format!("run `kubectl uncordon {}`", needed.unwrap_or("NODE")),
         None => "check its placement and ports, and the nodes with `skiff get nodes`".into(),
     }
 }
@@ -293,20 +296,6 @@ async fn admit(objects: &Objects, workload: &Value) -> anyhow::Result<Value> {
     }
 }
 
-/// Whether `live` has every field of `wanted` with the same value.
-fn is_contained(wanted: &Value, live: &Value) -> bool {
-    match (wanted, live) {
-        // The items of a list response have no version.
-        (Value::Object(fields), Value::Object(_)) => {
-            fields.iter().all(|(key, value)| key == "apiVersion" || is_contained(value, &live[key]))
-        }
-        (Value::Array(wanted), Value::Array(live)) => {
-            wanted.len() == live.len() && wanted.iter().zip(live).all(|(wanted, live)| is_contained(wanted, live))
-        }
-        _ => wanted == live,
-    }
-}
-
 /// Validates an object without writing it, and returns whether applying it would change anything.
 async fn differs(objects: &Objects, survey: &Survey, object: &Value) -> anyhow::Result<bool> {
     let name = describe(object);
@@ -319,28 +308,39 @@ async fn differs(objects: &Objects, survey: &Survey, object: &Value) -> anyhow::
     };
     ensure!(!meta::is_being_deleted(live), "{name} is being deleted; wait until it is gone");
 
-    let mut trial = object.clone();
-    let is_switched = object["spec"]["strategy"]["type"] != live["spec"]["strategy"]["type"];
-    if is_switched {
-        trial["spec"]["strategy"] = live["spec"]["strategy"].clone();
+    match update::compare(object, live) {
+        Comparison::Same => Ok(false),
+        Comparison::Different => Ok(true),
+        Comparison::NeedsDryRun => match objects.apply(&update::trial(object, live), true).await {
+            // A Job's template cannot be changed, so the Job is replaced.
+            Err(_) if kind(object) == "Job" => Ok(true),
+            stored => Ok(update::differs_after_dry_run(object, live, &stored?)),
+        },
     }
-    let result = match kind(object) {
-        // A PVC keeps its size and class.
-        CLAIM => return Ok(false),
-        // It is kept as it is.
-        _ if object == live => return Ok(false),
-        // As in Compose, a service that has exited runs again.
-        "Job" if is_finished(live) => return Ok(true),
-        // Its annotation has a hash of what was applied, so no field has been dropped since.
-        _ if is_contained(object, live) => return Ok(is_stopped(live)),
-        _ => objects.apply(&trial, true).await,
-    };
-    let applied = match result {
-        // A Job's template cannot be changed, so the Job is replaced.
-        Err(_) if kind(object) == "Job" => return Ok(true),
-        result => result?,
-    };
+}
 
-    let fields = ["/spec", "/data", "/binaryData", "/metadata/labels", "/metadata/annotations"];
-    Ok(is_switched || is_stopped(live) || fields.iter().any(|field| applied.pointer(field) != live.pointer(field)))
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_view::Resource;
+
+    #[test]
+    fn the_advice_follows_the_schedulers_reason() {
+        for (node_spec, cpu, expected) in [
+            (json!({}), "2", "lower its reservations"),
+            (json!({"unschedulable": true}), "1", "run `kubectl uncordon NODE`"),
+            (json!({"taints": [{"key": "k", "effect": "NoSchedule"}]}), "1", "check its placement"),
+        ] {
+            let status = json!({"allocatable": {"cpu": "1", "memory": "1Gi", "pods": "10"}});
+            let node = json!({"metadata": {"name": "a", "uid": "a"}, "spec": node_spec, "status": status});
+            let mut cluster = WhatIf::of(vec![(Resource::new("", "v1", "nodes"), node)]).unwrap();
+
+            let key = Key::new("shop", "web");
+            let pod = json!({"spec": {"containers": [{"name": "web", "resources": {"requests": {"cpu": cpu}}}]}});
+            cluster.add_pod(&key, pod.clone()).unwrap();
+
+            let advice = advice(&cluster, &key, &pod, &cluster.outlooks(&key).unwrap());
+            assert!(advice.starts_with(expected), "{advice}");
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! `skiff compose ps`: the project's pods, and the addresses of their published ports.
 
-use super::containers::{self, Container};
+use super::containers::{self, Container, State};
 use super::objects::{Objects, WORKLOADS, is_stopped, service, template};
 use super::{ports, sites};
 use crate::commands::shared::{JsonArgs, print_text};
@@ -72,7 +72,7 @@ fn print_names<'n>(names: impl Iterator<Item = &'n String>) -> anyhow::Result<()
 struct Row {
     name: String,
     service: String,
-    status: String,
+    status: State,
     restarts: u64,
     node: String,
     ports: Vec<String>,
@@ -120,22 +120,11 @@ impl Row {
         Row {
             name: meta::name(pod).into(),
             service: container.service.clone(),
-            status: container.summary(),
+            status: container.state(),
             restarts: container.restarts(),
             node: meta::str_at(pod, &["spec", "nodeName"]).into(),
             ports,
             sites: Vec::new(),
-        }
-    }
-
-    /// Docker's word for the status.
-    fn state(&self) -> &'static str {
-        match self.status.split(' ').next() {
-            Some("Running") => "running",
-            Some("Exited" | "Stopped") => "exited",
-            Some("CrashLoopBackOff") => "restarting",
-            Some("Terminating") => "removing",
-            _ => "created",
         }
     }
 }
@@ -156,21 +145,16 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
     if args.all || !args.status.is_empty() {
         for workload in objects.list(&WORKLOADS).await?.iter().filter(|workload| is_stopped(workload)) {
             for Container { service, .. } in containers::of_pod(template(workload)) {
-                rows.push(Row {
-                    name: meta::name(workload).into(),
-                    service,
-                    status: "Stopped".into(),
-                    ..Row::default()
-                });
+                rows.push(Row { name: meta::name(workload).into(), service, status: State::Stopped, ..Row::default() });
             }
         }
     }
 
     rows.retain(|row| args.names.is_empty() || args.names.iter().any(|name| dns_label(name) == row.service));
-    rows.retain(|row| args.status.is_empty() || args.status.iter().any(|state| state == row.state()));
+    rows.retain(|row| args.status.is_empty() || args.status.iter().any(|state| state == row.status.docker_name()));
     // Scripts take a name as the sign that the service is up.
     if (args.services || args.output.quiet) && !args.all && args.status.is_empty() {
-        rows.retain(|row| matches!(row.state(), "running" | "restarting"));
+        rows.retain(|row| matches!(row.status.docker_name(), "running" | "restarting"));
     }
     if args.services {
         return print_names(rows.iter().map(|row| &row.service));
@@ -178,7 +162,7 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
 
     let cells = |row: &Row| {
         let Row { name, service, status, restarts, node, ports, sites } = row;
-        [name, service, status, &restarts.to_string(), node, &[&ports[..], sites].concat().join(", ")]
+        [name, service, &status.to_string(), &restarts.to_string(), node, &[&ports[..], sites].concat().join(", ")]
             .map(String::clone)
     };
     let text = table(["NAME", "SERVICE", "STATUS", "RESTARTS", "NODE", "PORTS"], rows.iter().map(cells));

@@ -7,14 +7,16 @@ use super::plan::{Plan, lines};
 use super::project::{ConvertArgs, ProjectArgs};
 use super::state::{self, WaitArgs};
 use super::survey::Survey;
-use super::{earlier, fill, lifecycle, ports, previous_nodes, ps, writers};
+use super::update::{self, Preparation};
+use super::writers::Writer;
+use super::{earlier, fill, lifecycle, ports, previous_nodes, ps};
 use crate::commands::shared::deploy::{Journal, SETTLE_TIME};
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skiff_compose::{Condition, Conversion, HASH_ANNOTATION, OneOff, Project, Service, Settings, dns_label};
+use skiff_compose::{Condition, Conversion, OneOff, Project, Service, Settings, dns_label};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
-use skiff_types::compose::{IMAGE_IDS, KEEP_FILES};
+use skiff_types::compose::IMAGE_IDS;
 use skiff_types::meta;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -156,16 +158,6 @@ impl ChangeArgs {
     }
 }
 
-/// Whether the new pods of a workload continue with the files of the old ones, which then have to stop first.
-fn inherits_files(workload: &Value, live: &Value, is_atomic: bool) -> bool {
-    let is_same = |key| meta::annotation(template(workload), key) == meta::annotation(template(live), key);
-    let spec = &workload["spec"];
-    let may_stop = !is_atomic || spec["strategy"]["type"] == "Recreate";
-    // Docker would not replace the container for a change of a mounted file.
-    let has_new_copy = !is_same(HASH_ANNOTATION) && spec["replicas"] == 1 && live["spec"]["replicas"] == 1;
-    is_same(KEEP_FILES) && (kind(workload) == "Job" || (has_new_copy && may_stop))
-}
-
 /// Converts the services that the command may change.
 fn convert(project: &Project, settings: &Settings, common: &DeployArgs) -> anyhow::Result<Conversion> {
     let mut conversion = skiff_compose::convert(project, settings)?;
@@ -267,7 +259,7 @@ impl<'a> Deployment<'a> {
         for service in self.conversion.services.iter().filter(|service| !service.image_volumes.is_empty()) {
             let live = service.objects.last().and_then(|workload| self.survey.find(workload));
             ensure!(
-                live.is_none_or(|live| meta::annotation(&live["spec"]["template"], IMAGE_IDS).is_some()),
+                live.is_none_or(|live| meta::annotation(template(live), IMAGE_IDS).is_some()),
                 "the data of {} must move from its container to a volume, which cannot be rolled back; run `skiff compose \
                  up` once without --atomic\nno service was changed",
                 service.name
@@ -301,9 +293,9 @@ impl<'a> Deployment<'a> {
     async fn halt_new_writers(&self) -> anyhow::Result<()> {
         let mut stopping = Vec::new();
         for workload in self.workloads() {
-            let gained = writers::only_of(workload, self.survey.find(workload));
+            let gained = Writer::read(workload).except(self.survey.find(workload));
             let mut former = self.plan.yielding.iter().chain(&self.plan.stale);
-            if former.any(|other| writers::shared(other, &gained).is_some()) {
+            if former.any(|other| gained.shared(&Writer::read(other)).is_some()) {
                 stopping.extend(self.objects.get(workload).await?);
             }
         }
@@ -360,7 +352,7 @@ impl<'a> Deployment<'a> {
             let before = self.survey.find(object);
             let live = match before {
                 Some(live) if !self.plan.changes(object) => live.clone(),
-                Some(live) if inherits_files(object, live, self.is_atomic) => {
+                Some(live) if update::inherits_files(object, live, self.is_atomic) => {
                     previous_nodes::record(objects, live, pods).await?;
                     lifecycle::halt(objects, std::slice::from_ref(live), None, self.waiting).await?;
                     self.replace(object, before).await?
@@ -394,18 +386,15 @@ impl<'a> Deployment<'a> {
     }
 
     async fn replace(&self, object: &Value, before: Option<&Value>) -> anyhow::Result<Value> {
-        match before {
-            Some(job) if kind(job) == "Job" => self.waiting.remove(self.objects, std::slice::from_ref(job)).await?,
-            // Applying does not remove the defaults of the other strategy.
-            Some(live)
-                if object["spec"]["strategy"]["type"] == "Recreate"
-                    && live["spec"]["strategy"]["type"] != "Recreate" =>
-            {
-                self.objects
-                    .merge(live, &json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}))
-                    .await?;
+        if let Some(live) = before {
+            match update::preparation(object, live) {
+                Preparation::Nothing => {}
+                Preparation::Delete => self.waiting.remove(self.objects, std::slice::from_ref(live)).await?,
+                Preparation::SwitchToRecreate => {
+                    let patch = json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}});
+                    self.objects.merge(live, &patch).await?;
+                }
             }
-            _ => {}
         }
         self.objects.apply(object, false).await
     }

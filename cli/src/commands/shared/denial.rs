@@ -19,8 +19,7 @@ impl Denial {
     /// `None` for any other error.
     pub fn of(error: &anyhow::Error) -> Option<Denial> {
         let error = error.downcast_ref::<ApiError>().filter(|error| error.code == 403)?;
-        let message = error.status["message"].as_str().unwrap_or_default();
-        let cause = message.split_once("forbidden: ").map_or(message, |(_, cause)| cause);
+        let cause = cause(error);
 
         Some(match cause {
             _ if cause.starts_with("User \"") => Denial::Unauthorized,
@@ -31,11 +30,35 @@ impl Denial {
     }
 }
 
+/// The name of the ValidatingAdmissionPolicy that rejected a write. The policy chooses the status code.
+pub fn rejecting_policy(error: &anyhow::Error) -> Option<&str> {
+    let quoted = cause(error.downcast_ref()?).strip_prefix("ValidatingAdmissionPolicy '")?;
+    quoted.split_once('\'').map(|(name, _)| name)
+}
+
+/// The message without the object that it is about.
+fn cause(error: &ApiError) -> &str {
+    let message = error.status["message"].as_str().unwrap_or_default();
+    message.split_once("forbidden: ").map_or(message, |(_, cause)| cause)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use skiff_api::status::Status;
     use skiff_json::json;
+
+    #[test]
+    fn a_policy_is_named_only_by_its_own_rejection() {
+        for (cause, expected) in [
+            ("ValidatingAdmissionPolicy 'a.b' with binding 'c' denied request: it's old", Some("a.b")),
+            ("exceeded quota: ValidatingAdmissionPolicy 'a.b'", None),
+        ] {
+            let status = json!({"message": Status::forbidden("apps", "deployments", "web", cause).message});
+            let error = anyhow::Error::new(ApiError { code: 422, status }).context("creating a Deployment");
+            assert_eq!(rejecting_policy(&error), expected, "{cause}");
+        }
+    }
 
     #[test]
     fn only_the_start_of_a_cause_counts() {

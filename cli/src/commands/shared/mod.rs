@@ -18,7 +18,7 @@ pub mod terminal;
 pub mod volumes;
 pub mod whatif;
 
-pub use denial::Denial;
+pub use denial::{Denial, rejecting_policy};
 pub use errors::{exit_code, format_error, is_missing};
 pub use lines::LineReader;
 pub use print::{JsonArgs, print_bytes, print_data, print_text};

@@ -15,9 +15,14 @@ pub(super) fn set(workload: &mut Value, text: &str) {
     ANNOTATION.set(workload, &value);
 
     // An older CLI would take the rollback for a success. The workload differs from its manifest in any case.
-    if text.starts_with(ROLLED_BACK) {
+    if is_rollback(&text) {
         meta::set_annotation(workload, ANNOTATION.legacy_key, &value);
     }
+}
+
+/// Whether a cause is a rollback. Released servers store only the text, so this is the one place that reads it.
+pub fn is_rollback(text: &str) -> bool {
+    text.starts_with(ROLLED_BACK)
 }
 
 /// The annotation's text, if it describes a generation after `known`, up to `current`.

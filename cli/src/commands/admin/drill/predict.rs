@@ -6,7 +6,7 @@ use skiff_api::admission::quota;
 use skiff_client::Api;
 use skiff_json::Value;
 use skiff_reconcile::failover::{Policy, Wait, policy};
-use skiff_scheduler::Decision;
+use skiff_scheduler::{Decision, without_preemption};
 use skiff_types::fencing::{Failover, LAPSED_MS, is_unreachable};
 use skiff_types::quantity::Quantity;
 use skiff_types::suspicion;
@@ -190,8 +190,7 @@ fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, delay: Duration) -> Pod
             PodOutcome::Moves(node.clone(), gone_s + start_s(pod))
         }
         Some(Decision::Unschedulable { message, .. } | Decision::Failed { message, .. }) => {
-            let reason = message.split(" no new claims").next().unwrap_or(message);
-            PodOutcome::Down(DownReason::Unschedulable(reason.into()))
+            PodOutcome::Down(DownReason::Unschedulable(without_preemption(message).into()))
         }
         None => PodOutcome::Down(DownReason::OtherScheduler),
     }

@@ -2,7 +2,7 @@
 
 mod definitions;
 
-use crate::commands::shared::{ClusterArgs, is_missing, print_text};
+use crate::commands::shared::{ClusterArgs, is_missing, print_text, rejecting_policy};
 use anyhow::Context as _;
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
@@ -41,9 +41,11 @@ pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow
         let (name, plural) = (meta::name(&definition), meta::str_at(&definition, &["spec", "names", "plural"]));
         match create(&api, CRDS, &definition).await {
             Ok(is_new) => paths.extend(is_new.then(|| format!("/apis/{GROUP}/v1/{plural}"))),
-            Err(error) if format!("{error:#}").contains(UPSTREAM_POLICY) && !REQUIRED.contains(&plural) => eprintln!(
-                "warning: {name} is not installed, because the policy {UPSTREAM_POLICY} admits only upstream's CRDs; to use this kind, install its CRD from upstream"
-            ),
+            Err(error) if rejecting_policy(&error) == Some(UPSTREAM_POLICY) && !REQUIRED.contains(&plural) => {
+                eprintln!(
+                    "warning: {name} is not installed, because the policy {UPSTREAM_POLICY} admits only upstream's CRDs; to use this kind, install its CRD from upstream"
+                )
+            }
             Err(error) => return Err(error),
         }
     }

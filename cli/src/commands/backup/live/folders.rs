@@ -28,7 +28,7 @@ pub struct FolderPlan<'b> {
     others_inside: Vec<Folder>,
 }
 
-#[derive(PartialEq)]
+#[derive(Debug, PartialEq)]
 enum Step {
     Keep,
     Restore,
@@ -36,6 +36,29 @@ enum Step {
     /// The backup has no copy.
     Wait,
     NodeDown,
+}
+
+/// How a command selects a folder.
+#[derive(Clone, Copy, Debug)]
+enum Selection {
+    /// By `--volume`, which requires a copy.
+    Named,
+    InNamespace {
+        has_copy: bool,
+    },
+}
+
+impl Step {
+    /// `found` is the folder's state on its node.
+    fn decide(selection: Selection, found: &Response) -> Step {
+        match selection {
+            Selection::Named if found.has_data => Step::Replace,
+            _ if found.has_data => Step::Keep,
+            Selection::Named | Selection::InNamespace { has_copy: true } => Step::Restore,
+            Selection::InNamespace { has_copy: false } if found.writers.is_empty() => Step::Wait,
+            Selection::InNamespace { has_copy: false } => Step::Keep,
+        }
+    }
 }
 
 async fn call(api: &Api, folder: &Folder, action: Action) -> anyhow::Result<Response> {
@@ -73,7 +96,7 @@ pub async fn plan_named<'b>(
 
         let found = call(api, folder, Action::Inspect).await?;
         check_restorable(view, folder, &found)?;
-        let step = if found.has_data { Step::Replace } else { Step::Restore };
+        let step = Step::decide(Selection::Named, &found);
         plans.push(FolderPlan { folder, copy, step, others_inside: others_inside(view, found) });
     }
     Ok(plans)
@@ -91,13 +114,13 @@ pub async fn plan_namespace<'b>(api: &Api, view: &View, backup: &'b Backup) -> a
         }
 
         let found = call(api, folder, Action::Inspect).await?;
-        let step = match copy.is_included() {
-            _ if found.has_data => Step::Keep,
-            true => check_restorable(view, folder, &found).map(|()| Step::Restore)?,
-            false if found.writers.is_empty() => Step::Wait,
-            false => Step::Keep,
+        let step = Step::decide(Selection::InNamespace { has_copy: copy.is_included() }, &found);
+        let others_inside = if step == Step::Restore {
+            check_restorable(view, folder, &found)?;
+            others_inside(view, found)
+        } else {
+            Vec::new()
         };
-        let others_inside = if step == Step::Restore { others_inside(view, found) } else { Vec::new() };
         plans.push(FolderPlan { folder, copy, step, others_inside });
     }
     Ok(plans)
@@ -245,5 +268,30 @@ impl std::fmt::Display for FolderPlan<'_> {
             write!(f, "\n    this also replaces the folder {other} of another project, which is inside it")?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_named_folder_loses_its_present_data() {
+        let with_copy = Selection::InNamespace { has_copy: true };
+        let without_copy = Selection::InNamespace { has_copy: false };
+
+        for (selection, state, expected) in [
+            (Selection::Named, "data writer", Step::Replace),
+            (Selection::Named, "", Step::Restore),
+            (with_copy, "data", Step::Keep),
+            (with_copy, "writer", Step::Restore),
+            (without_copy, "data", Step::Keep),
+            (without_copy, "writer", Step::Keep),
+            (without_copy, "", Step::Wait),
+        ] {
+            let writers = Vec::from_iter(state.contains("writer").then(|| ("shop".to_owned(), "db".to_owned())));
+            let found = Response { has_data: state.contains("data"), writers, ..Response::default() };
+            assert_eq!(Step::decide(selection, &found), expected, "{selection:?} {state}");
+        }
     }
 }

@@ -91,18 +91,33 @@ impl Journal {
     }
 }
 
-/// Configuration and routes return before the pods that need them. New workloads end before old ones return, because
-/// they may write to the same data.
-fn stage(entry: &Entry) -> u8 {
-    match (entry.before.is_some(), entry.target.kind.built_in()) {
-        // They may hold a port or the quota that a previous object needs.
-        (false, Some("Service" | "Ingress" | "ResourceQuota" | "LimitRange" | "HorizontalPodAutoscaler")) => 0,
-        (true, _) if !entry.target.is_workload() => 1,
-        (false, _) if entry.target.is_workload() => 2,
-        (true, _) => 3,
-        (false, Some("Namespace")) => 5,
-        (false, Some("CustomResourceDefinition" | "StorageClass")) => 6,
-        (false, _) => 4,
+/// The order of a rollback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// They may hold a port or the quota that a previous object needs.
+    NewObstacles,
+    /// Configuration and routes return before the pods that need them.
+    PreviousParts,
+    /// They end before the previous ones return, because they may write to the same data.
+    NewWorkloads,
+    PreviousWorkloads,
+    NewParts,
+    NewNamespaces,
+    NewDefinitions,
+}
+
+fn stage(entry: &Entry) -> Stage {
+    let is_workload = entry.target.is_workload();
+    if entry.before.is_some() {
+        return if is_workload { Stage::PreviousWorkloads } else { Stage::PreviousParts };
+    }
+
+    match entry.target.kind.built_in() {
+        Some("Service" | "Ingress" | "ResourceQuota" | "LimitRange" | "HorizontalPodAutoscaler") => Stage::NewObstacles,
+        Some("Namespace") => Stage::NewNamespaces,
+        Some("CustomResourceDefinition" | "StorageClass") => Stage::NewDefinitions,
+        _ if is_workload => Stage::NewWorkloads,
+        _ => Stage::NewParts,
     }
 }
 
@@ -115,5 +130,36 @@ async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyhow::R
             }
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::target::TargetKind;
+    use super::*;
+
+    #[test]
+    fn new_workloads_end_before_the_previous_ones_return() {
+        let in_order = [
+            ("Service", "new"),
+            ("Service", "changed"),
+            ("Deployment", "new"),
+            ("Deployment", "changed"),
+            ("ConfigMap", "new"),
+            ("Namespace", "new"),
+            ("CustomResourceDefinition", "new"),
+        ];
+
+        let stages = in_order.map(|(kind, state)| {
+            let target = Target {
+                label: String::new(),
+                path: String::new(),
+                kind: TargetKind::BuiltIn(kind.into()),
+                namespace: String::new(),
+                name: String::new(),
+            };
+            stage(&Entry { target, before: (state == "changed").then_some(Value::Null), sets_replicas: false })
+        });
+        assert!(stages.is_sorted_by(|earlier, later| earlier < later), "{stages:?}");
     }
 }

@@ -1,7 +1,9 @@
 //! Carries out what [`undo`](super::undo) has decided for one object of a rollback.
 
 use super::target::Target;
-use super::undo::{Claim, ClaimsAtRisk, Deletion, Entry, RETENTION, Undo, claims_at_risk, plan_deletion, plan_undo};
+use super::undo::{
+    Claim, ClaimsAtRisk, Deletion, Entry, RETENTION, Undo, claims_at_risk, job_to_resume, plan_deletion, plan_undo,
+};
 use super::wait::Waiter;
 use crate::commands::shared::{encode, is_missing};
 use anyhow::{bail, ensure};
@@ -77,19 +79,10 @@ async fn restore_job(
         Some(live) => delete(waiter, target, live).await?,
         None => Outcome::Unchanged,
     };
-    if before["status"]["active"].as_u64().unwrap_or(0) == 0 && before["spec"]["suspend"] != true {
-        return Ok(outcome);
+    match job_to_resume(before) {
+        Some(job) => create(waiter.api, target, job, before).await,
+        None => Ok(outcome),
     }
-
-    // The selector and some labels have the UID of the previous Job.
-    let mut job = before.clone();
-    for (pointer, suffix) in [("/spec", "selector"), ("/spec/template/metadata/labels", "controller-uid")] {
-        if let Some(fields) = job.pointer_mut(pointer).and_then(Value::as_object_mut) {
-            fields.retain(|key, _| !key.as_str().ends_with(suffix));
-        }
-    }
-
-    create(waiter.api, target, job, before).await
 }
 
 async fn read_claims_at_risk(api: &Api, target: &Target) -> anyhow::Result<Vec<Claim>> {

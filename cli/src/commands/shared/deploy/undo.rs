@@ -161,6 +161,23 @@ pub fn plan_deletion<'c>(kind: &TargetKind, live: &Value, claims: &'c [Claim]) -
     }
 }
 
+/// The copy of a replaced Job to create. `None` if it had finished, because it would run again.
+pub fn job_to_resume(before: &Value) -> Option<Value> {
+    let is_active = before["status"]["active"].as_u64().unwrap_or(0) > 0;
+    if !is_active && before["spec"]["suspend"] != true {
+        return None;
+    }
+
+    // The selector and some labels have the UID of the previous Job.
+    let mut job = before.clone();
+    for (pointer, suffix) in [("/spec", "selector"), ("/spec/template/metadata/labels", "controller-uid")] {
+        if let Some(fields) = job.pointer_mut(pointer).and_then(Value::as_object_mut) {
+            fields.retain(|key, _| !key.as_str().ends_with(suffix));
+        }
+    }
+    Some(job)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -240,6 +257,15 @@ mod tests {
             ("custom", "", ClaimsAtRisk::InCluster),
         ] {
             assert_eq!(claims_at_risk(&target(kind, namespace)), expected, "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_finished_job_does_not_run_again() {
+        for (active, is_suspended, is_created) in [(1, false, true), (0, true, true), (0, false, false)] {
+            let before = json!({"spec": {"suspend": is_suspended, "selector": {}}, "status": {"active": active}});
+            let spec = job_to_resume(&before).map(|job| job["spec"].clone());
+            assert_eq!(spec, is_created.then(|| json!({"suspend": is_suspended})), "{before}");
         }
     }
 

@@ -5,7 +5,7 @@
 mod current;
 mod printer;
 
-use super::{LineReader, encode, query};
+use super::{Denial, LineReader, encode, query};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use printer::Printer;
@@ -26,7 +26,7 @@ pub async fn print_merged(api: &Api, wanted: &Query, format: &Format<'_>) -> any
 
     let mut lines = match api.stream(&path, "*/*").await {
         Ok(body) => LineReader::new(body),
-        Err(error) if error.downcast_ref().is_some_and(lacks_route) => {
+        Err(error) if lacks_route(&error) => {
             eprintln!(
                 "warning: the server is from an earlier release, so only the current runs are shown, one after the other"
             );
@@ -91,11 +91,33 @@ fn denial(pods: &[String]) -> String {
 }
 
 /// A server without the route finds no such path, or forbids it as a path, where the route names a permission.
-fn lacks_route(error: &ApiError) -> bool {
-    let message = error.status["message"].as_str().unwrap_or_default();
-    match error.code {
-        404 => error.status["details"]["kind"] != "namespaces",
-        403 => message.contains(PATH_PREFIX),
-        _ => false,
+fn lacks_route(error: &anyhow::Error) -> bool {
+    let Some(ApiError { code, status }) = error.downcast_ref::<ApiError>() else { return false };
+    let resource = status["details"]["kind"].as_str().unwrap_or_default();
+
+    match code {
+        404 => resource != "namespaces",
+        _ => resource.is_empty() && Denial::of(error) == Some(Denial::Unauthorized),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn only_an_error_about_the_path_means_an_earlier_server() {
+        for (code, resource, message, expected) in [
+            (404, "", "the server could not find the requested resource", true),
+            (404, "namespaces", "namespaces \"shop\" not found", false),
+            (403, "", "forbidden: User \"ci\" cannot get path \"/skiff/logs/shop\"", true),
+            (403, "", "forbidden: selecting logs by label requires permission to list pods", false),
+            (403, "users", "users \"a\" is forbidden: User \"ci\" cannot impersonate resource \"users\"", false),
+            (503, "", "this server is starting; try again", false),
+        ] {
+            let status = json!({"message": message, "details": {"kind": resource}});
+            assert_eq!(lacks_route(&ApiError { code, status }.into()), expected, "{message}");
+        }
     }
 }
