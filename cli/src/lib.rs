@@ -17,9 +17,12 @@ mod help;
 mod kubectl_habits;
 mod machine_name;
 mod missing_data;
+mod polling;
 mod progress;
 mod secrets;
 mod set_aside;
+mod table;
+mod units;
 pub mod workload;
 
 use anyhow::Context as _;

@@ -1,6 +1,7 @@
 //! Progress of long commands on stderr: a live line on a terminal, plain lines elsewhere, and nothing with `--quiet`.
 
-use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use crate::units::binary_bytes;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skiff_daemon::escape::Escape as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -85,11 +86,11 @@ fn line(bar: &ProgressBar) -> String {
 }
 
 fn amount(bytes: u64, total: Option<u64>, per_second: f64) -> String {
-    let total = total.map(|total| format!(" of {}", HumanBytes(total))).unwrap_or_default();
+    let total = total.map(|total| format!(" of {}", binary_bytes(total))).unwrap_or_default();
     if bytes == 0 {
         String::new()
     } else {
-        format!(": {}{total}, {}/s", HumanBytes(bytes), HumanBytes(per_second as u64))
+        format!(": {}{total}, {}/s", binary_bytes(bytes), binary_bytes(per_second as u64))
     }
 }
 

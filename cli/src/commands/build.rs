@@ -7,6 +7,7 @@ use super::admin::image::{self, PullStep};
 use super::admin::push;
 use super::shared::{KubeconfigArgs, interrupted};
 use crate::progress::ProgressArgs;
+use crate::units::decimal_bytes;
 use anyhow::{Context as _, ensure};
 use docker_flags::{DockerFlags, FlagTable, Handling};
 use output::Output;
@@ -174,7 +175,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         outln!("{}", record.id);
     } else {
         let name = names.first().map_or("an image without a name", String::as_str);
-        outln!("built {name} {} {}", record.id, image::size(record.size_bytes));
+        outln!("built {name} {} {}", record.id, decimal_bytes(record.size_bytes));
     }
     deliver(&args, builder.images(), &record).await?;
     // Clean up last, because this removes untagged images.

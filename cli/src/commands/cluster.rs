@@ -2,6 +2,7 @@
 //! the tests.
 
 use super::families::IpFamilies;
+use crate::polling::Poller;
 use crate::secrets;
 use anyhow::{Context as _, bail};
 use skiff_client::join::write_token;
@@ -14,7 +15,7 @@ use skiff_server::ServerFiles;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long the nodes of a cluster may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -227,7 +228,7 @@ impl LocalCluster {
 
     /// Polls until `missing` reports nothing. Fails at once if a node's process exits.
     async fn wait_for(&self, missing: impl AsyncFn() -> anyhow::Result<Option<String>>) -> anyhow::Result<()> {
-        let deadline = Instant::now() + READY_TIMEOUT;
+        let poller = Poller::new(Duration::from_millis(20), READY_TIMEOUT);
         loop {
             for node in self.host.status()?.nodes {
                 if let Some(ended) = node.ended.filter(|_| node.pid.is_none()) {
@@ -241,11 +242,11 @@ impl LocalCluster {
                 Ok(Err(error)) => format!("the API is unavailable: {error:#}"),
                 Err(_) => "the API does not respond".to_owned(),
             };
-            if Instant::now() > deadline {
+            if poller.has_expired() {
                 let (seconds, dir) = (READY_TIMEOUT.as_secs(), self.dir.display());
                 bail!("the cluster did not start within {seconds} s: {reason}; the logs are in {dir}");
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            poller.pause().await;
         }
     }
 

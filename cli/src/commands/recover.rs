@@ -3,6 +3,7 @@
 use super::service::data_location;
 use super::shared::ClusterArgs;
 use crate::confirm::ConfirmArgs;
+use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use skiff_client::{Api, cluster_id};
@@ -150,10 +151,7 @@ async fn follow(args: &RecoverArgs, dir: &Path, cluster: &str) -> anyhow::Result
         durable::write(&dir.join(CHOICE_FILE), cluster.as_bytes()).context("writing the request for the agent")?;
     }
 
-    let begun = std::time::Instant::now();
-    while !is_done()? && begun.elapsed() < FOLLOW_TIMEOUT {
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    Poller::new(Duration::from_millis(200), FOLLOW_TIMEOUT).until(|| std::future::ready(is_done())).await?;
     durable::remove(&dir.join(CHOICE_FILE))?;
     ensure!(is_done()?, "the agent did not change over; check that it is running and reaches that cluster");
     outln!("this node follows cluster {cluster}");

@@ -1,6 +1,7 @@
 //! `skiff alerts`: manages the receivers to which the servers send problems.
 
 use crate::commands::shared::{JsonArgs, KubeconfigArgs, debug, print_text};
+use crate::table::Table;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
@@ -187,23 +188,15 @@ fn list(receivers: &[ReceiverStatus]) -> String {
             state,
         ]
     };
-    table(["NAME", "FORMAT", "DOMAIN", "WAITING", "STATE"], receivers.iter().map(row))
+    Table::new(["NAME", "FORMAT", "DOMAIN", "WAITING", "STATE"])
+        .rows(receivers.iter().map(row))
+        .trimmed()
+        .escaped_text()
 }
 
 fn test_table(results: &[TestResult]) -> String {
     let row = |result: &TestResult| {
         [result.receiver.clone(), result.server.clone(), result.error.clone().unwrap_or_else(|| "accepted".into())]
     };
-    table(["RECEIVER", "SERVER", "RESULT"], results.iter().map(row))
-}
-
-fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let rows: Vec<_> = std::iter::once(header.map(String::from)).chain(rows).collect();
-    let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).fold(0, usize::max));
-
-    let line = |row: &[String; N]| {
-        let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        cells.join("   ").trim_end().one_line() + "\n"
-    };
-    rows.iter().map(line).collect()
+    Table::new(["RECEIVER", "SERVER", "RESULT"]).rows(results.iter().map(row)).trimmed().escaped_text()
 }

@@ -1,11 +1,12 @@
 //! `skiff ca`: rotation of the cluster CA.
 
 use crate::commands::shared::{ClusterArgs, JsonArgs, print_text};
+use crate::polling::Poller;
 use anyhow::{bail, ensure};
 use skiff_identity::{issuer_hash, split_certificates};
 use skiff_proto::fleet as pb;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -82,25 +83,25 @@ async fn rotate(step: &str, timeout: Duration, cluster: &ClusterArgs) -> anyhow:
         );
     }
     let mut now = api.rotation(step).await?;
-    let begun = Instant::now();
+    let poller = Poller::new(POLL_INTERVAL, timeout);
     let mut printed = Vec::new();
     while !now.waiting.is_empty() {
         if printed != now.waiting {
             print_text(&format!("waiting for {}\n", now.waiting.join(", ")))?;
             printed.clone_from(&now.waiting);
         }
-        if begun.elapsed() > timeout {
+        if poller.has_expired() {
             bail!(
                 "the step {step:?} has started, but after {} s it is still waiting for {}. The cluster keeps working meanwhile; run the same command again",
                 timeout.as_secs(),
                 now.waiting.join(", ")
             );
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        poller.pause().await;
         now = match api.rotation("").await {
             Ok(now) => now,
             // Connections to the servers are re-established during this step.
-            Err(e) if begun.elapsed() > timeout => return Err(e),
+            Err(e) if poller.has_expired() => return Err(e),
             Err(_) => continue,
         };
     }

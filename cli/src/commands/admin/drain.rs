@@ -4,6 +4,7 @@ use super::volume::moving::{active_moves, follow};
 use super::volume::plan::{Group, Plan, Planner, names};
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{KubeconfigArgs, print_text, storage};
+use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use skiff_client::{Api, ApiError};
@@ -13,7 +14,7 @@ use skiff_types::local_volumes::LocalVolume;
 use skiff_types::meta;
 use skiff_view::Key;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(600);
@@ -145,7 +146,7 @@ async fn plan_moves(planner: &mut Planner<'_>, options: &Options) -> anyhow::Res
 
 async fn evict_all(api: &Api, options: &Options) -> anyhow::Result<()> {
     let step = options.progress.step("evicting pods");
-    let started = Instant::now();
+    let poller = Poller::new(POLL_INTERVAL, EVICTION_TIMEOUT);
     loop {
         let cluster = WhatIf::load(api).await?;
         ensure!(groups_on(&cluster, &options.node).is_empty(), "the node has gained a volume meanwhile");
@@ -156,9 +157,9 @@ async fn evict_all(api: &Api, options: &Options) -> anyhow::Result<()> {
         }
         let Some(waiting) = waiting else { return Ok(()) };
 
-        ensure!(started.elapsed() < EVICTION_TIMEOUT, "{waiting}");
+        ensure!(!poller.has_expired(), "{waiting}");
         step.set_message(waiting);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        poller.pause().await;
     }
 }
 

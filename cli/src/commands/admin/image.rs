@@ -3,6 +3,8 @@
 use super::push::{self, read_docker_config};
 use crate::commands::shared::{ClusterArgs, JsonArgs, print_text};
 use crate::progress::{ProgressArgs, Step};
+use crate::table::Table;
+use crate::units::decimal_bytes;
 use skiff_json::json;
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::PullProgress;
@@ -141,40 +143,12 @@ fn entry(pb::ImageRecord { reference, digest, manifest, created, size, .. }: &pb
 
 /// Formats images with the columns of `docker image ls`.
 fn table(images: &[pb::ImageRecord]) -> String {
-    let mut rows = vec![["NAME".to_owned(), "IMAGE ID".into(), "CREATED".into(), "SIZE".into()]];
-    for image in images {
+    let rows = images.iter().map(|image| {
         let id = image.digest.split(':').next_back().unwrap_or_default();
         let created = image.created.split('.').next().unwrap_or_default().trim_end_matches('Z').replace('T', " ");
-        rows.push([image.reference.clone(), id.chars().take(12).collect(), created, size(image.size)]);
-    }
-    let width = |column: usize| rows.iter().map(|r| r[column].chars().count()).max().unwrap_or(0);
-    let widths = [width(0), width(1), width(2)];
-    let line = |r: &[String; 4]| {
-        let line = format!(
-            "{:<a$}   {:<b$}   {:<c$}   {}",
-            r[0],
-            r[1],
-            r[2],
-            r[3],
-            a = widths[0],
-            b = widths[1],
-            c = widths[2]
-        );
-        format!("{}\n", line.trim_end())
-    };
-    rows.iter().map(line).collect()
-}
-
-/// Formats a size in decimal units, as is usual for images.
-pub fn size(bytes: u64) -> String {
-    let units = ["B", "kB", "MB", "GB", "TB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1000.0 && unit + 1 < units.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", units[unit]) }
+        [image.reference.clone(), id.chars().take(12).collect(), created, decimal_bytes(image.size)]
+    });
+    Table::new(["NAME", "IMAGE ID", "CREATED", "SIZE"]).rows(rows).text()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::token::join_address;
 use crate::commands::shared::{ClusterArgs, encode, is_missing, print_text};
+use crate::polling::Poller;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use jiff::{SignedDuration, Timestamp};
 use skiff_client::{Api, ApiError, LOCAL_CLUSTER_DIR};
@@ -12,7 +13,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -167,8 +168,9 @@ async fn sign(api: &Api, request: &str, ttl: SignedDuration) -> anyhow::Result<S
     object["status"] =
         json!({"conditions": [{"type": "Approved", "status": "True", "reason": "SkiffKubeconfigCreate"}]});
     api.put(&format!("{path}/approval"), &object).await?;
-    let deadline = Instant::now() + SIGNING_TIMEOUT;
-    while Instant::now() < deadline {
+
+    let poller = Poller::new(POLL_INTERVAL, SIGNING_TIMEOUT);
+    while !poller.has_expired() {
         let status = api.get(&path).await?["status"].take();
         if let Some(certificate) = status["certificate"].as_str().and_then(base64::decode) {
             return Ok(String::from_utf8(certificate)?);
@@ -176,7 +178,7 @@ async fn sign(api: &Api, request: &str, ttl: SignedDuration) -> anyhow::Result<S
         if let Some(failed) = meta::list_at(&status, &["conditions"]).iter().find(|one| one["type"] == "Failed") {
             bail!("the cluster did not sign the request: {}", meta::str_at(failed, &["message"]));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        poller.pause().await;
     }
     bail!("the request {} was not signed in time; the leader must run without --no-controllers", meta::name(&object))
 }

@@ -1,6 +1,7 @@
 //! `skiff log-level`: shows or changes the log filter of running servers, agents and data planes.
 
 use crate::commands::shared::{KubeconfigArgs, debug, print_text};
+use crate::table::{Column, Table};
 use anyhow::ensure;
 use futures_util::{StreamExt as _, stream};
 use skiff_client::Api;
@@ -65,18 +66,11 @@ async fn change(api: &Api, machine: MachineReport, request: &DebugRequest) -> Ma
 }
 
 fn table(machines: &[MachineReport]) -> String {
-    let width = machines.iter().map(|machine| machine.name.len()).fold("MACHINE".len(), usize::max);
-    let row = |machine: &str, process: &str, filter: &str| {
-        format!("{machine:width$}   {process:10}   {filter}").one_line() + "\n"
-    };
-
-    let mut table = row("MACHINE", "PROCESS", "FILTER");
-    for machine in machines {
-        for report in machine.processes.iter().filter(|report| report.error.is_none()) {
-            table += &row(&machine.name, &report.process, &report.log_filter);
-        }
-    }
-    table
+    let rows = machines.iter().flat_map(|machine| {
+        let reports = machine.processes.iter().filter(|report| report.error.is_none());
+        reports.map(move |report| [&machine.name, &report.process, &report.log_filter])
+    });
+    Table::new(["MACHINE", "PROCESS", "FILTER"]).columns([Column::Fit, Column::Fixed(10)]).rows(rows).escaped_text()
 }
 
 /// Converts the argument to a complete filter.

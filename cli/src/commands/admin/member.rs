@@ -1,6 +1,7 @@
 //! `skiff member`: lists the cluster's servers and removes permanently lost ones.
 
 use crate::commands::shared::{ClusterArgs, JsonArgs, print_text};
+use crate::table::{Column, Table};
 use skiff_json::json;
 use skiff_proto::fleet as pb;
 use std::process::ExitCode;
@@ -51,12 +52,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 }
 
 fn table(members: &[pb::Member]) -> String {
-    let width = members.iter().map(|m| m.name.chars().count()).max().unwrap_or(0).max(4);
-    let api_width = members.iter().map(|m| m.api_addr.len()).max().unwrap_or(0).max(3);
-    let mut text = format!("{:<width$}   ROLE      {:<16}   {:<api_width$}   STATUS\n", "NAME", "ID", "API");
-    for pb::Member { name, role, id, api_addr, status } in members {
+    let rows = members.iter().map(|pb::Member { name, role, id, api_addr, status }| {
         let status = if status.is_empty() { "unknown" } else { status };
-        text.push_str(&format!("{name:<width$}   {role:<8}  {id:<16x}   {api_addr:<api_width$}   {status}\n"));
-    }
-    text
+        [name.clone(), role.clone(), format!("{id:x}"), api_addr.clone(), status.to_owned()]
+    });
+    let columns = [Column::Fit, Column::Fixed(8), Column::Fixed(16)];
+    Table::new(["NAME", "ROLE", "ID", "API", "STATUS"]).columns(columns).gaps(&[3, 2, 3]).rows(rows).text()
 }

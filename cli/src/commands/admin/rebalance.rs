@@ -6,12 +6,13 @@
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, print_text};
-use anyhow::bail;
+use crate::polling::Poller;
+use anyhow::ensure;
 use skiff_client::Api;
 use skiff_json::json;
 use skiff_view::{Key, Pod};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long to wait for a replacement to become ready before giving up.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -125,16 +126,14 @@ async fn execute(api: &Api, step: &Move) -> anyhow::Result<()> {
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
     api.post(&format!("{path}/{name}/eviction"), &eviction).await?;
-    let begun = Instant::now();
-    while !matches!(ready().await?, (false, now) if now >= before) {
-        if begun.elapsed() > READY_TIMEOUT {
-            bail!(
-                "{} was evicted, and no other pod is ready in its place after {READY_TIMEOUT:?}: nothing more is moved",
-                step.pod
-            );
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+
+    let poller = Poller::new(Duration::from_millis(200), READY_TIMEOUT);
+    let is_replaced = poller.until(|| async { Ok(matches!(ready().await?, (false, now) if now >= before)) }).await?;
+    ensure!(
+        is_replaced,
+        "{} was evicted, and no other pod is ready in its place after {READY_TIMEOUT:?}: nothing more is moved",
+        step.pod
+    );
     Ok(())
 }
 

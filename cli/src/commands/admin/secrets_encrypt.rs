@@ -1,6 +1,7 @@
 //! `skiff secrets-encrypt`: manages the keys that encrypt Secrets at rest.
 
 use crate::commands::shared::{ClusterArgs, JsonArgs, encode, print_text};
+use crate::table::{Column, Table};
 use anyhow::{Context as _, ensure};
 use skiff_client::Api;
 use skiff_json::json;
@@ -126,13 +127,17 @@ fn format_report(report: &EncryptionStatus) -> String {
         "not everywhere yet"
     };
     let _ = writeln!(text, "key: {key} ({state})");
-    let width = report.servers.iter().map(|s| s.name.len()).max().unwrap_or(0).max(6);
-    let _ = writeln!(text, "{:<width$}  SEALS WITH        KEYS", "SERVER");
-    for server in &report.servers {
+
+    let rows = report.servers.iter().map(|server| {
         let seals = server.seals_with.map_or_else(|| "-".to_owned(), |id| id.to_string());
         let keys: Vec<_> = server.keys.iter().map(ToString::to_string).collect();
-        let _ = writeln!(text, "{:<width$}  {seals:<16}  {}", server.name, keys.join(","));
-    }
+        [server.name.clone(), seals, keys.join(",")]
+    });
+    text += &Table::new(["SERVER", "SEALS WITH", "KEYS"])
+        .columns([Column::Fit, Column::Fixed(16)])
+        .gaps(&[2])
+        .rows(rows)
+        .text();
     for (id, count) in &report.sealed {
         let _ = writeln!(text, "objects sealed with {id}: {count}");
     }

@@ -1,6 +1,8 @@
 //! `skiff timeline`: prints the history of failovers, rollouts and leader changes.
 
 use crate::commands::shared::{ClusterArgs, JsonArgs, encode};
+use crate::table::{Column, Table};
+use crate::units::precise_duration;
 use anyhow::bail;
 use jiff::{Timestamp, tz::TimeZone};
 use skiff_client::{Api, ApiError};
@@ -94,14 +96,6 @@ fn narrow(incident: &mut Incident, kind: &str, name: &str) -> bool {
     !incident.workloads.is_empty()
 }
 
-fn duration(ms: i64) -> String {
-    match ms.max(0) {
-        ms @ ..10_000 => format!("{ms} ms"),
-        ms @ 10_000..120_000 => format!("{:.1} s", ms as f64 / 1000.0),
-        ms => format!("{:#}", jiff::SignedDuration::from_secs(ms / 1000)),
-    }
-}
-
 fn time(ms: i64, zone: &TimeZone) -> String {
     let at = Timestamp::from_millisecond(ms).unwrap_or_default().to_zoned(zone.clone());
     at.strftime("%Y-%m-%d %H:%M:%S%.3f %Z").to_string()
@@ -123,7 +117,7 @@ fn title(incident: &Incident) -> String {
 }
 
 fn result(incident: &Incident) -> String {
-    let after = |ms: i64| duration(ms - incident.start_ms);
+    let after = |ms: i64| precise_duration(ms - incident.start_ms);
     let failure =
         incident.workloads.iter().find_map(|workload| workload.failure.as_deref()).map(|text| text.one_line());
     let unready: u32 = incident.workloads.iter().map(|workload| workload.unready()).sum();
@@ -160,10 +154,15 @@ fn result(incident: &Incident) -> String {
 
 /// Oldest first, so that the newest is next to the prompt.
 fn table(incidents: &[Incident], zone: &TimeZone) -> String {
-    let rows = incidents.iter().rev().map(|one| [time(one.start_ms, zone), title(one), result(one)]);
-    let rows: Vec<_> = std::iter::once(["TIME", "INCIDENT", "RESULT"].map(String::from)).chain(rows).collect();
-    let [first, second] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    rows.iter().map(|[time, title, result]| format!("{time:first$}   {title:second$}   {result}\n")).collect()
+    let rows =
+        incidents.iter().rev().map(|incident| [time(incident.start_ms, zone), title(incident), result(incident)]);
+    Table::new(["TIME", "INCIDENT", "RESULT"]).rows(rows).text()
+}
+
+/// The columns are fixed, because other lines stand between the steps of an incident.
+fn step_line(cells: impl IntoIterator<Item = impl Into<String>>) -> String {
+    let columns = [Column::Fixed(20), Column::Right(12), Column::Right(12), Column::Right(12), Column::Right(6)];
+    format!("    {}", Table::without_header().columns(columns).gaps(&[0]).rows([cells]).text())
 }
 
 fn phase_line(phase: &Phase, start_ms: i64, has_pods: bool) -> String {
@@ -181,20 +180,20 @@ fn phase_line(phase: &Phase, start_ms: i64, has_pods: bool) -> String {
         Step::Endpoint => "Endpoint added",
         Step::Restoration => "Endpoint restored",
     };
-    let [from, to, took] = [phase.from_ms - start_ms, phase.to_ms - start_ms, phase.longest_ms].map(duration);
-    let pods = if has_pods { format!("{:>6}", phase.count) } else { String::new() };
-    format!("    {name:<20}{from:>12}{to:>12}{took:>12}{pods}\n")
+    let [from, to, took] = [phase.from_ms - start_ms, phase.to_ms - start_ms, phase.longest_ms].map(precise_duration);
+    let pods = has_pods.then(|| phase.count.to_string());
+    step_line([name.to_owned(), from, to, took].into_iter().chain(pods))
 }
 
 fn traffic_line(rates: &Rates) -> String {
     let total = |rates_per_s: &[f64]| rates_per_s.iter().sum::<f64>() * rates.step_ms as f64 / 1000.0;
-    let span = duration(rates.step_ms * rates.requests.len() as i64);
+    let span = precise_duration(rates.step_ms * rates.requests.len() as i64);
     format!("  Ingress: {:.0} requests in {span}, {:.0} failed\n", total(&rates.requests), total(&rates.errors))
 }
 
 fn details(incident: &Incident, zone: &TimeZone) -> String {
     let mut text = format!("{} at {}\n  {}\n", title(incident), time(incident.start_ms, zone), result(incident));
-    let _ = writeln!(text, "    {:<20}{:>12}{:>12}{:>12}{:>6}", "STEP", "FROM", "TO", "LONGEST", "PODS");
+    text += &step_line(["STEP", "FROM", "TO", "LONGEST", "PODS"]);
     text.extend(incident.phases.iter().map(|phase| phase_line(phase, incident.start_ms, false)));
     for workload in &incident.workloads {
         if incident.r#type == IncidentType::Failover {

@@ -1,6 +1,7 @@
 //! `skiff token`: creates, lists and deletes join tokens for agents and servers.
 
 use crate::commands::shared::{ClusterArgs, encode, print_text};
+use crate::table::{Column, Table};
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
 use skiff_client::{Api, join};
@@ -145,10 +146,11 @@ fn describe(secret: &Value, now: Timestamp) -> Option<TokenInfo> {
 
 fn table(tokens: &[TokenInfo]) -> String {
     let rows = tokens.iter().map(|TokenInfo { id, role, expires, expired }| {
-        let (role, expires) = (role.as_deref().unwrap_or("<none>"), expires.as_deref().unwrap_or("<never>"));
-        format!("{id:<6}   {role:<6}   {expires}{}\n", if *expired { " (expired)" } else { "" })
+        let role = role.as_deref().unwrap_or("<none>");
+        let expires = expires.as_deref().unwrap_or("<never>");
+        [id.clone(), role.to_owned(), format!("{expires}{}", if *expired { " (expired)" } else { "" })]
     });
-    format!("ID       ROLE     EXPIRES\n{}", rows.collect::<String>())
+    Table::new(["ID", "ROLE", "EXPIRES"]).columns([Column::Fixed(6); 2]).rows(rows).text()
 }
 
 #[cfg(test)]

@@ -2,13 +2,14 @@
 
 use crate::commands::shared::{ClusterArgs, is_missing, print_text};
 use crate::confirm::ConfirmArgs;
+use crate::polling::Poller;
 use anyhow::{anyhow, ensure};
 use skiff_client::Api;
 use skiff_json::json;
 use skiff_server::token_keys::{KeyStatus, PATH};
 use skiff_types::meta;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const TOKEN_SECRETS: &str = "/api/v1/secrets?fieldSelector=type%3Dkubernetes.io%2Fservice-account-token";
@@ -83,15 +84,17 @@ async fn request(api: &Api, method: &str, step: &str) -> anyhow::Result<KeyStatu
 
 /// Starts a step and waits until every server has applied it.
 async fn perform(api: &Api, step: &str, timeout_seconds: u64) -> anyhow::Result<KeyStatus> {
-    let (mut status, started) = (request(api, "POST", step).await?, Instant::now());
+    let mut status = request(api, "POST", step).await?;
+
+    let poller = Poller::new(POLL_INTERVAL, Duration::from_secs(timeout_seconds));
     while !status.is_settled() {
         ensure!(
-            started.elapsed().as_secs() < timeout_seconds,
+            !poller.has_expired(),
             "still waiting for the servers [{}]. The change completes by itself once they run this version or are \
              removed; see `skiff token-key status`",
             status.waiting.join(", ")
         );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        poller.pause().await;
         status = request(api, "GET", "").await?;
     }
     Ok(status)

@@ -4,6 +4,8 @@ use super::coverage;
 use super::create::explain;
 use crate::commands::shared::backup_flags::S3Args;
 use crate::commands::shared::{ClusterArgs, JsonArgs};
+use crate::table::{Column, Table};
+use crate::units::binary_bytes;
 use anyhow::{Context as _, ensure};
 use skiff_backup::{ClusterStatus, Stored};
 use skiff_client::{Api, ApiError};
@@ -43,13 +45,11 @@ pub async fn run(args: ListArgs) -> anyhow::Result<()> {
 }
 
 fn table(backups: &[Stored]) -> String {
-    let width = backups.iter().filter_map(|backup| Some(backup.server.as_ref()?.len())).fold(6, usize::max);
-    let mut text = format!("{:<20}  {:>10}  {:<width$}  LOCATION\n", "CREATED", "SIZE", "SERVER");
-    for Stored { location, server, bytes, modified } in backups {
-        let (size, server) = (indicatif::HumanBytes(*bytes).to_string(), server.as_deref().unwrap_or("-"));
-        text += &format!("{modified:.0}  {size:>10}  {server:<width$}  {location}\n");
-    }
-    text
+    let rows = backups.iter().map(|Stored { location, server, bytes, modified }| {
+        [format!("{modified:.0}"), binary_bytes(*bytes), server.as_deref().unwrap_or("-").to_owned(), location.clone()]
+    });
+    let columns = [Column::Fixed(20), Column::Right(10)];
+    Table::new(["CREATED", "SIZE", "SERVER", "LOCATION"]).columns(columns).gaps(&[2]).rows(rows).text()
 }
 
 async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {

@@ -8,6 +8,7 @@ use super::objects::{Objects, claims_of, if_permitted, is_workload, kind, servic
 use super::state::POLL_INTERVAL;
 use super::survey::Survey;
 use super::{cp, exec, images};
+use crate::polling::Poller;
 use anyhow::{Context as _, bail, ensure};
 use sha2::{Digest as _, Sha256};
 use skiff_compose::{Conversion, HASH_ANNOTATION, Service};
@@ -18,7 +19,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, Seek as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often a running container's files are read, until two passes agree.
 const PASSES_MAX: usize = 5;
@@ -245,7 +246,7 @@ async fn add_reader(objects: &Objects, target: &Container) -> anyhow::Result<Con
         add(&target.pod["spec"]["containers"][0]["securityContext"]).await?;
     }
 
-    let begun = Instant::now();
+    let poller = Poller::new(POLL_INTERVAL, READER_TIMEOUT);
     loop {
         let pod = objects.get(&target.pod).await?.context("its pod was deleted")?;
         let reader = Container { pod, service: name.clone() };
@@ -255,8 +256,8 @@ async fn add_reader(objects: &Objects, target: &Container) -> anyhow::Result<Con
 
         let state = &reader.status()["state"];
         let has_failed = state["terminated"].is_object() || state["waiting"]["message"].is_string();
-        ensure!(!has_failed && begun.elapsed() < READER_TIMEOUT, "the container {name} did not start: {state}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        ensure!(!has_failed && !poller.has_expired(), "the container {name} did not start: {state}");
+        poller.pause().await;
     }
 }
 

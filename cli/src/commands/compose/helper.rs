@@ -4,10 +4,11 @@ use super::containers::{self, Container};
 use super::objects::Objects;
 use super::state::POLL_INTERVAL;
 use crate::commands::shared::query;
+use crate::polling::Poller;
 use anyhow::{Context as _, bail, ensure};
 use skiff_json::{Value, json};
 use skiff_types::meta;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Its value is the project.
 const LABEL: &str = "compose.skiff.dev/helper";
@@ -64,7 +65,7 @@ pub async fn with_pod<T>(
 
 /// Waits until the pod's only container has started or ended.
 pub async fn started(objects: &Objects, pod: &Value) -> anyhow::Result<Container> {
-    let begun = Instant::now();
+    let starting = Poller::new(POLL_INTERVAL, START_TIMEOUT);
     loop {
         let name = meta::name(pod);
         let live = objects.get(pod).await?.with_context(|| format!("pod/{name} was deleted"))?;
@@ -79,12 +80,14 @@ pub async fn started(objects: &Objects, pod: &Value) -> anyhow::Result<Container
             bail!("{reason}: {}", meta::str_at(state, &["waiting", "message"]));
         }
         ensure!(live["status"]["phase"] != "Failed", "{}", meta::str_at(&live, &["status", "message"]));
-        let timeout = if live["spec"]["nodeName"].is_null() { SCHEDULING_TIMEOUT } else { START_TIMEOUT };
+
+        let poller =
+            if live["spec"]["nodeName"].is_null() { starting.with_timeout(SCHEDULING_TIMEOUT) } else { starting };
         ensure!(
-            begun.elapsed() < timeout,
+            !poller.has_expired(),
             "pod/{name} did not start: {}",
             meta::str_at(&live["status"]["conditions"][0], &["message"])
         );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        poller.pause().await;
     }
 }

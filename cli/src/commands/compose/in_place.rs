@@ -3,10 +3,11 @@
 use super::containers::{self, Container};
 use super::objects::Objects;
 use super::state::POLL_INTERVAL;
+use crate::polling::Poller;
 use skiff_json::{Value, json};
 use skiff_types::compose::RESTART_REQUESTS;
 use skiff_types::meta;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a node may take beyond the grace period. One of an earlier release ignores the request.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -33,20 +34,16 @@ pub async fn restart(
         wanted.iter().map(|found| format!("{}={}:{grace}", found.service, found.restarts() + 1)).collect();
     objects.merge(pod, &json!({"metadata": {"annotations": {RESTART_REQUESTS: requests.join(",")}}})).await?;
 
-    let begun = Instant::now();
-    while let Some(live) = objects.get(pod).await? {
-        let has_restarted = |before: &Container| {
-            let now = Container { pod: live.clone(), service: before.service.clone() };
-            let reason = meta::str_at(now.status(), &["state", "waiting", "reason"]);
-            now.restarts() > before.restarts() && !matches!(reason, "ContainerCreating" | "PodInitializing")
-        };
-        if wanted.iter().all(has_restarted) {
-            break;
-        }
-        if begun.elapsed() > PATIENCE.saturating_add(Duration::from_secs(grace)) {
-            return Ok(false);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(true)
+    let poller = Poller::new(POLL_INTERVAL, PATIENCE.saturating_add(Duration::from_secs(grace)));
+    let is_done = || async {
+        let live = objects.get(pod).await?;
+        anyhow::Ok(live.is_none_or(|live| wanted.iter().all(|before| has_restarted(before, &live))))
+    };
+    poller.until(is_done).await
+}
+
+fn has_restarted(before: &Container, pod: &Value) -> bool {
+    let now = Container { pod: pod.clone(), service: before.service.clone() };
+    let reason = meta::str_at(now.status(), &["state", "waiting", "reason"]);
+    now.restarts() > before.restarts() && !matches!(reason, "ContainerCreating" | "PodInitializing")
 }

@@ -2,14 +2,13 @@
 
 use super::containers::{self, Container, specs};
 use super::objects::{Objects, STOPPED, WORKLOADS, is_one_off, is_stopped, kind, service, template};
-use super::state::{POLL_INTERVAL, WaitArgs, is_finished};
+use super::state::{WaitArgs, is_finished};
 use super::{in_place, previous_nodes};
 use anyhow::ensure;
 use futures_util::future::try_join_all;
 use skiff_compose::{Condition, DEPENDS_ON_ANNOTATION, RESTARTS_WITH_ANNOTATION, dns_label};
 use skiff_json::{Value, json};
 use skiff_types::meta;
-use std::time::Instant;
 
 #[derive(clap::Args, Debug)]
 pub struct StopArgs {
@@ -190,7 +189,7 @@ pub async fn halt(
             objects.merge(workload, &stop_patch(workload, true)).await?;
         }
 
-        let begun = Instant::now();
+        let poller = waiting.poller();
         let mut step = None;
         loop {
             let mut pods = objects.list(&["Pod"]).await?;
@@ -202,7 +201,7 @@ pub async fn halt(
             let Some(name) = pods.first().map(service) else { break };
 
             ensure!(
-                !waiting.has_expired(begun),
+                !poller.has_expired(),
                 "{name} is still terminating, perhaps on an unreachable node; run the command again later"
             );
             step.get_or_insert_with(|| waiting.progress.step(format!("stopping {name}")));
@@ -214,7 +213,7 @@ pub async fn halt(
                     objects.delete_with(pod, &json!({"gracePeriodSeconds": seconds})).await?;
                 }
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            poller.pause().await;
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! Reads, applies and deletes the objects of a project.
 
 use crate::commands::shared::{Denial, encode, is_missing, query};
+use crate::polling::Poller;
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use skiff_client::{Api, ApiConnection, ApiError};
@@ -177,17 +178,10 @@ impl Objects {
 
     pub async fn create_pod(&self, pod: &Value, is_dry_run: bool) -> anyhow::Result<Value> {
         let path = self.collection("Pod") + if is_dry_run { "?dryRun=All" } else { "" };
-        let begun = Instant::now();
-        loop {
-            match self.call("POST", &path, "application/json", Some(pod)).await {
-                Err(error)
-                    if Denial::of(&error) == Some(Denial::NoServiceAccount) && begun.elapsed() < ACCOUNT_TIMEOUT =>
-                {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                result => return result,
-            }
-        }
+        let lacks_account = |error: &anyhow::Error| Denial::of(error) == Some(Denial::NoServiceAccount);
+
+        let poller = Poller::new(Duration::from_millis(20), ACCOUNT_TIMEOUT);
+        poller.retry(|| self.call("POST", &path, "application/json", Some(pod)), lacks_account).await
     }
 
     /// Starts the deletion. A workload remains until its pods are gone.

@@ -7,6 +7,7 @@ use super::state::POLL_INTERVAL;
 use super::survey::{Survey, addresses};
 use crate::commands::cluster::is_ready;
 use crate::commands::shared::query;
+use crate::polling::Poller;
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use skiff_compose::{Conversion, LOOPBACK_ANNOTATION};
@@ -14,7 +15,7 @@ use skiff_json::{Value, json};
 use skiff_network::rules::LOOPBACK_CONDITION;
 use skiff_types::meta;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a node may take to list its ports, and a published port to get its address.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -155,17 +156,14 @@ pub async fn publish_on_loopback(
 }
 
 pub async fn warn_of_taken_ports(objects: &Objects) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    let pending = loop {
-        let mut pending = objects.list(&["Service"]).await?;
-        pending.retain(|found| {
+    let list_pending = || async {
+        let mut services = objects.list(&["Service"]).await?;
+        services.retain(|found| {
             found["spec"]["type"] == "LoadBalancer" && found["status"]["loadBalancer"]["ingress"][0].is_null()
         });
-        if pending.is_empty() || begun.elapsed() > TIMEOUT {
-            break pending;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        anyhow::Ok(services)
     };
+    let pending = Poller::new(POLL_INTERVAL, TIMEOUT).watch(list_pending, Vec::is_empty).await?;
 
     for published in pending {
         let about = format!("involvedObject.uid={},type=Warning", meta::uid(&published));

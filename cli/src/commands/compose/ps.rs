@@ -4,6 +4,7 @@ use super::containers::{self, Container, State};
 use super::objects::{Objects, WORKLOADS, is_stopped, service, template};
 use super::{ports, sites};
 use crate::commands::shared::{JsonArgs, print_text};
+use crate::table::Table;
 use serde::Serialize;
 use skiff_compose::dns_label;
 use skiff_daemon::escape::Escape as _;
@@ -170,14 +171,7 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
 }
 
 pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let lines: Vec<_> =
-        [header.map(String::from)].into_iter().chain(rows.map(|row| row.map(|cell| cell.one_line()))).collect();
-    let width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0) + 3;
-    let format = |line: &[String; N]| {
-        let padded: String = line.iter().enumerate().map(|(at, cell)| format!("{cell:0$}", width(at))).collect();
-        format!("{}\n", padded.trim_end())
-    };
-    lines.iter().map(format).collect()
+    Table::new(header).rows(rows.map(|row| row.map(|cell| cell.one_line()))).trimmed().text()
 }
 
 #[cfg(test)]

@@ -8,13 +8,12 @@ use super::state::{POLL_INTERVAL, WaitArgs};
 use super::up::{ChangeArgs, DeployArgs, Deployment};
 use super::{helper, logs};
 use crate::commands::shared::interrupted;
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use skiff_compose::{Conversion, OneOff, dns_label, literal};
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::io::Read as _;
 use std::process::ExitCode;
-use std::time::Instant;
 
 /// Holds the command back until a line arrives, so that none of its output precedes the attachment.
 const GATE: [&str; 4] = ["/bin/sh", "-c", r#"read -r _ && exec "$@""#, "sh"];
@@ -122,19 +121,14 @@ fn prepare_job(conversion: &mut Conversion, args: &RunArgs) -> anyhow::Result<Va
 }
 
 async fn started(objects: &Objects, job: &Value, waiting: WaitArgs) -> anyhow::Result<Container> {
-    let begun = Instant::now();
     let name = service(job);
-    loop {
-        if let Some(container) = containers::list(objects, &[name.to_owned()]).await?.first() {
-            return helper::started(objects, &container.pod).await;
-        }
-        ensure!(
-            !waiting.has_expired(begun),
-            "{name} has no pod; see `skiff describe -n {} job/{name}`",
-            objects.api.namespace
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let services = [name.to_owned()];
+    let found = waiting.poller().watch(|| containers::list(objects, &services), |found| !found.is_empty()).await?;
+
+    let Some(container) = found.first() else {
+        bail!("{name} has no pod; see `skiff describe -n {} job/{name}`", objects.api.namespace)
+    };
+    helper::started(objects, &container.pod).await
 }
 
 /// Connects the standard streams to the Job's container, and returns its exit code.

@@ -2,13 +2,14 @@
 
 use super::objects::{Objects, describe, kind, service};
 use crate::commands::shared::deploy::{Target, TargetKind, Waiter};
+use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::ensure;
 use skiff_compose::{Condition, PROJECT_LABEL, SERVICE_LABEL};
 use skiff_json::Value;
 use skiff_reconcile::deploy::Goal;
 use skiff_types::meta;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -53,8 +54,8 @@ pub fn goal(objects: &Objects, workload: &Value, wanted: Condition) -> (Target, 
 }
 
 impl WaitArgs {
-    pub fn has_expired(self, begun: Instant) -> bool {
-        begun.elapsed().as_secs() >= self.wait_timeout
+    pub fn poller(self) -> Poller {
+        Poller::new(POLL_INTERVAL, Duration::from_secs(self.wait_timeout))
     }
 
     pub fn waiter(self, objects: &Objects, settle_time: Duration) -> Waiter<'_> {
@@ -88,15 +89,18 @@ impl WaitArgs {
         for object in old {
             objects.delete(object).await?;
         }
+
         for object in old {
-            let (begun, mut step, name) = (Instant::now(), None, describe(object));
+            let poller = self.poller();
+            let name = describe(object);
+            let mut step = None;
             while objects.get(object).await?.is_some() {
                 ensure!(
-                    !self.has_expired(begun),
+                    !poller.has_expired(),
                     "{name} is still terminating, perhaps on an unreachable node; run the command again later"
                 );
                 step.get_or_insert_with(|| self.progress.step(format!("waiting until {name} is deleted")));
-                tokio::time::sleep(POLL_INTERVAL).await;
+                poller.pause().await;
             }
         }
         Ok(())

@@ -1,28 +1,21 @@
 //! `skiff container ps`: a table with the applicable columns of `docker ps`, or JSON.
 
 use super::host::{CREATED_MS, IMAGE, LocalContainer, PORTS};
+use crate::table::Table;
+use crate::units::coarse_duration;
 use skiff_json::{Value, json};
 use skiff_runtime::{ContainerState, Phase};
 
 /// Maximum number of characters of a command to display.
 const COMMAND_MAX: usize = 20;
 
-/// Formats a duration in its largest unit.
-fn span(ms: u64) -> String {
-    let seconds = ms / 1000;
-    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
-    let (length, word) = units.into_iter().find(|(length, _)| seconds >= *length).unwrap_or((1, "second"));
-    let count = seconds / length;
-    format!("{count} {word}{}", if count == 1 { "" } else { "s" })
-}
-
 fn status(state: Option<&ContainerState>, now_ms: u64) -> String {
     match state {
         None => "Dead".into(),
         Some(state) if state.phase == Phase::Exited => {
-            format!("Exited ({}) {} ago", state.exit_code, span(now_ms.saturating_sub(state.finished_ms)))
+            format!("Exited ({}) {} ago", state.exit_code, coarse_duration(now_ms.saturating_sub(state.finished_ms)))
         }
-        Some(state) => format!("Up {}", span(now_ms.saturating_sub(state.started_ms))),
+        Some(state) => format!("Up {}", coarse_duration(now_ms.saturating_sub(state.started_ms))),
     }
 }
 
@@ -35,43 +28,32 @@ fn command(args: &[String]) -> String {
 }
 
 pub fn table(containers: &[&LocalContainer], now_ms: u64) -> String {
-    let mut rows = vec![["NAME", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS"].map(String::from)];
-    rows.extend(containers.iter().map(|one| {
-        let created = one.label(CREATED_MS).parse().unwrap_or(now_ms);
+    let rows = containers.iter().map(|container| {
+        let created = container.label(CREATED_MS).parse().unwrap_or(now_ms);
         [
-            one.name().to_owned(),
-            one.label(IMAGE).to_owned(),
-            command(one.spec.as_ref().map_or(&[][..], |spec| spec.args.as_slice())),
-            format!("{} ago", span(now_ms.saturating_sub(created))),
-            status(one.state().as_ref(), now_ms),
-            one.label(PORTS).to_owned(),
+            container.name().to_owned(),
+            container.label(IMAGE).to_owned(),
+            command(container.spec.as_ref().map_or(&[][..], |spec| spec.args.as_slice())),
+            format!("{} ago", coarse_duration(now_ms.saturating_sub(created))),
+            status(container.state().as_ref(), now_ms),
+            container.label(PORTS).to_owned(),
         ]
-    }));
-    lines(&rows)
+    });
+    Table::new(["NAME", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS"]).rows(rows).trimmed().lines().join("\n")
 }
 
 pub fn json(containers: &[&LocalContainer]) -> Vec<Value> {
-    let entry = |one: &&LocalContainer| {
-        let exit_code = one.state().filter(|state| state.phase == Phase::Exited).map(|state| state.exit_code);
-        let state = if one.is_running() { "running" } else { exit_code.map_or("dead", |_| "exited") };
-        let created = one.label(CREATED_MS).parse().ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let ports: Vec<_> = one.label(PORTS).split_terminator(", ").collect();
-        json!({"name": one.name(), "image": one.label(IMAGE), "command": one.spec.as_ref().map(|spec| &spec.args),
+    let entry = |container: &&LocalContainer| {
+        let exit_code = container.state().filter(|state| state.phase == Phase::Exited).map(|state| state.exit_code);
+        let state = if container.is_running() { "running" } else { exit_code.map_or("dead", |_| "exited") };
+        let created =
+            container.label(CREATED_MS).parse().ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        let ports: Vec<_> = container.label(PORTS).split_terminator(", ").collect();
+        json!({"name": container.name(), "image": container.label(IMAGE), "command": container.spec.as_ref().map(|spec| &spec.args),
             "created": created.map(|time| time.to_string()), "state": state, "exitCode": exit_code, "ports": ports,
-            "labels": one.spec.as_ref().map(|spec| &spec.labels)})
+            "labels": container.spec.as_ref().map(|spec| &spec.labels)})
     };
     containers.iter().map(entry).collect()
-}
-
-fn lines(rows: &[[String; 6]]) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..6).map(width).collect();
-    let line = |row: &[String; 6]| {
-        let cells: Vec<String> =
-            row.iter().zip(widths.iter().copied()).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        cells.join("   ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]
@@ -80,7 +62,7 @@ mod tests {
 
     #[test]
     fn formats_list_columns() {
-        let check = |ms: u64, expect: &str| assert_eq!(span(ms), expect);
+        let check = |ms: u64, expect: &str| assert_eq!(coarse_duration(ms), expect);
         check(0, "0 seconds");
         check(1_000, "1 second");
         check(119_000, "1 minute");

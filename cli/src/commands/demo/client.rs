@@ -1,12 +1,13 @@
 //! Kubernetes API client wrapper for `skiff demo` and the benchmarks.
 
 use crate::commands::cluster::{LocalCluster, is_ready, items};
+use crate::polling::Poller;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use skiff_client::Api;
 use skiff_json::Value;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
@@ -95,7 +96,7 @@ impl<'a> DemoClient<'a> {
 
     /// A pod's log so far.
     pub async fn log(&self, pod: &str) -> anyhow::Result<String> {
-        let begun = Instant::now();
+        let poller = Poller::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
             let response = self.api.send("GET", &format!("{NAMESPACE}/pods/{pod}/log"), "", Bytes::new()).await;
             let problem = match response {
@@ -110,10 +111,10 @@ impl<'a> DemoClient<'a> {
                 Err(e) => format!("{e:#}"),
             };
             // The agents may not have connected yet to a server that has just started.
-            if begun.elapsed() > Duration::from_secs(5) {
+            if poller.has_expired() {
                 bail!("reading the log of {pod}: {problem}");
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            poller.pause().await;
         }
     }
 
@@ -124,21 +125,15 @@ impl<'a> DemoClient<'a> {
         most: Duration,
         done: impl Fn() -> F,
     ) -> anyhow::Result<Duration> {
-        let begun = Instant::now();
-        loop {
-            let state = tokio::time::timeout(Duration::from_secs(2), done()).await;
-            if matches!(state, Ok(Ok(true))) {
-                return Ok(begun.elapsed());
-            }
-            if begun.elapsed() > most {
-                let detail = match state {
-                    Ok(Err(e)) => format!(": {e:#}"),
-                    Err(_) => ": the API did not respond".into(),
-                    Ok(Ok(_)) => String::new(),
-                };
-                bail!("timed out after {} s waiting until {what}{detail}", most.as_secs());
-            }
-            tokio::time::sleep(self.pause).await;
-        }
+        let poller = Poller::new(self.pause, most);
+        let check = || tokio::time::timeout(Duration::from_secs(2), done());
+
+        let detail = match poller.repeat(check, |state| matches!(state, Ok(Ok(true)))).await {
+            Ok(Ok(true)) => return Ok(poller.elapsed()),
+            Ok(Ok(false)) => String::new(),
+            Ok(Err(error)) => format!(": {error:#}"),
+            Err(_) => ": the API did not respond".into(),
+        };
+        bail!("timed out after {} s waiting until {what}{detail}", most.as_secs())
     }
 }

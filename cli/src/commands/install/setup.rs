@@ -9,6 +9,7 @@ use crate::commands::run::{AgentArgs, ServerArgs};
 use crate::commands::service::health;
 use crate::commands::service::settings::{self, DEFAULT_DATA_DIR, Role, Settings};
 use crate::commands::service::systemd::{self, BINARY, SHUTDOWN_UNIT, Unit, systemctl};
+use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use clap::{ArgMatches, Args, Command};
@@ -254,7 +255,9 @@ impl std::fmt::Display for TimedOut {
 
 /// Polls until the machine is ready. Fails at once if the service, or a server's agent, exits.
 async fn wait(settings: &Settings, unit: &Unit, options: &Options) -> anyhow::Result<()> {
-    let (name, begun, mut log_read) = (settings.role.unit(), Instant::now(), Instant::now());
+    let name = settings.role.unit();
+    let poller = Poller::new(POLL_INTERVAL, options.timeout.unsigned_abs());
+    let mut log_read = Instant::now();
     // Earlier lines may be those of the previous process.
     let since = SystemTime::now();
     let step = options.progress.step("waiting until this machine is ready");
@@ -267,9 +270,9 @@ async fn wait(settings: &Settings, unit: &Unit, options: &Options) -> anyhow::Re
             ensure!(!systemd::log_since(name, since).contains(AGENT_EXITED), "the agent of {name} exited");
             log_read = Instant::now();
         }
-        if begun.elapsed() > options.timeout.unsigned_abs() {
+        if poller.has_expired() {
             bail!(TimedOut(format!("this machine is not ready after {:#}: {reason:#}", options.timeout)));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        poller.pause().await;
     }
 }

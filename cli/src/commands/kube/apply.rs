@@ -9,6 +9,7 @@ use super::waiting::{Planned, WaitFlags};
 use crate::commands::shared::deploy::{Target, TargetKind};
 use crate::commands::shared::discovery::{Discovery, Resource};
 use crate::commands::shared::{ClusterArgs, flag, is_missing, print_text, query};
+use crate::polling::Poller;
 use anyhow::{Context as _, anyhow, bail};
 use skiff_api::manifest::{Document, field_errors};
 use skiff_client::{Api, ApiError};
@@ -16,7 +17,7 @@ use skiff_json::Value;
 use skiff_reconcile::deploy::edits;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long to wait for the server to serve the kind of a new CRD.
 const DEFINITION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -283,20 +284,15 @@ async fn patch(
     let object = edits::normalize(without_server_fields(one.document.value.clone(), live));
     let adopted = live.filter(|_| force).and_then(|live| edits::adopt(&object, live, &options.field_manager));
 
-    let deadline = Instant::now() + DEFINITION_TIMEOUT;
-    let response = loop {
-        let response = match &adopted {
+    let send = || async {
+        match &adopted {
             Some(adopted) if dry_run.is_empty() => adopt_and_apply(api, one, &path, adopted, object.clone()).await,
             Some(adopted) => preview(api, options, one, adopted, &object).await,
             None => api.patch(&path, APPLY, &object).await,
-        };
-        match response {
-            Err(error) if one.has_definition && is_missing(&error) && Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            response => break response,
         }
     };
+    let poller = Poller::new(Duration::from_millis(100), DEFINITION_TIMEOUT);
+    let response = poller.retry(send, |error| one.has_definition && is_missing(error)).await;
     response.map_err(|error| match error.downcast_ref::<ApiError>() {
         Some(api_error) => {
             let name = format!("{}/{}", one.resource.qualified(), one.name);

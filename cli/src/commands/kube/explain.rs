@@ -5,12 +5,12 @@ use super::names;
 use crate::commands::shared::discovery::Discovery;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, print_text};
+use crate::table::{Column, Table};
 use anyhow::{Context as _, bail};
 use skiff_client::Api;
 use skiff_json::Value;
 use skiff_scheduler::{NodeEvaluation, Score};
 use skiff_view::Key;
-use std::fmt::Write as _;
 use std::process::ExitCode;
 
 /// Show how the scheduler filters and scores each node for a pod
@@ -48,39 +48,50 @@ pub(crate) async fn evaluate(api: &Api, key: &Key, pod: &Value) -> anyhow::Resul
 }
 
 fn text(pod: &Key, node: Option<&str>, outlooks: &[NodeEvaluation]) -> String {
-    let mut text = match node.filter(|node| !node.is_empty()) {
-        Some(node) => format!("Pod {pod} is on {node}. If it were placed now:\n\n"),
-        None => format!("Pod {pod} has no node.\n\n"),
+    let headline = match node.filter(|node| !node.is_empty()) {
+        Some(node) => format!("Pod {pod} is on {node}. If it were placed now:\n"),
+        None => format!("Pod {pod} has no node.\n"),
     };
-    let width = outlooks.iter().map(|o| o.node.len()).max().unwrap_or(0).max(4);
-    let scored = outlooks.iter().filter_map(|outlook| Some((outlook, outlook.score?)));
-    for (place, (outlook, score)) in scored.enumerate() {
-        if place == 0 {
-            text.push_str("The first column that differs decides; fewer is better, but for WISHES and IMAGES.\n");
-            let _ =
-                writeln!(text, "{:width$}  WISHES  TAINTS  CROWDING  SIBLINGS  IN ZONE  LOAD    PODS  IMAGES", "NODE");
-        }
-        let Score { affinity: wishes, soft_taints, crowding, siblings, neighbours, load, pods, images, .. } = score;
-        let load = format!("{}.{} %", load / 10, load % 10);
-        let node = &outlook.node;
-        let _ = writeln!(
-            text,
-            "{node:width$}  {:<6}  {soft_taints:<6}  {crowding:<8}  {siblings:<8}  {neighbours:<7}  {load:<6}  {pods:<4}  {}",
-            wishes.0, images.0
-        );
+    let mut sections = vec![headline];
+
+    // Both tables have the same first column.
+    let names = Column::AtLeast(outlooks.iter().map(|outlook| outlook.node.len()).max().unwrap_or(0));
+    let scored: Vec<_> =
+        outlooks.iter().filter_map(|outlook| Some(score_cells(&outlook.node, outlook.score?))).collect();
+    if !scored.is_empty() {
+        let header = ["NODE", "WISHES", "TAINTS", "CROWDING", "SIBLINGS", "IN ZONE", "LOAD", "PODS", "IMAGES"];
+        let columns = std::iter::once(names).chain([6, 6, 8, 8, 7, 6, 4].map(Column::Fixed));
+        let table = Table::new(header).columns(columns).gaps(&[2]).rows(scored).text();
+        sections.push(format!(
+            "The first column that differs decides; fewer is better, but for WISHES and IMAGES.\n{table}"
+        ));
     }
-    let rejected: Vec<_> = outlooks.iter().filter(|outlook| outlook.score.is_none()).collect();
+
+    let rejected = outlooks.iter().filter(|outlook| outlook.score.is_none());
+    let rejected: Vec<_> = rejected.map(|outlook| [outlook.node.clone(), outlook.against.join(", ")]).collect();
     if !rejected.is_empty() {
-        let blank = if text.ends_with("\n\n") { "" } else { "\n" };
-        let _ = writeln!(text, "{blank}{:width$}  WHY NOT", "NODE");
+        sections.push(Table::new(["NODE", "WHY NOT"]).columns([names]).gaps(&[2]).rows(rejected).text());
     }
-    for outlook in rejected {
-        let _ = writeln!(text, "{:width$}  {}", outlook.node, outlook.against.join(", "));
-    }
+
     if outlooks.is_empty() {
-        text.push_str("There are no nodes.\n");
+        sections.push("There are no nodes.\n".into());
     }
-    text
+    sections.join("\n")
+}
+
+fn score_cells(node: &str, score: Score) -> [String; 9] {
+    let Score { affinity, soft_taints, crowding, siblings, neighbours, load, pods, images, .. } = score;
+    [
+        node.to_owned(),
+        affinity.0.to_string(),
+        soft_taints.to_string(),
+        crowding.to_string(),
+        siblings.to_string(),
+        neighbours.to_string(),
+        format!("{}.{} %", load / 10, load % 10),
+        pods.to_string(),
+        images.0.to_string(),
+    ]
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Output formatting: server-side tables, and objects as YAML, JSON, names or JSONPath.
 
+use crate::table::{Column, Table};
 use skiff_json::{Value, json};
 use skiff_types::jsonpath::Template;
 use std::str::FromStr;
@@ -92,18 +93,15 @@ impl TablePrinter {
             let namespace = self.options.namespaces.then(|| "NAMESPACE".to_owned());
             let labels = self.options.labels.then(|| "LABELS".to_owned());
             self.head = namespace.into_iter().chain(names).chain(labels).collect();
-            self.widths = vec![0; self.head.len()];
             if !self.options.no_headers {
                 lines.push(self.head.clone());
             }
         }
         lines.extend(table["rows"].as_array().into_iter().flatten().map(|row| self.cells(row)));
-        for line in &lines {
-            for (width, cell) in self.widths.iter_mut().zip(line) {
-                *width = (*width).max(cell.chars().count());
-            }
-        }
-        lines.iter().map(|line| padded(line, &self.widths)).collect()
+
+        let layout = Table::without_header().columns(self.widths.iter().copied().map(Column::AtLeast)).rows(lines);
+        self.widths = layout.widths();
+        layout.text()
     }
 
     fn cells(&self, row: &Value) -> Vec<String> {
@@ -136,19 +134,6 @@ pub fn labels(labels: &Value) -> String {
         .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
         .collect();
     if pairs.is_empty() { "<none>".into() } else { pairs.join(",") }
-}
-
-/// Joins cells with three spaces, without padding the last.
-fn padded(cells: &[String], widths: &[usize]) -> String {
-    let mut line = String::new();
-    for (index, (cell, width)) in cells.iter().zip(widths).enumerate() {
-        line.push_str(cell);
-        if index + 1 < cells.len() {
-            line.extend(std::iter::repeat_n(' ', width - cell.chars().count() + 3));
-        }
-    }
-    line.push('\n');
-    line
 }
 
 #[cfg(test)]

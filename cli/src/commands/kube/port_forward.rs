@@ -6,6 +6,7 @@
 use super::names;
 use crate::commands::shared::discovery::Discovery;
 use crate::commands::shared::{ClusterArgs, encode, format_error, interrupted};
+use crate::polling::Poller;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -89,7 +90,7 @@ async fn listen(addresses: &[String], mut port: u16) -> anyhow::Result<Vec<TcpLi
 impl Target {
     async fn find(options: &Options) -> anyhow::Result<Target> {
         let timeout = skiff_types::duration::parse_or_seconds(&options.pod_running_timeout);
-        let deadline = std::time::Instant::now() + timeout.context("--pod-running-timeout")?;
+        let poller = Poller::new(Duration::from_millis(250), timeout.context("--pod-running-timeout")?);
         let api = options.cluster.api()?;
         let (kind, name) = options.pod.split_once('/').unwrap_or(("pods", &options.pod));
         let discovery = Discovery::load(&api).await?;
@@ -97,13 +98,11 @@ impl Target {
         let object = api.get(&resource.path(Some(&api.namespace), name)).await?;
         let pod = match resource.kind.as_str() {
             "Pod" => object.clone(),
-            _ => loop {
-                let pod = names::best_pod(&api, &options.pod, &object).await?.unwrap_or_default();
-                if pod["status"]["phase"] == "Running" || std::time::Instant::now() >= deadline {
-                    break pod;
-                }
-                tokio::time::sleep(Duration::from_millis(250)).await;
-            },
+            _ => {
+                let is_running =
+                    |pod: &Option<Value>| pod.as_ref().is_some_and(|pod| pod["status"]["phase"] == "Running");
+                poller.watch(|| names::best_pod(&api, &options.pod, &object), is_running).await?.unwrap_or_default()
+            }
         };
         let name = pod["metadata"]["name"].as_str().with_context(|| format!("{} has no pods", options.pod))?;
         let phase = pod["status"]["phase"].as_str().unwrap_or("Pending");

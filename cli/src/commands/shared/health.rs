@@ -2,6 +2,7 @@
 
 use super::debug::within;
 use super::target::encode;
+use crate::table::{Column, Table};
 use anyhow::anyhow;
 use skiff_client::{Api, ApiError};
 use skiff_daemon::escape::Escape as _;
@@ -139,22 +140,14 @@ fn site_lines(report: &Report) -> Vec<String> {
     let hidden = sites.len().saturating_sub(SITES_MAX);
     sites.truncate(SITES_MAX);
 
-    let width = sites.iter().map(|site| site.address.len()).max().unwrap_or(0);
-    let describe = |site: &skiff_health::Site| {
-        let state = format!("{:?}", site.state);
+    let rows = sites.iter().map(|site| {
         let name = format!("{}/{}", site.subject.namespace, site.services.join(","));
-        row(
-            "Site",
-            &format!(
-                "{state:<9} {:width$}  {} of {} serving in {name}",
-                site.address,
-                site.serving,
-                count(site.pods, "pod")
-            ),
-        )
-    };
+        let serving = format!("{} of {} serving in {name}", site.serving, count(site.pods, "pod"));
+        [format!("{:?}", site.state), site.address.clone(), serving]
+    });
+    let table = Table::without_header().columns([Column::Fixed(9)]).gaps(&[1, 2]).rows(rows);
 
-    let mut lines: Vec<_> = sites.into_iter().map(describe).collect();
+    let mut lines: Vec<_> = table.lines().iter().map(|line| row("Site", line)).collect();
     lines.extend(
         (hidden > 0).then(|| row("More", &format!("`skiff status -o json` lists {}", count(hidden, "other site")))),
     );

@@ -1,8 +1,8 @@
 //! The requests and checks with which moves and restores reach replicated volumes.
 
 use super::{is_missing, volumes};
+use crate::units::binary_bytes;
 use anyhow::{Context as _, ensure};
-use indicatif::HumanBytes;
 use serde::de::DeserializeOwned;
 use skiff_client::Api;
 use skiff_json::json;
@@ -60,8 +60,8 @@ impl Pool {
             bytes <= free,
             "the replicated storage has too little space: {} are requested, and {} are free; delete claims or \
              snapshots, or run `skiff storage add`",
-            HumanBytes(bytes),
-            HumanBytes(free)
+            binary_bytes(bytes),
+            binary_bytes(free)
         );
         Ok(())
     }
@@ -76,7 +76,7 @@ pub fn check_fits(volume: &MovedVolume, bytes: u64) -> anyhow::Result<()> {
         bytes < volume.size_bytes(),
         "the data of {volume} ({}) does not fit into the {} of its claim; enlarge that first with `kubectl patch pvc {} \
          -n {} -p '{patch}'`",
-        HumanBytes(bytes),
+        binary_bytes(bytes),
         volume.size,
         volume.claim,
         volume.namespace

@@ -5,6 +5,7 @@ use crate::commands::cluster::{LocalCluster, is_ready, items};
 use crate::commands::service::health::in_time;
 use crate::commands::shared::debug::{self, FailingTask};
 use crate::commands::shared::health::{self, Health, Part};
+use crate::table::{Column, Table};
 use serde::Serialize;
 use skiff_local::{Folder, NodeStatus};
 use std::path::PathBuf;
@@ -82,11 +83,14 @@ pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
 impl LocalStatus {
     pub fn text(&self) -> String {
         let mut lines = vec![health::screen(&self.health.0, &[], true), String::new()];
-        lines.push(format!("{:<6} {:<16} {:<9} {:<24} LOG", "NAME", "ADDRESS", "PID", "STATE"));
-        for Process { name, address, pid, state, log } in &self.processes {
+        let rows = self.processes.iter().map(|Process { name, address, pid, state, log }| {
             let pid = pid.map_or("-".into(), |pid| pid.to_string());
-            lines.push(format!("{name:<6} {address:<16} {pid:<9} {state:<24} {}", log.display()));
-        }
+            [name.clone(), address.clone(), pid, state.clone(), log.display().to_string()]
+        });
+        let columns = [6, 16, 9, 24].map(Column::Fixed);
+        lines.extend(
+            Table::new(["NAME", "ADDRESS", "PID", "STATE", "LOG"]).columns(columns).gaps(&[1]).rows(rows).lines(),
+        );
         lines.push(String::new());
         if let Some(error) = &self.api_error {
             lines.push(format!("the API does not respond: {error}"));
@@ -96,6 +100,7 @@ impl LocalStatus {
             }
             lines.push(format!("\nleader {}", self.leader.as_deref().unwrap_or("unknown")));
         }
+
         let problem = self.backup.as_ref().and_then(|backup| backup.problem.as_ref());
         lines.extend(problem.map(|problem| format!("\nbackup: {problem}")));
         lines.extend(self.backup.iter().flat_map(|backup| &backup.volumes).map(|line| format!("volume {line}")));

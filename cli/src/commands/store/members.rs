@@ -1,6 +1,7 @@
 //! `skiff store members`: lists the Raft members and changes the voter set.
 
 use super::member::MemberArgs;
+use crate::table::{Column, Table};
 use anyhow::bail;
 use skiff_json::json;
 use skiff_proto::etcd::etcdserverpb as pb;
@@ -62,8 +63,8 @@ fn find(members: &[pb::Member], text: &str) -> anyhow::Result<u64> {
 async fn show(args: &MembersArgs, channel: Channel, members: Vec<pb::Member>) -> anyhow::Result<()> {
     let status = MaintenanceClient::new(channel).status(pb::StatusRequest {}).await;
     let status = status.map_err(|e| args.member.failed("requesting the status of", &e))?.into_inner();
-    let width = members.iter().map(|m| m.name.len()).max().unwrap_or(0).max(4);
-    let mut table = format!("{:<16}  {:<width$}  ROLE      PEER                   CLIENT\n", "ID", "NAME");
+
+    let mut rows = Vec::new();
     let mut entries = Vec::new();
     for m in members {
         let role = match m.is_learner {
@@ -72,14 +73,16 @@ async fn show(args: &MembersArgs, channel: Channel, members: Vec<pb::Member>) ->
             false => "voter",
         };
         let first = |urls: &[String]| urls.first().cloned().unwrap_or_else(|| "-".into());
-        let (peer, client) = (first(&m.peer_urls), first(&m.client_urls));
         let id = format!("{:x}", m.id);
-        table += &format!("{id:<16}  {:<width$}  {role:<8}  {peer:<21}  {client}\n", m.name);
+        rows.push([id.clone(), m.name.clone(), role.to_owned(), first(&m.peer_urls), first(&m.client_urls)]);
         entries.push(
             json!({"id": id, "name": m.name, "role": role, "peerUrls": m.peer_urls, "clientUrls": m.client_urls}),
         );
     }
-    args.output.print(&entries, || table)
+
+    let columns = [Column::Fixed(16), Column::Fit, Column::Fixed(8), Column::Fixed(21)];
+    let table = Table::new(["ID", "NAME", "ROLE", "PEER", "CLIENT"]).columns(columns).gaps(&[2]).rows(rows);
+    args.output.print(&entries, || table.text())
 }
 
 #[cfg(test)]

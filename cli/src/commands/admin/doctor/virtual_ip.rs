@@ -1,24 +1,19 @@
 //! Reports which server holds the virtual IP, and whether another could take it.
 
 use super::report::DoctorReport;
+use crate::polling::Poller;
 use skiff_client::Api;
 use skiff_client::addresses::{ClusterAddresses, VirtualIpStatus};
 use skiff_health_controller::network;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const MOVE_TIME: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the addresses once a move in progress has had time to finish.
 pub async fn settled(api: &Api) -> anyhow::Result<ClusterAddresses> {
-    let started = Instant::now();
-    loop {
-        let cluster = api.addresses().await?;
-        if cluster.virtual_ip.as_ref().is_none_or(|ip| ip.holders.len() == 1) || started.elapsed() > MOVE_TIME {
-            return Ok(cluster);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let is_settled = |cluster: &ClusterAddresses| cluster.virtual_ip.as_ref().is_none_or(|ip| ip.holders.len() == 1);
+    Poller::new(POLL_INTERVAL, MOVE_TIME).watch(|| api.addresses(), is_settled).await
 }
 
 pub fn check(cluster: ClusterAddresses, report: &mut DoctorReport) {

@@ -10,14 +10,16 @@ pub(crate) use predict::{PodOutcome, Row, predict};
 
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use crate::commands::shared::{ClusterArgs, print_text};
+use crate::polling::Poller;
+use crate::table::{Column, Table};
 use anyhow::{Context as _, bail, ensure};
 use skiff_client::Api;
 use skiff_json::Value;
-use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node may take to become Ready after the drill.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a drill may last.
@@ -78,36 +80,39 @@ pub(crate) async fn measure(
     api.post(&format!("{path}/proxy/drill?seconds={seconds}"), &Value::Null)
         .await
         .context("requesting that the node disconnect")?;
-    let begun = Instant::now();
+
     let duration = Duration::from_secs(seconds);
+    let drill = Poller::new(POLL_INTERVAL, duration);
     let mut measured: Vec<Option<Duration>> = vec![None; rows.len()];
-    while begun.elapsed() < duration {
+    while !drill.has_expired() {
         let now = serving(api, rows, node).await?;
-        for (n, took) in measured.iter_mut().enumerate() {
+        for (index, took) in measured.iter_mut().enumerate() {
             // Recovered once as many pods serve elsewhere as served in total before.
-            if took.is_none() && before[n].0 + before[n].1 <= now[n].1 {
-                *took = Some(begun.elapsed());
+            if took.is_none() && before[index].here + before[index].elsewhere <= now[index].elsewhere {
+                *took = Some(drill.elapsed());
             }
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        drill.pause().await;
     }
-    while !is_ready(&api.get(&path).await?) {
-        ensure!(
-            begun.elapsed() < duration + RECOVERY_TIMEOUT,
-            "node {node} is not Ready {RECOVERY_TIMEOUT:?} after the drill"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+
+    let recovery = drill.with_timeout(duration + RECOVERY_TIMEOUT);
+    let is_back = recovery.until(|| async { Ok(is_ready(&api.get(&path).await?)) }).await?;
+    ensure!(is_back, "node {node} is not Ready {RECOVERY_TIMEOUT:?} after the drill");
     Ok(measured)
 }
 
-/// For each row, how many pods of the same owner are ready on the node, and elsewhere.
-async fn serving(api: &Api, rows: &[Row], node: &str) -> anyhow::Result<Vec<(usize, usize)>> {
+/// The numbers of ready pods with one owner.
+struct Serving {
+    here: usize,
+    elsewhere: usize,
+}
+
+async fn serving(api: &Api, rows: &[Row], node: &str) -> anyhow::Result<Vec<Serving>> {
     let pods = api.get("/api/v1/pods").await?;
     let count = |row: &Row| {
         let ready: Vec<_> = items(&pods).filter(|pod| is_owned_by(pod, &row.owner) && is_ready(pod)).collect();
         let here = ready.iter().filter(|pod| pod["spec"]["nodeName"] == node).count();
-        (here, ready.len() - here)
+        Serving { here, elsewhere: ready.len() - here }
     };
     Ok(rows.iter().map(count).collect())
 }
@@ -116,23 +121,24 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
     if rows.is_empty() {
         return format!("No pod runs on node {node}: its loss has no impact.\n");
     }
-    let width = rows.iter().map(|row| row.pod.to_string().len()).max().unwrap_or(0).max(3);
-    let mut text =
-        format!("{:width$}  SERVES AGAIN  {}WHERE\n", "POD", if measured.is_some() { "MEASURED  " } else { "" });
-    for (n, row) in rows.iter().enumerate() {
+
+    let cells = |(index, row): (usize, &Row)| {
         let (when, place) = match &row.outcome {
             PodOutcome::Moves(to, seconds) => (format!("after {seconds} s"), format!("on {to}")),
             PodOutcome::Down(reason) => (format!("with {node}"), reason.to_string()),
         };
-        let took = measured.map(|all| match (&row.outcome, all[n]) {
-            (PodOutcome::Moves(..), Some(took)) => format!("{:<8}  ", format!("{:.1} s", took.as_secs_f64())),
-            (PodOutcome::Moves(..), None) if row.is_replicated => "stayed    ".into(),
-            (PodOutcome::Moves(..), None) => "not yet   ".into(),
-            (PodOutcome::Down(_), _) => "          ".into(),
+        let took = measured.map(|all| match (&row.outcome, all[index]) {
+            (PodOutcome::Moves(..), Some(took)) => format!("{:.1} s", took.as_secs_f64()),
+            (PodOutcome::Moves(..), None) if row.is_replicated => "stayed".into(),
+            (PodOutcome::Moves(..), None) => "not yet".into(),
+            (PodOutcome::Down(_), _) => String::new(),
         });
-        let _ = writeln!(text, "{:width$}  {when:<12}  {}{place}", row.pod.to_string(), took.unwrap_or_default());
-    }
-    text
+        [row.pod.to_string(), when].into_iter().chain(took).chain([place])
+    };
+
+    let header = ["POD", "SERVES AGAIN"].into_iter().chain(measured.map(|_| "MEASURED")).chain(["WHERE"]);
+    let table = Table::new(header).columns([Column::Fit, Column::Fixed(12)]).gaps(&[2]);
+    table.rows(rows.iter().enumerate().map(cells)).text()
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 mod definitions;
 
 use crate::commands::shared::{ClusterArgs, is_missing, print_text, rejecting_policy};
+use crate::polling::Poller;
 use anyhow::Context as _;
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_reconcile::gateway::{CONTROLLER, GROUP};
 use skiff_types::meta;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The ValidatingAdmissionPolicy in upstream's bundle. It rejects other CRDs of the group.
@@ -49,12 +50,14 @@ pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow
             Err(error) => return Err(error),
         }
     }
-    let (begun, mut period) = (Instant::now(), tokio::time::interval(Duration::from_millis(50)));
+
+    let poller = Poller::new(Duration::from_millis(50), SERVED_TIMEOUT);
     for path in &paths {
-        while api.get(path).await.is_err_and(|error| is_missing(&error)) {
-            anyhow::ensure!(begun.elapsed() < SERVED_TIMEOUT, "{path} is not served; check the status of its CRD");
-            period.tick().await;
-        }
+        let listed = poller.retry(|| api.get(path), is_missing).await;
+        anyhow::ensure!(
+            !listed.is_err_and(|error| is_missing(&error)),
+            "{path} is not served; check the status of its CRD"
+        );
     }
     let class = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "GatewayClass", "metadata": {"name": "skiff"},
         "spec": {"controllerName": CONTROLLER, "description": "Served by every node on its own addresses."}});

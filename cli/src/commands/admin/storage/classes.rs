@@ -3,11 +3,12 @@
 //! Source of the fields: Kubernetes documentation, "Volume Snapshots".
 
 use crate::commands::shared::is_missing;
+use crate::polling::Poller;
 use anyhow::ensure;
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
 use skiff_types::replicated::{CLASS, DRIVER};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const GROUP: &str = "snapshot.storage.k8s.io";
 const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
@@ -65,16 +66,11 @@ pub async fn delete(api: &Api) -> anyhow::Result<()> {
 }
 
 async fn create_if_absent(api: &Api, collection: &str, object: &Value) -> anyhow::Result<()> {
-    let started = Instant::now();
-
-    while let Err(error) = api.post(collection, object).await {
-        match error.downcast_ref::<ApiError>().map(|error| error.code) {
-            Some(409) => break,
-            Some(404) if started.elapsed() < SERVE_TIMEOUT => tokio::time::sleep(Duration::from_millis(100)).await,
-            _ => return Err(error),
-        }
+    let poller = Poller::new(Duration::from_millis(100), SERVE_TIMEOUT);
+    match poller.retry(|| api.post(collection, object), is_missing).await {
+        Err(error) if matches!(error.downcast_ref(), Some(ApiError { code: 409, .. })) => Ok(()),
+        result => result.map(drop),
     }
-    Ok(())
 }
 
 fn definitions() -> [Value; 3] {

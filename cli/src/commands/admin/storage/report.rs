@@ -1,6 +1,7 @@
 //! The text of `skiff storage status`.
 
 use crate::commands::shared::health;
+use crate::table::{Column, Table};
 use skiff_daemon::escape::Escape as _;
 use skiff_health::{Problem, Report};
 use skiff_storage::status::{Health, MachineState, MachineStatus, Status, size};
@@ -19,12 +20,11 @@ pub fn text(status: &Status) -> String {
         }
         lines.extend([format!("Image: {}", status.image), String::new()]);
 
-        let width = status.machines.iter().map(|machine| machine.node.len()).fold(4, usize::max);
         let rows = status.machines.iter().map(|machine| cells(machine, status.is_unobserved));
-        let header = ["NODE", "STATE", "MONITOR", "USED", "SIZE", "DISK"].map(String::from);
-        for [node, state, monitor, used, size, disk] in [header].into_iter().chain(rows) {
-            lines.push(format!("{node:width$}   {state:7}   {monitor:7}   {used:10}   {size:10}   {disk}"));
-        }
+        let columns = [Column::Fit, Column::Fixed(7), Column::Fixed(7), Column::Fixed(10), Column::Fixed(10)];
+        lines.extend(
+            Table::new(["NODE", "STATE", "MONITOR", "USED", "SIZE", "DISK"]).columns(columns).rows(rows).lines(),
+        );
     }
 
     lines.extend(status.problems.iter().map(|problem| format!("problem: {problem}")));

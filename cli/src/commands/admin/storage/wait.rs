@@ -1,6 +1,7 @@
 //! Follows a change of replicated storage until it is complete.
 
 use crate::commands::shared::{KubeconfigArgs, encode, storage};
+use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::ensure;
 use skiff_client::Api;
@@ -32,8 +33,8 @@ impl WaitArgs {
 
     pub async fn until_settled(&self, api: &Api) -> anyhow::Result<Status> {
         let step = self.progress.step("waiting for Ceph");
-        let started = Instant::now();
-        let mut progressed = started;
+        let poller = Poller::new(POLL_INTERVAL, self.timeout.unwrap_or(Duration::MAX));
+        let mut progressed = Instant::now();
         let mut last = String::new();
 
         loop {
@@ -47,13 +48,13 @@ impl WaitArgs {
             }
 
             ensure!(
-                progressed.elapsed() < STUCK_AFTER && self.timeout.is_none_or(|limit| started.elapsed() < limit),
+                progressed.elapsed() < STUCK_AFTER && !poller.has_expired(),
                 "{}\nThe cluster keeps trying; repeat the command to go on waiting.",
                 [vec![format!("not finished: {message}")], problems].concat().join("\n  ")
             );
             step.set_message(&message);
             last = message;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            poller.pause().await;
         }
     }
 }

@@ -3,11 +3,12 @@
 //! As in Kubernetes leader election, a Lease has expired when it is seen unchanged for its duration, so the clocks of
 //! two administrators need not agree.
 
+use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail};
 use skiff_client::{Api, ApiError};
 use skiff_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
@@ -42,19 +43,22 @@ impl UpgradeLock {
         let mut lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": NAME},
             "spec": {"holderIdentity": holder, "leaseDurationSeconds": DURATION.as_secs(), "renewTime": now()}});
         let lock = UpgradeLock { api: api.clone(), holder };
+
         match api.post(LEASES, &lease).await {
             Err(error) if code(&error) == Some(409) => {}
             created => return created.map(|_| lock).context("taking the upgrade lock"),
         }
+
         let seen = api.get(&path()).await.context("reading the upgrade lock")?;
-        let (other, started) = (seen["spec"]["holderIdentity"].as_str().unwrap_or_default(), Instant::now());
+        let other = seen["spec"]["holderIdentity"].as_str().unwrap_or_default();
+        let expiry = Poller::new(RENEW_INTERVAL / 2, DURATION);
         let _step = progress.step(format!("waiting for the upgrade lock of {other} to expire"));
-        while started.elapsed() < DURATION && api.get(&path()).await.is_ok_and(|current| current == seen) {
-            sleep(RENEW_INTERVAL / 2).await;
+        while !expiry.has_expired() && api.get(&path()).await.is_ok_and(|current| current == seen) {
+            expiry.pause().await;
         }
         // The precondition fails if the Lease was renewed. A failed read must not shorten the wait.
         lease["metadata"]["resourceVersion"] = seen["metadata"]["resourceVersion"].clone();
-        if started.elapsed() < DURATION || api.put(&path(), &lease).await.is_err() {
+        if !expiry.has_expired() || api.put(&path(), &lease).await.is_err() {
             bail!("another upgrade is running ({other}); try again when it has ended");
         }
         Ok(lock)
@@ -75,14 +79,11 @@ impl UpgradeLock {
 
     /// Fails unless this process still holds the lock. Call it before each change.
     pub async fn check(&self) -> anyhow::Result<()> {
-        let started = Instant::now();
-        loop {
-            match self.renew().await {
-                Ok(_) => return Ok(()),
-                Err(error) if matches!(code(&error), Some(400 | 404 | 422)) => bail!("another upgrade has taken over"),
-                Err(error) if started.elapsed() > OUTAGE_MAX => return Err(error.context("renewing the upgrade lock")),
-                Err(_) => sleep(RENEW_INTERVAL / 4).await,
-            }
+        let is_lost = |error: &anyhow::Error| matches!(code(error), Some(400 | 404 | 422));
+
+        match Poller::new(RENEW_INTERVAL / 4, OUTAGE_MAX).retry(|| self.renew(), |error| !is_lost(error)).await {
+            Err(error) if is_lost(&error) => bail!("another upgrade has taken over"),
+            result => result.map(drop).context("renewing the upgrade lock"),
         }
     }
 

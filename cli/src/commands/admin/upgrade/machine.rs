@@ -1,6 +1,7 @@
 //! The client side of one server or node during an upgrade: status, transfer, and a restart with another binary.
 
 use super::binary::Binary;
+use crate::polling::Poller;
 use crate::progress::Step;
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use skiff_client::{Api, ApiError, response_value};
 use skiff_daemon::upgrade::MachineStatus;
 use skiff_server::upgrade::PATH;
 use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -75,7 +76,7 @@ impl Machine {
 
     /// Returns the status once the machine is healthy and no rollback is in progress.
     pub async fn wait_healthy(&self, limit: Duration) -> anyhow::Result<MachineStatus> {
-        let started = Instant::now();
+        let poller = Poller::new(POLL_INTERVAL, limit);
         loop {
             let problem = match self.call("status").await {
                 Ok(MachineStatus { problem: Some(problem), .. }) => anyhow!(problem),
@@ -83,10 +84,10 @@ impl Machine {
                 Ok(status) => return Ok(status),
                 Err(error) => error,
             };
-            if started.elapsed() > limit || problem.is::<Rejected>() {
+            if poller.has_expired() || problem.is::<Rejected>() {
                 return Err(problem.context(format!("{self} is not ready for an upgrade")));
             }
-            sleep(POLL_INTERVAL).await;
+            poller.pause().await;
         }
     }
 
@@ -116,9 +117,12 @@ impl Machine {
             let response = self.call(&format!("try/{sha256}/{}", trial.timeout.as_secs())).await;
             response.err().filter(anyhow::Error::is::<Rejected>).map_or(Ok(()), Err)?;
         }
-        let (started, mut healthy_since, mut problem) = (Instant::now(), None, "it is restarting".to_owned());
-        while started.elapsed() < trial.timeout + ROLLBACK_TIMEOUT {
-            sleep(POLL_INTERVAL).await;
+
+        let poller = Poller::new(POLL_INTERVAL, trial.timeout + ROLLBACK_TIMEOUT);
+        let mut healthy_since = None;
+        let mut problem = "it is restarting".to_owned();
+        while !poller.has_expired() {
+            poller.pause().await;
             let since = healthy_since.take();
             match self.call("status").await {
                 Ok(status) if status.sha256 != sha256 && !status.is_watched => {

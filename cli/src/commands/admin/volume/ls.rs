@@ -3,8 +3,9 @@
 use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, JsonArgs};
+use crate::table::{Column, Table};
+use crate::units::binary_bytes;
 use futures_util::future::join_all;
-use indicatif::HumanBytes;
 use jiff::Timestamp;
 use skiff_backup::ClusterStatus;
 use skiff_client::Api;
@@ -21,6 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
+/// One long path must not widen every row.
+const WIDTH_MAX: usize = 200;
 
 /// List the claims and Compose folders of all namespaces, or of one, with their node, use and last backup
 #[derive(clap::Args, Debug)]
@@ -169,7 +172,7 @@ fn cells(row: &Row<'_>) -> [String; 6] {
         row.claim.clone(),
         row.node.unwrap_or(if row.replicated { "(replicated)" } else { "-" }).into(),
         row.size.unwrap_or("-").into(),
-        row.used_bytes.map_or("-".into(), |bytes| HumanBytes(bytes).to_string()),
+        row.used_bytes.map_or("-".into(), binary_bytes),
         row.last_backup.map_or(no_backup.into(), |time| format!("{time:.0}")),
         row.status.clone(),
     ]
@@ -187,13 +190,5 @@ pub fn trash_table(entries: &[(String, TrashEntry)]) -> String {
 }
 
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let rows: Vec<_> = std::iter::once(header.map(String::from)).chain(rows).collect();
-    let widths: [usize; N] =
-        std::array::from_fn(|column| rows.iter().map(|row| row[column].len().min(200)).max().unwrap_or(0));
-
-    let line = |row: &[String; N]| {
-        let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        cells.join("   ").trim_end().one_line() + "\n"
-    };
-    rows.iter().map(line).collect()
+    Table::new(header).columns([Column::BytesUpTo(WIDTH_MAX); N]).rows(rows).trimmed().escaped_text()
 }

@@ -5,6 +5,7 @@ use super::{class, ls};
 use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{ClusterArgs, is_missing, print_text};
+use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -134,19 +135,16 @@ pub async fn follow(api: &Api, moving: &Move, bytes: Option<u64>, progress: Prog
     }
 
     let step = progress.step("waiting for the pods");
-    let started = Instant::now();
+    let poller = Poller::new(2 * POLL_INTERVAL, READY_TIMEOUT);
     loop {
-        sleep(2 * POLL_INTERVAL).await;
+        poller.pause().await;
         let view = WhatIf::load(api).await?.view;
         let mut pods = moving.volumes.iter().flat_map(|volume| pods_of(&view, volume));
         let Some(pod) = pods.find(|key| view.pods.get(key).is_some_and(|pod| !pod.is_ready())) else { return Ok(()) };
 
         step.set_message(format!("waiting for the pod {pod}"));
         let Key { namespace, name } = &pod;
-        ensure!(
-            started.elapsed() < READY_TIMEOUT,
-            "the pod {pod} is not ready; see `skiff describe pod {name} -n {namespace}`"
-        );
+        ensure!(!poller.has_expired(), "the pod {pod} is not ready; see `skiff describe pod {name} -n {namespace}`");
     }
 }
 

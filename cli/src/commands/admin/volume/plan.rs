@@ -3,8 +3,8 @@
 use crate::commands::shared::encode;
 use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
+use crate::units::binary_bytes;
 use anyhow::{Context as _, bail, ensure};
-use indicatif::HumanBytes;
 use skiff_client::Api;
 use skiff_json::json;
 use skiff_server::volumes::MoveRequest;
@@ -102,7 +102,7 @@ impl std::fmt::Display for Plan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Plan { group, to, class, size } = self;
         let to = if *class == Some(Class::Replicated) { "replicated storage" } else { to };
-        let bytes = HumanBytes(size.bytes);
+        let bytes = binary_bytes(size.bytes);
         writeln!(
             f,
             "move {} from {} to {to}: {bytes} in {}",
@@ -169,8 +169,8 @@ impl Planner<'_> {
         ensure!(
             size.bytes <= spare.bytes,
             "too little space: {} are needed, and {} are spare",
-            HumanBytes(size.bytes),
-            HumanBytes(spare.bytes)
+            binary_bytes(size.bytes),
+            binary_bytes(spare.bytes)
         );
         ensure!(size.files <= spare.files, "too few inodes: {} are needed, and {} are spare", size.files, spare.files);
 

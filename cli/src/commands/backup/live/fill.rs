@@ -8,6 +8,7 @@ use super::saved::MERGE_PATCH;
 use crate::commands::shared::is_missing;
 use crate::commands::shared::replicated::{Pool, call};
 use crate::commands::shared::whatif::WhatIf;
+use crate::polling::Poller;
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_client::Api;
@@ -17,7 +18,7 @@ use skiff_types::replicated::image_of;
 use skiff_types::volume_moves::{Move, RESTORING, is_restoring};
 use skiff_types::volume_restores::ReplicatedAction;
 use skiff_view::View;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 /// The values of the annotation: the volume still has its former data, or it has not.
@@ -76,15 +77,11 @@ async fn stop_pods(api: &Api, restore: &Restore) -> anyhow::Result<()> {
     }
 
     check_restartable(&view, restore)?;
-    let deadline = Instant::now() + delete_pods(api, &view, restore, None).await? + EXIT_MARGIN;
-    while is_attached(&load_view(api).await?) {
-        ensure!(
-            Instant::now() < deadline,
-            "a node is still using {}; see `kubectl get volumeattachments`",
-            restore.volume
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let grace = delete_pods(api, &view, restore, None).await?;
+
+    let view =
+        Poller::new(POLL_INTERVAL, grace + EXIT_MARGIN).watch(|| load_view(api), |view| !is_attached(view)).await?;
+    ensure!(!is_attached(&view), "a node is still using {}; see `kubectl get volumeattachments`", restore.volume);
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use crate::commands::backup::data::Data;
 use crate::commands::backup::folders;
 use crate::commands::shared::whatif::WhatIf;
 use crate::commands::shared::{is_missing, volumes};
+use crate::polling::Poller;
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use skiff_backup::{Backup, Volume, VolumeCopy};
@@ -16,7 +17,7 @@ use skiff_folders::{Action, Folder, Request, Response};
 use skiff_json::json;
 use skiff_types::volume_moves::MovedVolume;
 use skiff_view::{Key, View};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -182,7 +183,7 @@ impl FolderPlan<'_> {
         transfer::upload(api, data, &upload).await.with_context(|| format!("sending the data of {folder}"))?;
 
         let _step = data.source.progress.step(format!("putting {folder} in place on node {}", folder.node));
-        let mut deadline = None;
+        let mut exiting: Option<Poller> = None;
         loop {
             let response = call(api, folder, Action::Install(upload.id.clone())).await?;
             if response.writers.is_empty() {
@@ -193,11 +194,14 @@ impl FolderPlan<'_> {
             }
 
             // Only once: the pods that replace these wait for the folder.
-            if deadline.is_none() {
-                deadline = Some(Instant::now() + delete_pods(api, folder, &response.writers).await? + EXIT_MARGIN);
-            }
-            ensure!(Some(Instant::now()) < deadline, "a pod on node {} is still using {folder}", folder.node);
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let poller = match exiting {
+                Some(poller) => poller,
+                None => Poller::new(POLL_INTERVAL, delete_pods(api, folder, &response.writers).await? + EXIT_MARGIN),
+            };
+            exiting = Some(poller);
+
+            ensure!(!poller.has_expired(), "a pod on node {} is still using {folder}", folder.node);
+            poller.pause().await;
         }
     }
 }

@@ -7,8 +7,8 @@ use super::transfer::{self, is_up};
 use crate::commands::backup::data::Data;
 use crate::commands::shared::is_missing;
 use crate::commands::shared::replicated::{self, Pool};
+use crate::units::binary_bytes;
 use anyhow::{Context as _, bail, ensure};
-use indicatif::HumanBytes;
 use skiff_backup::VolumeCopy;
 use skiff_client::Api;
 use skiff_json::Value;
@@ -155,9 +155,9 @@ impl<'a> Planner<'a> {
             ensure!(
                 needed.fits_in(status.spare),
                 "node {node} has too little space for {} in {}: {} are spare; free some",
-                HumanBytes(needed.bytes),
+                binary_bytes(needed.bytes),
                 skiff_types::plural::count(needed.files, "file"),
-                HumanBytes(status.spare.bytes)
+                binary_bytes(status.spare.bytes)
             );
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The restore of one volume, and the pods that it stops.
 
+use crate::units::binary_bytes;
 use anyhow::bail;
-use indicatif::HumanBytes;
 use sha2::{Digest as _, Sha256};
 use skiff_backup::{Backup, Volume};
 use skiff_client::{Api, ApiError};
@@ -73,7 +73,7 @@ impl std::fmt::Display for Restore {
         };
         write!(f, "restore the data of {} {place} node {}", self.volume, self.node)?;
         if let Some(snapshot) = &self.copy.snapshot {
-            write!(f, ": {} in {}", HumanBytes(snapshot.bytes), skiff_types::plural::count(snapshot.files, "file"))?;
+            write!(f, ": {} in {}", binary_bytes(snapshot.bytes), skiff_types::plural::count(snapshot.files, "file"))?;
         }
         match &self.lost_node {
             Some(lost) => write!(f, "; its pods on node {lost} are deleted, and the data there is no longer used"),

@@ -7,6 +7,7 @@ use crate::commands::backup::data::Data;
 use crate::commands::shared::replicated::Pool;
 use crate::commands::shared::volumes;
 use crate::commands::shared::whatif::WhatIf;
+use crate::polling::Poller;
 use anyhow::{Context as _, anyhow, ensure};
 use axum::body::Body;
 use skiff_client::{Api, response_value};
@@ -19,7 +20,7 @@ use skiff_types::volume_restores::{Action, RestoreRequest, RestoreStatus};
 use skiff_view::{Key, View};
 use std::collections::BTreeMap;
 use std::io::{BufWriter, ErrorKind};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -100,7 +101,6 @@ pub async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Re
 }
 
 async fn install(api: &Api, node: &str, restores: &[&Restore]) -> anyhow::Result<()> {
-    let mut deadline = None;
     let mut view = WhatIf::load(api).await?.view;
     for restore in restores {
         if matches!(restore.target, Target::DirectoryForImage) {
@@ -110,6 +110,7 @@ async fn install(api: &Api, node: &str, restores: &[&Restore]) -> anyhow::Result
         }
     }
 
+    let mut exiting: Option<Poller> = None;
     loop {
         let in_use = call(api, node, Action::Install, restores).await?.in_use;
         if in_use.is_empty() {
@@ -117,17 +118,22 @@ async fn install(api: &Api, node: &str, restores: &[&Restore]) -> anyhow::Result
         }
 
         // Only once: the pods that replace these wait for the volume.
-        if deadline.is_none() {
-            view = WhatIf::load(api).await?.view;
-            let mut grace = Duration::ZERO;
-            for restore in restores.iter().filter(|restore| in_use.contains(&restore.id)) {
-                check_restartable(&view, restore)?;
-                grace = grace.max(delete_pods(api, &view, restore, None).await?);
+        let poller = match exiting {
+            Some(poller) => poller,
+            None => {
+                view = WhatIf::load(api).await?.view;
+                let mut grace = Duration::ZERO;
+                for restore in restores.iter().filter(|restore| in_use.contains(&restore.id)) {
+                    check_restartable(&view, restore)?;
+                    grace = grace.max(delete_pods(api, &view, restore, None).await?);
+                }
+                Poller::new(POLL_INTERVAL, grace + EXIT_MARGIN)
             }
-            deadline = Some(Instant::now() + grace + EXIT_MARGIN);
-        }
-        ensure!(Some(Instant::now()) < deadline, "a pod on node {node} is still using a volume");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        exiting = Some(poller);
+
+        ensure!(!poller.has_expired(), "a pod on node {node} is still using a volume");
+        poller.pause().await;
     }
 
     for restore in restores.iter().filter(|restore| restore.lost_node.is_some()) {

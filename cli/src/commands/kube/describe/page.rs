@@ -1,5 +1,6 @@
 //! Text layout for `skiff describe`: name-value columns, nested sections and small tables.
 
+use crate::table::Table;
 use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use std::fmt::Write as _;
@@ -76,17 +77,10 @@ impl Page {
 
     /// Writes a table, indented by two spaces.
     pub fn table(&mut self, head: &[&str], rows: &[Vec<String>]) {
-        let mut widths: Vec<usize> = head.iter().map(|h| h.len()).collect();
-        for row in rows {
-            for (width, cell) in widths.iter_mut().zip(row) {
-                *width = (*width).max(cell.chars().count());
-            }
-        }
-        let head: Vec<String> = head.iter().map(ToString::to_string).collect();
-        let rule: Vec<String> = head.iter().map(|h| "-".repeat(h.len())).collect();
-        for row in [&head, &rule].into_iter().chain(rows) {
-            let cells: Vec<String> = row.iter().zip(&widths).map(|(c, w)| format!("{c:<w$}")).collect();
-            let _ = writeln!(self.text, "  {}", cells.join("  ").trim_end().one_line());
+        let rule = head.iter().map(|title| "-".repeat(title.len()));
+        let table = Table::new(head.iter().copied()).rows([rule]).rows(rows).gaps(&[2]).trimmed();
+        for line in table.lines() {
+            let _ = writeln!(self.text, "  {}", line.one_line());
         }
     }
 

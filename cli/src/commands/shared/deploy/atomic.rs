@@ -5,13 +5,15 @@ use super::target::Target;
 use super::undo::Entry;
 use super::wait::{Waiter, is_transient};
 use crate::commands::shared::interrupted;
+use crate::polling::Poller;
 use anyhow::{anyhow, bail, ensure};
 use skiff_json::Value;
 use skiff_reconcile::deploy::{Goal, revision_resource};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long one object is retried, which covers a leader change.
 const RETRY_TIME: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub struct Journal {
@@ -122,15 +124,7 @@ fn stage(entry: &Entry) -> Stage {
 }
 
 async fn undo(waiter: &Waiter<'_>, entry: &Entry, keeps_data: bool) -> anyhow::Result<Outcome> {
-    let begun = Instant::now();
-    loop {
-        match restore::undo(waiter, entry, keeps_data).await {
-            Err(error) if is_transient(&error) && begun.elapsed() < RETRY_TIME => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            result => return result,
-        }
-    }
+    Poller::new(RETRY_INTERVAL, RETRY_TIME).retry(|| restore::undo(waiter, entry, keeps_data), is_transient).await
 }
 
 #[cfg(test)]

@@ -6,12 +6,13 @@ use super::undo::{
 };
 use super::wait::Waiter;
 use crate::commands::shared::{encode, is_missing};
+use crate::polling::Poller;
 use anyhow::{bail, ensure};
 use skiff_client::Api;
 use skiff_json::{Value, json};
 use skiff_reconcile::deploy::edits;
 use skiff_types::meta;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const MERGE: &str = "application/merge-patch+json";
 /// Longer than the default grace period, whatever the deploy's timeout.
@@ -121,10 +122,8 @@ async fn delete(waiter: &Waiter<'_>, target: &Target, live: &Value) -> anyhow::R
 }
 
 async fn wait_until_gone(waiter: &Waiter<'_>, target: &Target) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    while target.read(waiter.api).await?.is_some() {
-        ensure!(begun.elapsed() < waiter.timeout.max(DELETION_TIMEOUT_MIN), "it is still terminating");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let poller = Poller::new(Duration::from_millis(100), waiter.timeout.max(DELETION_TIMEOUT_MIN));
+    let live = poller.watch(|| target.read(waiter.api), Option::is_none).await?;
+    ensure!(live.is_none(), "it is still terminating");
     Ok(())
 }
