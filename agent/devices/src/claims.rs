@@ -101,7 +101,8 @@ impl ClaimManager {
             .mounts
             .cluster
             .find(&format!("/apis/resource.k8s.io/v1/namespaces/{namespace}/resourceclaims/{name}"))
-            .await?;
+            .await
+            .map_err(|error| error.to_string())?;
         if claim.is_null() {
             return Err(format!("resourceclaim {name:?} not found"));
         }
@@ -143,7 +144,8 @@ impl ClaimManager {
     }
 
     async fn dial(&self, record: &PreparedClaim) -> Result<DraPluginClient<Channel>, String> {
-        Ok(DraPluginClient::new(channel_over(self.mounts.connect_for_devices(&record.driver).await?)))
+        let connection = self.mounts.connect_for_devices(&record.driver).await.map_err(|error| error.to_string())?;
+        Ok(DraPluginClient::new(channel_over(connection)))
     }
 
     async fn lock_driver(&self, record: &PreparedClaim) -> OwnedMutexGuard<()> {

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full};
 use k8s_openapi::api::core::v1::Node;
 use skiff_json::Value;
-use skiff_pods::{NodeSource, RuntimeClasses};
+use skiff_pods::{NodeError, NodeSource, RuntimeClasses};
 use skiff_types::read::Decode as _;
 use std::time::{Duration, Instant};
 use tower::ServiceExt as _;
@@ -59,12 +59,12 @@ async fn send(
 pub struct ApiRuntimeClasses(pub Link);
 
 impl RuntimeClasses for ApiRuntimeClasses {
-    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
+    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, NodeError>> {
         let link = self.0.clone();
         Box::pin(async move {
             let found =
                 request(&link, "GET", &format!("/apis/node.k8s.io/v1/runtimeclasses/{class}"), &Value::Null).await;
-            let found = found.map_err(|reason| format!("read the RuntimeClass {class:?}: {reason}"))?;
+            let found = found.map_err(|cause| NodeError::ReadRuntimeClass { class, cause })?;
             Ok(found["handler"].as_str().unwrap_or_default().to_owned())
         })
     }
@@ -74,11 +74,11 @@ impl RuntimeClasses for ApiRuntimeClasses {
 pub struct ApiNodeSource(pub Link, pub String);
 
 impl NodeSource for ApiNodeSource {
-    fn node(&self) -> BoxFuture<'static, Result<Node, skiff_pods::NodeError>> {
+    fn node(&self) -> BoxFuture<'static, Result<Node, NodeError>> {
         let (link, path) = (self.0.clone(), format!("/api/v1/nodes/{}", self.1));
         Box::pin(async move {
-            let node = request(&link, "GET", &path, &Value::Null).await?;
-            Node::decode_exact(node.to_string().as_bytes()).map_err(|error| error.to_string().into())
+            let node = request(&link, "GET", &path, &Value::Null).await.map_err(NodeError::ReadNode)?;
+            Node::decode_exact(node.to_string().as_bytes()).map_err(|error| NodeError::ReadNode(error.to_string()))
         })
     }
 }

@@ -48,18 +48,6 @@ pub fn one_line(message: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the cause of a failed probe or hook, without the command line and the output of an exec handler.
-pub fn handler_failure(is_exec: bool, cause: &str) -> &str {
-    let is_exit_code = cause.strip_prefix("command exited with code ").is_some_and(|code| code.parse::<i32>().is_ok());
-    if !is_exec || is_exit_code {
-        cause
-    } else if cause.contains("\" timed out: no response within") {
-        "the command timed out"
-    } else {
-        "the command failed; the pod's events have its output"
-    }
-}
-
 /// Limits the lines about failures that repeat.
 #[derive(Default)]
 pub struct FailureLimiter {
@@ -99,15 +87,12 @@ mod tests {
     }
 
     #[test]
-    fn causes_omit_commands_output_and_query_strings() {
-        for (is_exec, cause, expected) in [
-            (true, "command exited with code 3", "command exited with code 3"),
-            (true, "command exited with code 3 hunter2", "the command failed; the pod's events have its output"),
-            (true, "command \"login hunter2\" timed out: no response within 1s", "the command timed out"),
-            (false, "Get \"http://pod/up?key=hunter2\": refused", "Get \"http://pod/up?... refused"),
-            (false, "is it running?\nno", "is it running? no"),
+    fn lines_omit_query_strings() {
+        for (message, expected) in [
+            ("Get \"http://pod/up?key=hunter2\": refused", "Get \"http://pod/up?... refused"),
+            ("is it running?\nno", "is it running? no"),
         ] {
-            assert_eq!(one_line(handler_failure(is_exec, cause)), expected);
+            assert_eq!(one_line(message), expected);
         }
     }
 }

@@ -48,7 +48,7 @@ pub trait PodNetwork: Send + Sync + 'static {
         _pod_ip: IpAddr,
         _dns_ip: IpAddr,
     ) -> BoxFuture<'static, Result<(), NodeError>> {
-        Box::pin(async { Err("this network does not support it".to_owned().into()) })
+        Box::pin(async { Err(NodeError::DockerResolverUnsupported) })
     }
     /// Reverts `attach`.
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), NodeError>>;
@@ -185,7 +185,22 @@ pub trait NodeSource: Send + Sync + 'static {
     fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, NodeError>>;
 }
 
-skiff_types::message_error! {
-    /// A service that the node provides to its pods failed. The message becomes a pod event.
-    NodeError
+/// A service that the node provides to its pods failed. The message becomes a pod event. Each cause is text, because
+/// the services' own error types belong to the crates that implement these traits.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NodeError {
+    #[error("{0}")]
+    Attach(String),
+    #[error("{0}")]
+    Detach(String),
+    #[error("{0}")]
+    AddDockerResolver(String),
+    #[error("this network does not support it")]
+    DockerResolverUnsupported,
+    #[error("{0}")]
+    RequestToken(String),
+    #[error("read the RuntimeClass {class:?}: {cause}")]
+    ReadRuntimeClass { class: String, cause: String },
+    #[error("{0}")]
+    ReadNode(String),
 }

@@ -1,6 +1,7 @@
 //! Publishes a node's CSI state: its CSINode, topology labels and volumes in use.
 
 use crate::cluster::{Cluster, STORAGE};
+use crate::error::{ApiFailure, VolumeError};
 use crate::records::MountRecords;
 use skiff_csi::csi::NodeGetInfoResponse;
 use skiff_json::{Value, json};
@@ -12,12 +13,12 @@ fn path(cluster: &dyn Cluster) -> String {
 }
 
 /// Adds a driver to the node's CSINode.
-pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoResponse) -> Result<(), String> {
+pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
     let segments = info.accessible_topology.clone().unwrap_or_default().segments;
     let node = cluster.find(&cluster.node_path()).await?;
     for (key, value) in &segments {
         if let Some(has) = meta::label(&node, key).filter(|has| has != value) {
-            return Err(format!("it reports the topology {key}={value}, but the node has that label with {has:?}"));
+            return Err(VolumeError::TopologyConflict { key: key.clone(), reported: value.clone(), label: has.into() });
         }
     }
     let lacks = |node: &Value| segments.keys().any(|key| meta::label(node, key).is_none());
@@ -36,7 +37,8 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": cluster.node(), "uid": meta::uid(&node)});
         let object =
             json!({"metadata": {"name": cluster.node(), "ownerReferences": [owner]}, "spec": {"drivers": [entry]}});
-        return cluster.post(&format!("{STORAGE}/csinodes"), object).await.map(drop);
+        cluster.post(&format!("{STORAGE}/csinodes"), object).await?;
+        return Ok(());
     }
     // Entries are immutable, so remove and re-add it.
     retain_drivers(cluster, |other| other != name).await?;
@@ -44,11 +46,11 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
         let all = [meta::list_at(object, &["spec", "drivers"]), std::slice::from_ref(&entry)].concat();
         Some(json!({"spec": {"drivers": all}}))
     };
-    cluster.change(&path(cluster), "", add).await
+    Ok(cluster.change(&path(cluster), "", add).await?)
 }
 
 /// Removes the drivers for which `stays` is false.
-pub async fn retain_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), String> {
+pub async fn retain_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), ApiFailure> {
     let patch = |object: &Value| {
         let all = meta::list_at(object, &["spec", "drivers"]);
         let left: Vec<_> = all.iter().filter(|one| stays(meta::str_at(one, &["name"]))).collect();
@@ -58,7 +60,7 @@ pub async fn retain_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool)
 }
 
 /// Deletes the ResourceSlices of all other drivers. A driver that returns publishes its own again.
-pub async fn retain_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<(), String> {
+pub async fn retain_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<(), ApiFailure> {
     let others: String = drivers.iter().map(|name| format!(",spec.driver!%3D{name}")).collect();
     let path =
         format!("/apis/resource.k8s.io/v1/resourceslices?fieldSelector=spec.nodeName%3D{}{others}", cluster.node());
@@ -66,7 +68,7 @@ pub async fn retain_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<
 }
 
 /// Reports every attached volume with a record as in use.
-pub async fn in_use(cluster: &dyn Cluster, records: &MountRecords) -> Result<(), String> {
+pub async fn in_use(cluster: &dyn Cluster, records: &MountRecords) -> Result<(), ApiFailure> {
     let patch = |node: &Value| {
         let names: BTreeSet<_> = records.find(|_| true).into_iter().filter_map(|one| Some(one.attachment?.1)).collect();
         let reported = meta::list_at(node, &["status", "volumesInUse"]).iter().filter_map(Value::as_str);

@@ -1,16 +1,13 @@
 //! Kubernetes API client trait for the node's volume operations, which use the node's credentials.
 
+use crate::error::{ApiFailure, VolumeError};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
 use skiff_csi::convert::{StringMap, secrets};
 use skiff_daemon::tasks;
 use skiff_json::{Value, json};
+use std::fmt::Display;
 use std::sync::Arc;
-
-skiff_types::message_error! {
-    /// A request to the API server failed.
-    ApiFailure
-}
 
 pub(crate) const STORAGE: &str = "/apis/storage.k8s.io/v1";
 /// Attempts for a write that conflicts with another.
@@ -38,7 +35,7 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 /// Like [`tasks::report`], for work that needs a server. The node reports an outage once, elsewhere.
-pub(crate) fn report_round<T>(cluster: &dyn Cluster, result: Result<T, String>) -> Option<T> {
+pub(crate) fn report_round<T>(cluster: &dyn Cluster, result: Result<T, impl Display>) -> Option<T> {
     match result {
         Err(error) if !cluster.is_connected() => {
             tracing::debug!("waiting for a server: {error}");
@@ -49,10 +46,13 @@ pub(crate) fn report_round<T>(cluster: &dyn Cluster, result: Result<T, String>) 
     }
 }
 
-fn document(method: &str, path: &str, (code, response): (u16, Value)) -> Result<Value, String> {
+fn document(method: &'static str, path: &str, (code, response): (u16, Value)) -> Result<Value, ApiFailure> {
     match code {
         200..300 => Ok(response),
-        _ => Err(format!("{method} {path}: {code} {}", response["message"].as_str().unwrap_or_default())),
+        _ => {
+            let message = response["message"].as_str().unwrap_or_default().to_owned();
+            Err(ApiFailure::Rejected { method, path: path.into(), code, message })
+        }
     }
 }
 
@@ -65,15 +65,15 @@ impl dyn Cluster {
     pub async fn find(&self, path: &str) -> Result<Value, ApiFailure> {
         match self.request("GET", path.into(), Value::Null).await? {
             (404, _) => Ok(Value::Null),
-            response => Ok(document("GET", path, response)?),
+            response => document("GET", path, response),
         }
     }
 
-    pub(crate) async fn post(&self, path: &str, object: Value) -> Result<Value, String> {
+    pub(crate) async fn post(&self, path: &str, object: Value) -> Result<Value, ApiFailure> {
         document("POST", path, self.request("POST", path.into(), object).await?)
     }
 
-    pub(crate) async fn delete(&self, path: &str) -> Result<(), String> {
+    pub(crate) async fn delete(&self, path: &str) -> Result<(), ApiFailure> {
         document("DELETE", path, self.request("DELETE", path.into(), Value::Null).await?).map(drop)
     }
 
@@ -84,7 +84,7 @@ impl dyn Cluster {
         path: &str,
         below: &str,
         patch: impl Fn(&Value) -> Option<Value>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApiFailure> {
         for _ in 0..ATTEMPTS {
             let object = self.find(path).await?;
             let Some(mut patch) = patch(&object) else { return Ok(()) };
@@ -94,15 +94,15 @@ impl dyn Cluster {
                 response => return document("PATCH", path, response).map(drop),
             }
         }
-        Err(format!("{path} keeps changing"))
+        Err(ApiFailure::Conflict { path: path.into() })
     }
 
-    pub(crate) async fn secrets(&self, reference: Option<&SecretReference>) -> Result<StringMap, String> {
+    pub(crate) async fn secrets(&self, reference: Option<&SecretReference>) -> Result<StringMap, VolumeError> {
         let Some(SecretReference { namespace: Some(namespace), name: Some(name) }) = reference else {
             return Ok(StringMap::new());
         };
         match self.find(&format!("/api/v1/namespaces/{namespace}/secrets/{name}")).await? {
-            Value::Null => Err(format!("the Secret {namespace}/{name}, which the driver needs, does not exist")),
+            Value::Null => Err(VolumeError::NoSecret { namespace: namespace.clone(), name: name.clone() }),
             secret => Ok(secrets(&secret)?),
         }
     }

@@ -1,6 +1,7 @@
 //! Node-side CSI volume expansion, with its result reported in the PVC status.
 
 use crate::cluster::Cluster;
+use crate::error::VolumeError;
 use crate::records::MountRecord;
 use crate::registry::{DriverRegistry, EXPAND_VOLUME, SINGLE_NODE_MULTI_WRITER};
 use skiff_csi::calls::call_driver;
@@ -20,7 +21,7 @@ pub async fn reconcile(
     registry: &DriverRegistry,
     record: &MountRecord,
     volume: CsiVolume<'_>,
-) -> Result<bool, String> {
+) -> Result<bool, VolumeError> {
     let Some((namespace, name)) = &record.claim else { return Ok(true) };
     let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
     let claim = cluster.find(&path).await?;
@@ -34,7 +35,8 @@ pub async fn reconcile(
 
     let grown = expand(cluster, registry, record, volume).await;
     let capacity = json!(volume.spec.capacity);
-    cluster.change(&path, "/status", |claim| Some(json!({"status": status_after(claim, &capacity, &grown)}))).await?;
+    let outcome = grown.as_ref().copied().map_err(ToString::to_string);
+    cluster.change(&path, "/status", |claim| Some(json!({"status": status_after(claim, &capacity, &outcome)}))).await?;
     grown.map(|()| true)
 }
 
@@ -62,10 +64,10 @@ async fn expand(
     registry: &DriverRegistry,
     record: &MountRecord,
     volume: CsiVolume<'_>,
-) -> Result<(), String> {
+) -> Result<(), VolumeError> {
     let driver = registry.get(&record.driver).await?;
     if !driver.capabilities.has(EXPAND_VOLUME) {
-        return Err(format!("the driver {} does not support node expansion", driver.name));
+        return Err(VolumeError::UnsupportedExpansion { driver: driver.name });
     }
     let mut capability = volume.capability();
     capability.fit(driver.capabilities.has(SINGLE_NODE_MULTI_WRITER));

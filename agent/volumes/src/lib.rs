@@ -13,6 +13,7 @@
 
 mod announce;
 mod cluster;
+mod error;
 mod expansion;
 mod mounts;
 mod nfs;
@@ -24,8 +25,9 @@ mod slow;
 mod spec;
 mod stats;
 
-pub use cluster::{ApiFailure, Cluster};
-pub use mounts::{VolumeError, VolumeManager};
+pub use cluster::Cluster;
+pub use error::{ApiFailure, VolumeError};
+pub use mounts::VolumeManager;
 pub use paths::{KUBELET_DIR, KubeletDir, is_mounted};
 pub use skiff_csi::csi::VolumeUsage;
 pub use slow::log_if_slow;

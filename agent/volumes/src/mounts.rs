@@ -5,6 +5,7 @@
 //! verified.
 
 use crate::cluster::{Cluster, STORAGE, report_round};
+use crate::error::{ApiFailure, VolumeError};
 use crate::paths::{KubeletDir, create_dir, is_mounted, run_blocking};
 use crate::publish::{self, PublishPlan, RESERVED};
 use crate::records::{MountRecord, MountRecords};
@@ -31,11 +32,6 @@ use tokio::net::UnixStream;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
-
-skiff_types::message_error! {
-    /// A volume could not be mounted or unmounted, or its driver is unreachable.
-    VolumeError
-}
 
 /// How long to wait for an attachment before reporting the delay to the pod.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -119,12 +115,12 @@ impl VolumeManager {
 
     /// A connection to a driver, for the control plane.
     pub async fn connect(&self, driver: &str) -> Result<UnixStream, VolumeError> {
-        Ok(connect(&self.registry.get(driver).await?.socket).await.map_err(String::from)?)
+        Ok(connect(&self.registry.get(driver).await?.socket).await?)
     }
 
     /// A connection to a DRA driver.
     pub async fn connect_for_devices(&self, driver: &str) -> Result<UnixStream, VolumeError> {
-        Ok(connect(&self.registry.find(DriverKind::Devices, driver).await?.socket).await.map_err(String::from)?)
+        Ok(connect(&self.registry.find(DriverKind::Devices, driver).await?.socket).await?)
     }
 
     /// Usage statistics, one entry per PVC.
@@ -157,7 +153,7 @@ impl VolumeManager {
             Source::Persistent(_) => wanted.csi().map(|one| one.source.driver.clone()).unwrap_or_default(),
         };
         let driver = self.registry.get(&record.driver).await?;
-        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await.map_err(String::from)?;
+        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
         let PublishPlan { mut request, secret, applies_fs_group } =
             publish::plan(pod, wanted, &object, &driver.capabilities)?;
         (request.readonly, request.secrets) = (read_only, self.cluster.secrets(secret.as_ref()).await?);
@@ -201,11 +197,11 @@ impl VolumeManager {
             let span = tracing::error_span!("unmount", volume = record.handle);
             let _guard = log_if_slow(OTHER_OPERATION, self.lock_volume(&record)).instrument(span.clone()).await;
             let teardown_error =
-                |reason| format!("UnmountVolume.TearDown failed for volume {:?} : {reason}", record.handle);
+                |cause| VolumeError::TearDown { handle: record.handle.clone(), cause: Box::new(cause) };
             self.release(&record).instrument(span).await.map_err(teardown_error)
         };
         let all = self.records.find(|record| record.pod_uid == pod_uid).into_iter().map(release);
-        Ok(futures_util::future::join_all(all).await.into_iter().collect::<Result<(), String>>()?)
+        futures_util::future::join_all(all).await.into_iter().collect()
     }
 
     async fn lock_volume(&self, record: &MountRecord) -> OwnedMutexGuard<()> {
@@ -217,13 +213,13 @@ impl VolumeManager {
         lock_volume.lock_owned().await
     }
 
-    async fn report_in_use(&self) -> Result<(), String> {
+    async fn report_in_use(&self) -> Result<(), ApiFailure> {
         let _guard = self.report_lock.lock().await;
         announce::in_use(&*self.cluster, &self.records).await
     }
 
     /// Waits for the volume's VolumeAttachment to this node to be attached.
-    async fn attachment(&self, volume: CsiVolume<'_>, max_wait: Duration) -> Result<Value, String> {
+    async fn attachment(&self, volume: CsiVolume<'_>, max_wait: Duration) -> Result<Value, VolumeError> {
         let (name, started) = (volume.attachment(self.cluster.node()), Instant::now());
         loop {
             // The node gets 403 for an attachment that does not exist yet.
@@ -235,7 +231,7 @@ impl VolumeManager {
             if started.elapsed() >= max_wait {
                 let reason = found["status"]["attachError"]["message"].as_str();
                 let reason = reason.unwrap_or("see `kubectl get volumeattachments`");
-                return Err(format!("it is not attached to this node yet: {reason}"));
+                return Err(VolumeError::NotAttached { reason: reason.into() });
             }
             sleep((started.elapsed() / 4).clamp(POLL_INTERVAL / 50, POLL_INTERVAL)).await;
         }
@@ -243,19 +239,14 @@ impl VolumeManager {
 
     /// Writes the record, reports the volume as in use, then rereads the attachment. Any later detach has therefore
     /// seen it in use.
-    async fn acquire(&self, record: &mut MountRecord, attached: Option<CsiVolume<'_>>) -> Result<(), String> {
+    async fn acquire(&self, record: &mut MountRecord, attached: Option<CsiVolume<'_>>) -> Result<(), VolumeError> {
         for other in self.records.of_volume(record) {
             match (other.target == record.target, other.attachment == record.attachment) {
                 (true, true) => record.published = other.published,
                 (true, false) => self.release(&other).await?,
                 (false, true) => {}
                 // Another node may have written to it since, which makes the file system mounted here stale.
-                (false, false) => {
-                    return Err(format!(
-                        "it was detached from this node, and pod {} has not released it yet",
-                        other.pod_uid
-                    ));
-                }
+                (false, false) => return Err(VolumeError::StaleMount { pod_uid: other.pod_uid }),
             }
         }
         self.records.save(record).await?;
@@ -267,7 +258,7 @@ impl VolumeManager {
         }
         // Release it to avoid a deadlock: the pod would wait for an attachment, and the detach for the node.
         self.release(record).await?;
-        Err(still.err().unwrap_or_else(|| "it was reattached in the meantime".into()))
+        Err(still.err().unwrap_or(VolumeError::Reattached))
     }
 
     async fn stage(
@@ -275,7 +266,7 @@ impl VolumeManager {
         driver: &Driver,
         volume: CsiVolume<'_>,
         like: &NodePublishVolumeRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), VolumeError> {
         let request = NodeStageVolumeRequest {
             volume_id: like.volume_id.clone(),
             publish_context: like.publish_context.clone(),
@@ -292,7 +283,12 @@ impl VolumeManager {
     }
 
     /// Adds the service account tokens that the CSIDriver requests.
-    async fn add_tokens(&self, pod: &Pod, object: &Value, to: &mut NodePublishVolumeRequest) -> Result<(), String> {
+    async fn add_tokens(
+        &self,
+        pod: &Pod,
+        object: &Value,
+        to: &mut NodePublishVolumeRequest,
+    ) -> Result<(), VolumeError> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{}/token", publish::account(pod));
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.metadata.name, "uid": pod.metadata.uid});
@@ -316,7 +312,7 @@ impl VolumeManager {
         driver: &Driver,
         wanted: &MountSpec,
         request: NodePublishVolumeRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), VolumeError> {
         let target = self.dir.to_host_path(&request.target_path);
         target.parent().map_or(Ok(()), create_dir)?;
         let mut node = driver.client().await?;
@@ -328,16 +324,13 @@ impl VolumeManager {
         if is_mounted(&target)? || may_be_plain && is_plain() {
             return Ok(());
         }
-        Err(format!(
-            "the driver {} reported success, but nothing is mounted on the node; its pod needs the kubelet's directory with mountPropagation Bidirectional",
-            driver.name
-        ))
+        Err(VolumeError::NotMounted { driver: driver.name.clone() })
     }
 
     /// Unpublishes and unstages a volume. The caller must hold its lock.
-    async fn release(&self, record: &MountRecord) -> Result<(), String> {
+    async fn release(&self, record: &MountRecord) -> Result<(), VolumeError> {
         let clear = |path: &str| match is_mounted(&self.dir.to_host_path(path))? {
-            true => Err(format!("{path} is still mounted after it was reported as unmounted")),
+            true => Err(VolumeError::StillMounted { path: path.into() }),
             false => {
                 self.dir.clear(path);
                 Ok(())
@@ -391,7 +384,7 @@ impl VolumeManager {
                 return Ok(());
             }
             let done = Box::pin(self.republish(&record, namespace, pod)).await;
-            report_round(&*self.cluster, done.clone());
+            report_round(&*self.cluster, done.as_ref());
             if let (false, Err(reason)) = (std::mem::replace(&mut has_failed, done.is_err()), done) {
                 self.cluster.warn(
                     "FailedRepublish",
@@ -402,14 +395,15 @@ impl VolumeManager {
     }
 
     /// Publishes again with current secrets and tokens.
-    async fn republish(&self, record: &MountRecord, namespace: &str, pod: &str) -> Result<(), String> {
+    async fn republish(&self, record: &MountRecord, namespace: &str, pod: &str) -> Result<(), VolumeError> {
         let pod = self.cluster.find(&format!("/api/v1/namespaces/{namespace}/pods/{pod}")).await?;
         // After a reboot nothing is staged, and the driver would publish an empty directory on the node's own disk.
         let is_unstaged = !record.staging.is_empty() && !is_mounted(&self.dir.to_host_path(&record.target))?;
         if meta::uid(&pod) != record.pod_uid || is_unstaged {
             return Ok(());
         }
-        let pod: Pod = Pod::decode(pod.to_string().as_bytes()).map_err(|error| error.to_string())?;
+        let pod: Pod =
+            Pod::decode(pod.to_string().as_bytes()).map_err(|error| VolumeError::DecodePod(error.to_string()))?;
         let claimed = record
             .claim
             .as_ref()
@@ -420,15 +414,15 @@ impl VolumeManager {
             .into_iter()
             .chain(inline)
             .find(|one| one.target(&record.pod_uid) == record.target)
-            .ok_or("its object no longer exists")?;
+            .ok_or(VolumeError::NoVolume)?;
         let driver = self.registry.get(&record.driver).await?;
-        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await.map_err(String::from)?;
+        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
         let PublishPlan { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.capabilities)?;
         (request.readonly, request.secrets) = (record.read_only, self.cluster.secrets(secret.as_ref()).await?);
         if let Some((volume, (uid, _))) = wanted.csi().zip(record.attachment.as_ref()) {
             let attachment = self.attachment(volume, Duration::ZERO).await?;
             if meta::uid(&attachment) != uid {
-                return Err("it was reattached in the meantime".into());
+                return Err(VolumeError::Reattached);
             }
             request.publish_context = string_map(&attachment["status"]["attachmentMetadata"]);
         }

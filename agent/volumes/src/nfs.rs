@@ -2,6 +2,7 @@
 //!
 //! Source of the options: nfs(5), mount(8).
 
+use crate::error::VolumeError;
 use crate::paths::{create_dir, is_mounted};
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use nix::errno::Errno;
@@ -40,14 +41,14 @@ fn attempts(options: &[String], address: IpAddr) -> (MsFlags, Vec<String>) {
 }
 
 /// Blocks until the server responds or the kernel times out.
-pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Result<(), String> {
+pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Result<(), VolumeError> {
     if is_mounted(target)? {
         return Ok(());
     }
     create_dir(target)?;
     let server = source.server.trim_matches(['[', ']']);
     let address = (server, 0).to_socket_addrs().ok().and_then(|all| all.min_by_key(|one| one.is_ipv6()));
-    let address = address.ok_or_else(|| format!("cannot resolve the NFS server {server:?}"))?.ip();
+    let address = address.ok_or_else(|| VolumeError::ResolveNfsServer(server.into()))?.ip();
     let host = if server.contains(':') { format!("[{server}]") } else { server.to_owned() };
     let export = format!("{host}:{}", source.path);
     let (flags, attempts) = attempts(options, address);
@@ -55,19 +56,19 @@ pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Res
         return match nix::mount::mount(Some(export.as_str()), target, Some("nfs"), flags, Some(data.as_str())) {
             Ok(()) => Ok(()),
             Err(Errno::EPROTONOSUPPORT) => continue,
-            Err(Errno::ENODEV) => Err("this node's kernel has no NFS client; install its module nfs".into()),
-            Err(error) => Err(format!("mounting {export} by NFS with {data}: {}", error.desc())),
+            Err(Errno::ENODEV) => Err(VolumeError::NoNfsClient),
+            Err(cause) => Err(VolumeError::MountNfs { export, options: data, cause }),
         };
     }
-    Err(format!("{export} is not served in that version of NFS; for version 3, set the mountOptions vers=3 and nolock"))
+    Err(VolumeError::UnsupportedNfsVersion { export })
 }
 
-pub fn unmount(target: &Path) -> Result<(), String> {
+pub fn unmount(target: &Path) -> Result<(), VolumeError> {
     if !is_mounted(target)? {
         return Ok(());
     }
     let unmounted = umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
-    unmounted.map_err(|error| format!("unmounting {}: {}", target.display(), error.desc()))
+    unmounted.map_err(|cause| VolumeError::UnmountNfs { target: target.into(), cause })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Path mapping for the kubelet root directory (`/var/lib/kubelet`), which CSI driver manifests hard-code. If a node
 //! stores it elsewhere (several nodes on one machine), pods and drivers still use the standard path.
 
+use crate::error::VolumeError;
 use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 use std::fs::{self, DirBuilder};
@@ -23,7 +24,7 @@ impl KubeletDir {
 
     /// Creates the directory as a shared mount, so that driver mounts propagate to the node and unmounts propagate to
     /// all pod helpers.
-    pub fn share(&self) -> Result<(), String> {
+    pub fn share(&self) -> Result<(), VolumeError> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _guard = ONE_AT_A_TIME.lock();
         ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| create_dir(&self.0.join(name)))?;
@@ -38,7 +39,7 @@ impl KubeletDir {
             }
             Ok(())
         };
-        share().map_err(|error| format!("making {} a shared mount: {error}", self.0.display()))
+        share().map_err(|cause| VolumeError::ShareDir { dir: self.0.clone(), cause })
     }
 
     /// Removes an empty file or directory, and the empty parents that were created for it.
@@ -56,14 +57,14 @@ impl KubeletDir {
     }
 }
 
-pub(crate) fn create_dir(dir: &Path) -> Result<(), String> {
+pub(crate) fn create_dir(dir: &Path) -> Result<(), VolumeError> {
     let made = DirBuilder::new().recursive(true).mode(0o750).create(dir);
-    made.map_err(|error| format!("creating {}: {error}", dir.display()))
+    made.map_err(|cause| VolumeError::CreateDir { dir: dir.into(), cause })
 }
 
 /// Whether a path is a mount point. The path itself is not accessed, because a hung file system would block.
-pub fn is_mounted(path: &Path) -> Result<bool, String> {
-    let fail = |error| format!("looking for a mount at {}: {error}", path.display());
+pub fn is_mounted(path: &Path) -> Result<bool, VolumeError> {
+    let fail = |cause| VolumeError::FindMount { path: path.into(), cause };
     let path = match path.parent().unwrap_or(path).canonicalize() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         dir => dir.map_err(fail)?.join(path.file_name().unwrap_or_default()),
@@ -73,9 +74,9 @@ pub fn is_mounted(path: &Path) -> Result<bool, String> {
 
 /// Runs blocking file system work off the executor.
 pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
+) -> Result<T, VolumeError> {
+    tokio::task::spawn_blocking(work).await.map_err(VolumeError::Join)?
 }
 
 #[derive(Default)]

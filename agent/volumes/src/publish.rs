@@ -2,6 +2,7 @@
 //!
 //! Source of the keys and rules: Kubernetes API reference, "CSIDriver".
 
+use crate::error::VolumeError;
 use crate::paths::KUBELET_DIR;
 use crate::registry::{SINGLE_NODE_MULTI_WRITER, STAGE_UNSTAGE_VOLUME, VOLUME_MOUNT_GROUP};
 use crate::spec::{MountSpec, Source};
@@ -28,14 +29,17 @@ pub fn account(pod: &Pod) -> &str {
 }
 
 /// `object` is the CSIDriver, or null if there is none.
-pub fn plan(pod: &Pod, wanted: &MountSpec, object: &Value, capabilities: &Capabilities) -> Result<PublishPlan, String> {
+pub fn plan(
+    pod: &Pod,
+    wanted: &MountSpec,
+    object: &Value,
+    capabilities: &Capabilities,
+) -> Result<PublishPlan, VolumeError> {
     let is_inline = wanted.csi().is_none();
     let mode = if is_inline { "Ephemeral" } else { "Persistent" };
     let modes = meta::list_at(object, &["spec", "volumeLifecycleModes"]);
     if (is_inline || !modes.is_empty()) && !modes.iter().any(|one| one == mode) {
-        return Err(format!(
-            "the driver does not support such volumes: it has no CSIDriver with {mode} in volumeLifecycleModes"
-        ));
+        return Err(VolumeError::UnsupportedLifecycle(mode));
     }
     let mut planned = of_source(pod, wanted, capabilities);
     let context = &mut planned.request.volume_context;
@@ -98,7 +102,7 @@ mod tests {
     use skiff_json::{from_value, json};
     use std::sync::Arc;
 
-    fn planned(wanted: Option<MountSpec>, driver: &Value) -> Result<PublishPlan, String> {
+    fn planned(wanted: Option<MountSpec>, driver: &Value) -> Result<PublishPlan, VolumeError> {
         let pod =
             json!({"metadata": {"namespace": "n"}, "spec": {"containers": [], "securityContext": {"fsGroup": 7}}});
         plan(&from_value(pod).unwrap(), &wanted.unwrap(), &json!({"spec": driver}), &Capabilities::default())

@@ -1,6 +1,7 @@
 //! Persistent records of volume mounts. A record is written before the driver is called and removed after it has
 //! unmounted, so an agent killed at any point can clean up.
 
+use crate::error::VolumeError;
 use crate::paths::{create_dir, run_blocking};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -39,10 +40,11 @@ pub struct MountRecords {
 }
 
 impl MountRecords {
-    pub fn open(dir: PathBuf) -> Result<MountRecords, String> {
+    pub fn open(dir: PathBuf) -> Result<MountRecords, VolumeError> {
         create_dir(&dir)?;
         let mut all = BTreeMap::new();
-        for entry in fs::read_dir(&dir).map_err(|error| format!("reading {}: {error}", dir.display()))?.flatten() {
+        let entries = fs::read_dir(&dir).map_err(|cause| VolumeError::ReadRecords { dir: dir.clone(), cause })?;
+        for entry in entries.flatten() {
             let file = entry.path();
             if file.extension().is_some() {
                 // An incomplete write, so no driver call followed it.
@@ -68,7 +70,7 @@ impl MountRecords {
         self.find(|other| other.driver == record.driver && other.handle == record.handle)
     }
 
-    pub async fn save(&self, record: &MountRecord) -> Result<(), String> {
+    pub async fn save(&self, record: &MountRecord) -> Result<(), VolumeError> {
         if self.all.lock().get(&record.target) == Some(record) {
             return Ok(());
         }
@@ -81,7 +83,7 @@ impl MountRecords {
             fs::rename(path.with_extension("new"), path)?;
             File::open(&dir)?.sync_all()
         };
-        run_blocking(move || write().map_err(|error| format!("writing the volume's record: {error}"))).await?;
+        run_blocking(move || write().map_err(VolumeError::WriteRecord)).await?;
         self.all.lock().insert(record.target.clone(), record.clone());
         Ok(())
     }

@@ -4,6 +4,7 @@
 
 use crate::announce;
 use crate::cluster::{Cluster, report_round};
+use crate::error::VolumeError;
 use crate::paths::KubeletDir;
 use skiff_csi::calls::{call_driver, channel_over, connect, sanitize};
 use skiff_csi::csi::identity_client::IdentityClient;
@@ -52,7 +53,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    pub async fn client(&self) -> Result<NodeClient<Channel>, String> {
+    pub async fn client(&self) -> Result<NodeClient<Channel>, VolumeError> {
         Ok(NodeClient::new(channel_over(connect(&self.socket).await?)))
     }
 }
@@ -78,23 +79,19 @@ impl DriverRegistry {
     }
 
     /// The CSI driver of this name.
-    pub async fn get(&self, name: &str) -> Result<Driver, String> {
+    pub async fn get(&self, name: &str) -> Result<Driver, VolumeError> {
         self.find(DriverKind::Volumes, name).await
     }
 
     /// Finds the newest driver with this name. There may be two during a replacement.
-    pub async fn find(&self, kind: DriverKind, name: &str) -> Result<Driver, String> {
+    pub async fn find(&self, kind: DriverKind, name: &str) -> Result<Driver, VolumeError> {
         let find = |all: &BTreeMap<Socket, Driver>| {
             let named = all.iter().filter(|(_, driver)| driver.kind == kind && driver.name == name);
             named.max_by_key(|(socket, _)| socket.created).map(|(_, driver)| driver.clone())
         };
-        let word = if kind == DriverKind::Volumes { "CSI" } else { "DRA" };
+        let protocol = if kind == DriverKind::Volumes { "CSI" } else { "DRA" };
         let _ = timeout(START_TIMEOUT, self.drivers.subscribe().wait_for(|all| find(all).is_some())).await;
-        find(&self.drivers.borrow()).ok_or_else(|| {
-            format!(
-                "driver name {name} not found in the list of registered {word} drivers; check that its pod is running on this node"
-            )
-        })
+        find(&self.drivers.borrow()).ok_or_else(|| VolumeError::NoDriver { name: name.into(), protocol })
     }
 
     /// Watches the sockets. Never returns.
@@ -166,12 +163,15 @@ impl DriverRegistry {
                     }
 
                     Err(reason) => {
-                        let message =
-                            format!("registering the driver at {}: {}", socket.path.display(), sanitize(&reason));
+                        let message = format!(
+                            "registering the driver at {}: {}",
+                            socket.path.display(),
+                            sanitize(&reason.to_string())
+                        );
                         if !std::mem::replace(&mut reported, true) {
                             self.cluster.warn("FailedDriverRegistration", message.clone());
                         }
-                        report_round::<()>(&*self.cluster, Err(message));
+                        report_round(&*self.cluster, Err::<(), _>(message));
                     }
                 }
             } else {
@@ -183,7 +183,7 @@ impl DriverRegistry {
     }
 
     /// Returns the driver's endpoint, or `None` for an unsupported plugin type.
-    async fn register(&self, socket: &Socket, channel: Channel) -> Result<Option<PathBuf>, String> {
+    async fn register(&self, socket: &Socket, channel: Channel) -> Result<Option<PathBuf>, VolumeError> {
         if !socket.is_registrar {
             let name =
                 call_driver("GetPluginInfo", IdentityClient::new(channel).get_plugin_info(Nothing {})).await?.name;
@@ -201,9 +201,9 @@ impl DriverRegistry {
         let admitted = match info.supported_versions.iter().any(|one| one.trim_start_matches('v').starts_with(version))
         {
             true => self.admit(socket, kind, info.name, endpoint).await,
-            false => Err(format!("it does not support version 1 of the {} protocol", info.r#type)),
+            false => Err(VolumeError::UnsupportedVersion(info.r#type)),
         };
-        let error = admitted.clone().err().unwrap_or_default();
+        let error = admitted.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: admitted.is_ok(), error };
         // A registrar exits immediately on a failure status.
         let _ = call_driver("NotifyRegistrationStatus", registrar.notify_registration_status(status)).await;
@@ -217,11 +217,9 @@ impl DriverRegistry {
         kind: DriverKind,
         name: String,
         endpoint: PathBuf,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, VolumeError> {
         if name.len() > 63 || !names::dns1123_subdomain(&name.to_ascii_lowercase()).is_empty() {
-            return Err(format!(
-                "{name:?} is not a valid driver name: it must be a domain name of at most 63 characters"
-            ));
+            return Err(VolumeError::InvalidDriverName(name));
         }
         let insert = |capabilities| {
             let driver = Driver { name: name.clone(), socket: endpoint.clone(), capabilities, kind };

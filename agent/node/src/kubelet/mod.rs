@@ -292,7 +292,7 @@ async fn logs(
     let request = LogRequest { namespace, name, container, previous: flag("previous"), range };
     let lines = kubelet.0.pods.logs(&request).map_err(|error| {
         let code = match error {
-            StreamError::NoPod { .. } | StreamError::NoContainer(_) => StatusCode::NOT_FOUND,
+            StreamError::NoPod { .. } | StreamError::NoContainer { .. } => StatusCode::NOT_FOUND,
             _ => StatusCode::BAD_REQUEST,
         };
         (code, format!("{error}\n"))

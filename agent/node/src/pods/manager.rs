@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use skiff_network::cni::CniPlugins;
 use skiff_network::{Network, PodNetworkOptions};
 use skiff_pods::{
-    HostPort, NodeCapacity, PodIdentity, PodNetwork, PodsConfig, PodsDeps, TokenRequest, TokenSource, VarLog,
+    HostPort, NodeCapacity, NodeError, PodIdentity, PodNetwork, PodsConfig, PodsDeps, TokenRequest, TokenSource, VarLog,
 };
 use skiff_proto::fleet as pb;
 use std::net::IpAddr;
@@ -79,7 +79,7 @@ impl PodNetwork for PodLinks {
         netns: PathBuf,
         ports: Vec<HostPort>,
         [ingress_bandwidth, egress_bandwidth]: [Option<u64>; 2],
-    ) -> BoxFuture<'static, Result<Vec<IpAddr>, skiff_pods::NodeError>> {
+    ) -> BoxFuture<'static, Result<Vec<IpAddr>, NodeError>> {
         let (network, plugins) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
             let host_ports = ports
@@ -98,7 +98,7 @@ impl PodNetwork for PodLinks {
                 Some(plugins) => plugins.attach([&pod.namespace, &pod.name, &pod.uid], &netns, wishes).await,
                 None => network.attach(&pod.uid, &netns, wishes).await,
             };
-            attached.map_err(|e| format!("{e:#}").into())
+            attached.map_err(|error| NodeError::Attach(format!("{error:#}")))
         })
     }
 
@@ -107,23 +107,24 @@ impl PodNetwork for PodLinks {
         netns: PathBuf,
         pod_ip: IpAddr,
         dns_ip: IpAddr,
-    ) -> BoxFuture<'static, Result<(), skiff_pods::NodeError>> {
+    ) -> BoxFuture<'static, Result<(), NodeError>> {
         Box::pin(async move {
             let added = tokio::task::spawn_blocking(move || skiff_network::add_docker_resolver(&netns, pod_ip, dns_ip));
-            let socket = added.await.map_err(|error| error.to_string())?.map_err(|error| format!("{error:#}"))?;
+            let added = added.await.map_err(|error| NodeError::AddDockerResolver(error.to_string()))?;
+            let socket = added.map_err(|error| NodeError::AddDockerResolver(format!("{error:#}")))?;
             tokio::task::spawn_blocking(move || drop(socket));
             Ok(())
         })
     }
 
-    fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), skiff_pods::NodeError>> {
+    fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), NodeError>> {
         let (network, plugins) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
             let detached = match plugins {
                 Some(plugins) => plugins.detach(&uid).await,
                 None => network.detach(&uid).await,
             };
-            detached.map_err(|e| format!("{e:#}").into())
+            detached.map_err(|error| NodeError::Detach(format!("{error:#}")))
         })
     }
 }
@@ -132,10 +133,7 @@ impl PodNetwork for PodLinks {
 struct ServerTokenSource(Link);
 
 impl TokenSource for ServerTokenSource {
-    fn service_account_token(
-        &self,
-        request: TokenRequest,
-    ) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
+    fn service_account_token(&self, request: TokenRequest) -> BoxFuture<'static, Result<String, NodeError>> {
         let link = self.0.clone();
         Box::pin(async move {
             link.token(pb::TokenRequest {
@@ -148,7 +146,7 @@ impl TokenSource for ServerTokenSource {
                 pod_uid: request.pod_uid,
             })
             .await
-            .map_err(Into::into)
+            .map_err(NodeError::RequestToken)
         })
     }
 }

@@ -123,10 +123,10 @@ async fn serve_call(
             Ok(())
         }
         Some(pb::call::Kind::Driver(name)) => {
-            relay(mounts.connect(&name).await.map_err(anyhow::Error::msg)?, CHUNK_BYTES, &send, &mut incoming).await;
+            relay(mounts.connect(&name).await?, CHUNK_BYTES, &send, &mut incoming).await;
             Ok(())
         }
-        None => Err(StreamError::Failed("this agent does not support the call; upgrade it".into())),
+        None => Err(StreamError::Unsupported),
     };
     if let Err(e) = result {
         let _ = send.send(frame(STATUS, failure_status(&e.to_string()).to_string())).await;
@@ -170,7 +170,7 @@ async fn logs(
                         return Ok(());
                     }
                 }
-                Some(Err(e)) => return Err(StreamError::Failed(format!("reading the log: {e}"))),
+                Some(Err(error)) => return Err(StreamError::ReadLog(error.to_string())),
                 None => return Ok(()),
             },
             // The client disconnected.
@@ -266,7 +266,7 @@ async fn run(
         }
     };
     let Some(exit) = (tokio::select! { ended = down => ended, gone = up => gone }) else { return Ok(()) };
-    let code = exit.map_err(StreamError::Failed)?;
+    let code = exit?;
     let _ = send.send(frame(STATUS, ended(code).to_string())).await;
     Ok(())
 }
@@ -300,8 +300,7 @@ async fn forward(
     send: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
-    let port =
-        u16::try_from(request.port).map_err(|_| StreamError::Failed(format!("{} is not a port", request.port)))?;
+    let port = u16::try_from(request.port).map_err(|_| StreamError::InvalidPort(request.port))?;
     relay(pods.port_forward(&request.namespace, &request.pod, port).await?, CHUNK_BYTES, send, incoming).await;
     Ok(())
 }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_json::Value;
-use skiff_volumes::{Cluster, KUBELET_DIR, KubeletDir, VolumeManager};
+use skiff_volumes::{ApiFailure, Cluster, KUBELET_DIR, KubeletDir, VolumeManager};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub fn open(node: &str, data_dir: &Path, link: &Link) -> anyhow::Result<Arc<Volu
         false => std::path::absolute(data_dir.join("agent/kubelet"))?,
     };
     let api = Arc::new(NodeApi { node: node.into(), link: link.clone(), cached: Mutex::default() });
-    VolumeManager::open(KubeletDir(dir), data_dir.join("agent/mounts"), api).map_err(anyhow::Error::msg)
+    Ok(VolumeManager::open(KubeletDir(dir), data_dir.join("agent/mounts"), api)?)
 }
 
 impl Cluster for NodeApi {
@@ -45,7 +45,7 @@ impl Cluster for NodeApi {
         method: &'static str,
         path: String,
         body: Value,
-    ) -> BoxFuture<'_, Result<(u16, Value), skiff_volumes::ApiFailure>> {
+    ) -> BoxFuture<'_, Result<(u16, Value), ApiFailure>> {
         Box::pin(async move {
             // The session's server comes first. A channel to any other may lead to a machine that is off.
             let servers = self.link.servers();
@@ -64,7 +64,7 @@ impl Cluster for NodeApi {
                     Err(error) => reason = format!("{error:#}"),
                 }
             }
-            Err(format!("{method} {path}: {reason}").into())
+            Err(ApiFailure::Unreachable { method, path, cause: reason })
         })
     }
 

@@ -52,7 +52,7 @@ impl PodActor {
         let mut node = None;
         if needs_node(self.pod(), &Footprint::of(self.pod())) {
             let read = tokio::time::timeout(NODE_WAIT_MAX, self.ctx.deps.node.node()).await;
-            let read = read.unwrap_or_else(|late| Err(late.to_string().into()));
+            let read = read.unwrap_or_else(|late| Err(crate::traits::NodeError::ReadNode(late.to_string())));
             node = read.inspect_err(|error| tracing::warn!("admitting a pod without the node's labels: {error}")).ok();
         }
         // A pod waits for a device plugin's resources instead: the plugin may only be restarting.

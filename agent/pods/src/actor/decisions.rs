@@ -4,11 +4,19 @@ use super::PodActor;
 use crate::context::now_ms;
 use crate::life::observed::{ContainerObserved, Exit, PodOutcome, Sandbox, Stage};
 use crate::life::plan::Action;
-use crate::logging::{handler_failure, one_line};
+use crate::logging::one_line;
+use crate::probes::check::CheckFailure;
 use crate::probes::probe::ProbeKind;
 
-/// Starts the restart reason after a failed post-start hook. The hook's output follows it.
-pub(super) const FAILED_HOOK: &str = "FailedPostStartHook";
+/// Why a container is stopped to be started again. It displays as the message of the event.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RestartReason {
+    /// The cause may quote the hook's output, so it is not logged.
+    #[error("FailedPostStartHook: {0}")]
+    FailedHook(CheckFailure),
+    #[error("{0}")]
+    Other(String),
+}
 
 impl PodActor {
     pub(super) fn log_action(&self, action: &Action) {
@@ -47,10 +55,10 @@ impl PodActor {
         }
     }
 
-    pub(super) fn log_stop(&self, container: &str, grace_seconds: u64, restart_reason: Option<&str>) {
+    pub(super) fn log_stop(&self, container: &str, grace_seconds: u64, restart_reason: Option<&RestartReason>) {
         let reason = match restart_reason {
-            Some(reason) if reason.starts_with(FAILED_HOOK) => "its post-start hook failed".into(),
-            Some(reason) => reason.to_owned(),
+            Some(RestartReason::FailedHook(_)) => "its post-start hook failed".into(),
+            Some(RestartReason::Other(message)) => message.clone(),
             None => self.termination_reason().unwrap_or_else(|| "a restart rule restarts all containers".into()),
         };
         tracing::info!(container, grace_seconds, "stopping the container: {reason}");
@@ -72,13 +80,13 @@ impl PodActor {
         }
     }
 
-    pub(super) fn log_probe_failure(&self, container: &str, kind: ProbeKind, cause: &str) {
+    pub(super) fn log_probe_failure(&self, container: &str, kind: ProbeKind, cause: &CheckFailure) {
         let probe = self.container(container).and_then(|container| match kind {
             ProbeKind::Startup => container.startup_probe,
             ProbeKind::Liveness => container.liveness_probe,
             ProbeKind::Readiness => container.readiness_probe,
         });
-        let cause = handler_failure(probe.is_none_or(|probe| probe.exec.is_some()), cause);
+        let cause = cause.redacted(probe.is_none_or(|probe| probe.exec.is_some()));
         let message = format!("{} probe failed: {cause}", kind.label());
         self.ctx.log_failure(self.pod(), Some(container), "Unhealthy", &message);
     }

@@ -399,7 +399,7 @@ impl PodActor {
             Action::Replace { .. } if now < self.replace_ms => {}
             Action::Replace { name, grace_seconds } => {
                 let message = format!("Container {name} definition changed, will be restarted");
-                self.kill(&name, grace_seconds, Some(message)).await;
+                self.kill(&name, grace_seconds, Some(decisions::RestartReason::Other(message))).await;
             }
             Action::NotePullBackOff { name } => {
                 self.note_pull_back_off(&name).await;
@@ -627,7 +627,7 @@ impl PodActor {
     }
 
     /// Starts stopping a container, or shortens a stop in progress. `restart_reason` is set if it will be restarted.
-    async fn kill(&mut self, name: &str, grace_seconds: u64, restart_reason: Option<String>) {
+    async fn kill(&mut self, name: &str, grace_seconds: u64, restart_reason: Option<decisions::RestartReason>) {
         let Some(container) = self.container(name) else { return };
         let live = self.live.entry(name.to_owned()).or_default();
         live.cancel.cancel();
@@ -645,8 +645,9 @@ impl PodActor {
         if is_shortened {
             tracing::debug!(container = name, grace_seconds, "shortening the grace period");
         } else {
-            self.log_stop(name, grace_seconds, restart_reason.as_deref());
-            let message = restart_reason.unwrap_or_else(|| format!("Stopping container {name}"));
+            self.log_stop(name, grace_seconds, restart_reason.as_ref());
+            let message =
+                restart_reason.map_or_else(|| format!("Stopping container {name}"), |reason| reason.to_string());
             self.ctx.report_event(self.pod(), Some(name), false, "Killing", message).await;
         }
 

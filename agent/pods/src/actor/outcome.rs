@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skiff_runtime::Phase;
 
-use super::decisions::FAILED_HOOK;
+use super::decisions::RestartReason;
 use super::{CONFIG_RETRY_MS, Event, PodActor, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
 use crate::life::addresses::PodIps;
@@ -195,7 +195,7 @@ impl PodActor {
             Event::Sandbox(Err((reason, message))) => {
                 self.sandbox_backoff.attempt_within(now, SETUP_FIRST_MS, SETUP_LONGEST_MS);
                 let retry_ms = now + self.sandbox_backoff.wait_ms;
-                self.observed.sandbox = Sandbox::Failed { message: message.clone(), retry_ms };
+                self.observed.sandbox = Sandbox::Failed { message: message.clone(), retry_ms, awaited: None };
                 self.event(None, true, reason, message).await;
             }
             Event::Blocked(blocked) => self.wait_while_blocked(blocked, now).await,
@@ -216,8 +216,8 @@ impl PodActor {
         }
     }
 
-    async fn wait_while_blocked(&mut self, Blocked { reason, message }: Blocked, now: u64) {
-        self.observed.sandbox = Sandbox::Failed { message: message.clone(), retry_ms: now + BLOCKED_RETRY_MS };
+    async fn wait_while_blocked(&mut self, Blocked { reason, message, awaited }: Blocked, now: u64) {
+        self.observed.sandbox = Sandbox::Failed { message: message.clone(), retry_ms: now + BLOCKED_RETRY_MS, awaited };
 
         let is_recent =
             |(reported, at_ms): &(String, u64)| *reported == message && now.abs_diff(*at_ms) < BLOCKED_REPORT_MS;
@@ -297,8 +297,7 @@ impl PodActor {
                 if let Some(cause) = started.hook_failure {
                     let grace =
                         self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-                    let message = format!("{FAILED_HOOK}: {cause}");
-                    self.kill(name, grace.max(0) as u64, Some(message)).await;
+                    self.kill(name, grace.max(0) as u64, Some(RestartReason::FailedHook(cause))).await;
                 }
             }
             Err(StartError::Image { reason, message }) => {
@@ -363,7 +362,7 @@ impl PodActor {
                 let grace = grace.unwrap_or_else(|| own.unwrap_or(30).max(0) as u64);
                 let word = if kind == ProbeKind::Startup { "startup" } else { "liveness" };
                 let message = format!("Container {name} failed {word} probe, will be restarted");
-                self.kill(name, grace, Some(message)).await;
+                self.kill(name, grace, Some(RestartReason::Other(message))).await;
             }
         }
     }

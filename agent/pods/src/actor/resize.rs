@@ -123,7 +123,12 @@ impl PodActor {
             if needs_restart(container, &has, &given) {
                 seen.replaced = true;
                 let cause = format!("Container {} resize requires restart", container.name);
-                self.kill(&container.name, grace_seconds(self.pod()), Some(cause)).await;
+                self.kill(
+                    &container.name,
+                    grace_seconds(self.pod()),
+                    Some(super::decisions::RestartReason::Other(cause)),
+                )
+                .await;
                 continue;
             }
 

@@ -116,9 +116,9 @@ struct Reader {
 impl Reader {
     fn new(logs: MergedLogs, request: NodeQuery) -> Result<Reader, StreamError> {
         let selector = LabelSelector::parse(&request.query.label_selector);
-        let selector = selector.map_err(|error| StreamError::Failed(error.to_string()))?;
+        let selector = selector.map_err(|error| StreamError::InvalidSelector(error.to_string()))?;
         if request.namespace.is_empty() || request.namespace.contains(['/', '.']) {
-            return Err(StreamError::Failed(format!("{:?} is not the name of a namespace", request.namespace)));
+            return Err(StreamError::InvalidNamespace(request.namespace));
         }
 
         Ok(Reader {

@@ -86,10 +86,22 @@ pub enum Sandbox {
         message: String,
         /// When to try again.
         retry_ms: u64,
+        /// Set if the pod waits for data on this node.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        awaited: Option<AwaitedData>,
     },
     /// The helper died, and the remains must be removed.
     Lost,
     TearingDown,
+}
+
+/// The data without which a pod gets no sandbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AwaitedData {
+    /// A `local-path` volume, by the name of its directory.
+    Volume(String),
+    /// A Compose service's folder, by its ID.
+    Folder(String),
 }
 
 /// The state of the files in the pod's volumes.

@@ -396,8 +396,8 @@ mod tests {
         let ready = Sandbox::Ready { ip: None };
         check(Sandbox::None, Volumes::None, "createsandbox");
         check(Sandbox::Creating, Volumes::None, "");
-        check(Sandbox::Failed { message: String::new(), retry_ms: 200 }, Volumes::None, "");
-        check(Sandbox::Failed { message: String::new(), retry_ms: 100 }, Volumes::None, "createsandbox");
+        check(Sandbox::Failed { message: String::new(), retry_ms: 200, awaited: None }, Volumes::None, "");
+        check(Sandbox::Failed { message: String::new(), retry_ms: 100, awaited: None }, Volumes::None, "createsandbox");
         check(Sandbox::Lost, Volumes::Ready, "teardown");
         check(ready.clone(), Volumes::None, "preparevolumes");
         check(ready.clone(), Volumes::Preparing, "");

@@ -5,11 +5,19 @@
 use std::fmt;
 use std::str::FromStr;
 
-use skiff_types::quantity::{Format, Quantity};
+use skiff_types::quantity::{Format, Quantity, QuantityError};
 
-skiff_types::message_error! {
-    /// A value of `--system-reserved` that cannot be parsed.
-    InvalidReservation
+/// A value of `--system-reserved` that cannot be parsed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidReservation {
+    #[error("{0:?} is not RESOURCE=AMOUNT, as in memory=1Gi")]
+    Syntax(String),
+    #[error("{amount:?} is not a valid amount of {resource}: {cause}")]
+    Amount { resource: String, amount: String, cause: QuantityError },
+    #[error("{0:?} cannot be reserved; use cpu, memory or ephemeral-storage")]
+    UnknownResource(String),
+    #[error("{0:?} is negative")]
+    Negative(String),
 }
 
 /// Reserved resources. The default reserves nothing.
@@ -40,19 +48,21 @@ impl FromStr for Reserved {
     fn from_str(text: &str) -> Result<Reserved, InvalidReservation> {
         let mut reserved = Reserved::default();
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
-            let (name, amount) =
-                part.split_once('=').ok_or_else(|| format!("{part:?} is not RESOURCE=AMOUNT, as in memory=1Gi"))?;
-            let amount =
-                Quantity::parse(amount).map_err(|why| format!("{amount:?} is not a valid amount of {name}: {why}"))?;
+            let (name, amount) = part.split_once('=').ok_or_else(|| InvalidReservation::Syntax(part.into()))?;
+            let amount = Quantity::parse(amount).map_err(|cause| InvalidReservation::Amount {
+                resource: name.into(),
+                amount: amount.into(),
+                cause,
+            })?;
 
             let (field, value) = match name {
                 "cpu" => (&mut reserved.cpu_millis, amount.milli_value()),
                 "memory" => (&mut reserved.memory_bytes, amount.value()),
                 "ephemeral-storage" => (&mut reserved.ephemeral_storage_bytes, amount.value()),
-                _ => return Err(format!("{name:?} cannot be reserved; use cpu, memory or ephemeral-storage").into()),
+                _ => return Err(InvalidReservation::UnknownResource(name.into())),
             };
             if value < 0 {
-                return Err(format!("{part:?} is negative").into());
+                return Err(InvalidReservation::Negative(part.into()));
             }
             *field = value;
         }
@@ -68,7 +78,7 @@ mod tests {
     fn parses_and_formats() {
         let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Reserved>(), expect) {
             (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
-            (Err(why), Err(expect)) => assert!(why.0.contains(expect), "{text}: {why}"),
+            (Err(why), Err(expect)) => assert!(why.to_string().contains(expect), "{text}: {why}"),
             (read, _) => panic!("{text}: {read:?}"),
         };
         check("", Ok(""));

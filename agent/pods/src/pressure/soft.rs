@@ -9,9 +9,12 @@ use std::time::Duration;
 use crate::pressure::signals::Signal;
 use crate::pressure::thresholds::{Shortage, Thresholds};
 
-skiff_types::message_error! {
-    /// A value of `--eviction-soft-grace-period` that cannot be parsed.
-    InvalidGracePeriods
+/// A value of `--eviction-soft-grace-period` that cannot be parsed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{entry:?} is not SIGNAL=DURATION, as in memory.available=90s")]
+pub struct InvalidGracePeriods {
+    /// The first invalid entry of the list.
+    pub entry: String,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -81,10 +84,8 @@ impl FromStr for GracePeriods {
             Some((signal, skiff_types::duration::parse(period).ok()?))
         };
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        let all = parts.map(|part| {
-            read(part).ok_or_else(|| format!("{part:?} is not SIGNAL=DURATION, as in memory.available=90s"))
-        });
-        Ok(GracePeriods(all.collect::<Result<_, String>>()?))
+        let periods = parts.map(|part| read(part).ok_or_else(|| InvalidGracePeriods { entry: part.into() }));
+        periods.collect::<Result<_, _>>().map(GracePeriods)
     }
 }
 

@@ -3,13 +3,32 @@
 use std::fmt;
 use std::str::FromStr;
 
-use skiff_types::quantity::{Format, Quantity};
+use skiff_types::quantity::{Format, Quantity, QuantityError};
 
 use crate::pressure::signals::{Signal, SignalReadings};
 
-skiff_types::message_error! {
-    /// A value of `--eviction-hard` or `--eviction-soft` that cannot be parsed.
-    InvalidThresholds
+/// A value of `--eviction-hard` or `--eviction-soft` that cannot be parsed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidThresholds {
+    #[error("{0:?} is not SIGNAL<AMOUNT, as in memory.available<100Mi")]
+    Syntax(String),
+    #[error("{name:?} is not a signal; use one of {}", Signal::ALL.map(Signal::name).join(", "))]
+    UnknownSignal { name: String },
+    #[error("{0} is specified twice")]
+    Duplicate(String),
+    #[error("{bound:?} is not a valid threshold for {signal}: {cause}")]
+    Bound { signal: String, bound: String, cause: InvalidBound },
+}
+
+/// Why the amount of one threshold is invalid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidBound {
+    #[error("{0}")]
+    Quantity(QuantityError),
+    #[error("it must be more than 0")]
+    NotPositive,
+    #[error("a percentage must be from 0% to 100%")]
+    Percentage,
 }
 
 /// Thresholds by signal. Signals without one are ignored.
@@ -90,19 +109,15 @@ impl Bound {
     }
 
     /// As in the kubelet, 0% and 100% disable the threshold and yield `None`.
-    fn parse(text: &str) -> Result<Option<Bound>, String> {
+    fn parse(text: &str) -> Result<Option<Bound>, InvalidBound> {
         let Some(share) = text.strip_suffix('%') else {
-            let amount = Quantity::parse(text).map_err(|error| error.to_string())?;
-            return if amount.value() > 0 {
-                Ok(Some(Bound::Amount(amount)))
-            } else {
-                Err("it must be more than 0".into())
-            };
+            let amount = Quantity::parse(text).map_err(InvalidBound::Quantity)?;
+            return if amount.value() > 0 { Ok(Some(Bound::Amount(amount))) } else { Err(InvalidBound::NotPositive) };
         };
         match share.parse::<f64>() {
             Ok(0.0 | 100.0) => Ok(None),
             Ok(percent) if (0.0..100.0).contains(&percent) => Ok(Some(Bound::Percent(percent))),
-            _ => Err("a percentage must be from 0% to 100%".into()),
+            _ => Err(InvalidBound::Percentage),
         }
     }
 }
@@ -130,19 +145,19 @@ impl FromStr for Thresholds {
         let mut all = Vec::new();
         let mut named = Vec::new();
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
-            let (name, bound) = part
-                .split_once('<')
-                .ok_or_else(|| format!("{part:?} is not SIGNAL<AMOUNT, as in memory.available<100Mi"))?;
-            let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name).ok_or_else(|| {
-                format!("{name:?} is not a signal; use one of {}", Signal::ALL.map(Signal::name).join(", "))
-            })?;
+            let (name, bound) = part.split_once('<').ok_or_else(|| InvalidThresholds::Syntax(part.into()))?;
+            let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name);
+            let signal = signal.ok_or_else(|| InvalidThresholds::UnknownSignal { name: name.into() })?;
             if named.contains(&signal) {
-                return Err(format!("{name} is specified twice").into());
+                return Err(InvalidThresholds::Duplicate(name.into()));
             }
             named.push(signal);
 
-            let bound =
-                Bound::parse(bound).map_err(|why| format!("{bound:?} is not a valid threshold for {name}: {why}"))?;
+            let bound = Bound::parse(bound).map_err(|cause| InvalidThresholds::Bound {
+                signal: name.into(),
+                bound: bound.into(),
+                cause,
+            })?;
             all.extend(bound.map(|bound| (signal, bound)));
         }
         Ok(Thresholds(all))
@@ -158,7 +173,7 @@ mod tests {
     fn parses_and_formats() {
         let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Thresholds>(), expect) {
             (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
-            (Err(why), Err(expect)) => assert!(why.0.contains(expect), "{text}: {why}"),
+            (Err(why), Err(expect)) => assert!(why.to_string().contains(expect), "{text}: {why}"),
             (read, _) => panic!("{text}: {read:?}"),
         };
         check("", Ok(""));

@@ -30,6 +30,36 @@ pub enum ProbeCheck {
     Grpc { port: u16, service: String },
 }
 
+/// Why a probe or a hook failed. It displays as the cause in the pod's event.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CheckFailure {
+    /// The command printed nothing.
+    #[error("command exited with code {0}")]
+    ExitCode(i32),
+    /// The command failed with this output.
+    #[error("{0}")]
+    Output(String),
+    #[error("command {command:?} timed out: no response within {timeout:?}")]
+    CommandTimeout { command: String, timeout: Duration },
+    #[error("{request}: no response within {timeout:?}")]
+    RequestTimeout { request: String, timeout: Duration },
+    /// The handler is invalid, the command could not run, or the request failed.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl CheckFailure {
+    /// The cause for the node's log, without the command line and the output of an exec handler.
+    pub fn redacted(&self, is_exec: bool) -> String {
+        match self {
+            CheckFailure::ExitCode(_) => self.to_string(),
+            CheckFailure::CommandTimeout { .. } => "the command timed out".into(),
+            _ if is_exec => "the command failed; the pod's events have its output".into(),
+            _ => self.to_string(),
+        }
+    }
+}
+
 impl ProbeCheck {
     /// Builds the check for a probe, resolving named ports in the container.
     pub fn from_probe(probe: &Probe, container: &Container) -> Result<ProbeCheck, String> {
@@ -62,38 +92,42 @@ impl ProbeCheck {
         Err("the probe has no handler".into())
     }
 
-    /// Runs the check. A success may come with a warning; the error is the message of a failure.
-    pub async fn run(&self, target: &ProbeTarget, timeout: Duration) -> Result<Option<String>, String> {
+    /// Runs the check. A success may come with a warning.
+    pub async fn run(&self, target: &ProbeTarget, timeout: Duration) -> Result<Option<String>, CheckFailure> {
         let run = async {
             match self {
                 ProbeCheck::Exec(command) => exec(target, command).await.map(|_| None),
-                ProbeCheck::Http(get) => get.probe(target).await,
-                ProbeCheck::Tcp { host, port } => connect(target, host, *port).await.map(|_| None),
+                ProbeCheck::Http(get) => get.probe(target).await.map_err(CheckFailure::Other),
+                ProbeCheck::Tcp { host, port } => {
+                    connect(target, host, *port).await.map(|_| None).map_err(CheckFailure::Other)
+                }
                 ProbeCheck::Grpc { port, service } => {
-                    let stream = connect(target, "", *port).await?;
-                    crate::probes::health::check(stream, target.ip, *port, service).await.map(|_| None)
+                    let stream = connect(target, "", *port).await.map_err(CheckFailure::Other)?;
+                    let checked = crate::probes::health::check(stream, target.ip, *port, service).await;
+                    checked.map(|_| None).map_err(CheckFailure::Other)
                 }
             }
         };
         match tokio::time::timeout(timeout, run).await {
             Ok(result) => result,
-            Err(_) => Err(format!("{}: no response within {timeout:?}", self.name(target))),
+            Err(_) => Err(self.timed_out(target, timeout)),
         }
     }
 
-    fn name(&self, target: &ProbeTarget) -> String {
-        match self {
-            ProbeCheck::Exec(command) => format!("command {:?} timed out", command.join(" ")),
+    fn timed_out(&self, target: &ProbeTarget, timeout: Duration) -> CheckFailure {
+        let request = match self {
+            ProbeCheck::Exec(command) => return CheckFailure::CommandTimeout { command: command.join(" "), timeout },
             ProbeCheck::Http(get) => get.describe(target),
             ProbeCheck::Tcp { port, .. } => format!("dial tcp {}:{port}", target.ip),
             ProbeCheck::Grpc { port, .. } => format!("grpc {}:{port}", target.ip),
-        }
+        };
+        CheckFailure::RequestTimeout { request, timeout }
     }
 }
 
-async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, String> {
+async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, CheckFailure> {
     let spec = ExecSpec { container: target.container_id.clone(), args: command.to_vec(), ..ExecSpec::default() };
-    let mut session = target.pod.exec(spec, false).await.map_err(|error| error.to_string())?;
+    let mut session = target.pod.exec(spec, false).await.map_err(|error| CheckFailure::Other(error.to_string()))?;
     let stdout = session.io.stdout.take();
     let stderr = session.io.stderr.take();
 
@@ -110,10 +144,10 @@ async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, String
 
     let (out, err) = tokio::join!(read(stdout), read(stderr));
     let text = String::from_utf8_lossy(&[out, err].concat()).trim_end().to_owned();
-    match session.wait().await.map_err(|error| error.to_string())? {
+    match session.wait().await.map_err(|error| CheckFailure::Other(error.to_string()))? {
         0 => Ok(text),
-        code if text.is_empty() => Err(format!("command exited with code {code}")),
-        _ => Err(text),
+        code if text.is_empty() => Err(CheckFailure::ExitCode(code)),
+        _ => Err(CheckFailure::Output(text)),
     }
 }
 
@@ -121,6 +155,25 @@ async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, String
 mod tests {
     use super::*;
     use skiff_json::json;
+
+    #[test]
+    fn logged_causes_omit_commands_and_output() {
+        let timeout = CheckFailure::CommandTimeout { command: "login hunter2".into(), timeout: Duration::from_secs(1) };
+        assert_eq!(timeout.to_string(), "command \"login hunter2\" timed out: no response within 1s");
+
+        for (is_exec, failure, expected) in [
+            (true, CheckFailure::ExitCode(3), "command exited with code 3"),
+            (
+                true,
+                CheckFailure::Output("command exited with code 3 hunter2".into()),
+                "the command failed; the pod's events have its output",
+            ),
+            (true, timeout, "the command timed out"),
+            (false, CheckFailure::Other("refused".into()), "refused"),
+        ] {
+            assert_eq!(failure.redacted(is_exec), expected);
+        }
+    }
 
     #[test]
     fn builds_checks_from_probes() {

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::sync::mpsc;
 
 use crate::metrics;
-use crate::probes::check::ProbeCheck;
+use crate::probes::check::{CheckFailure, ProbeCheck};
 use crate::probes::target::ProbeTarget;
 
 /// Initial retry delay after the first failed check.
@@ -46,7 +46,7 @@ pub enum ProbeUpdate {
     /// Readiness changed.
     Ready(bool),
     /// One check failed.
-    Failed(ProbeKind, String),
+    Failed(ProbeKind, CheckFailure),
     /// One check succeeded with a warning.
     Warning(ProbeKind, String),
     /// The failure threshold was reached and the container must restart, with the probe's grace period in seconds if
@@ -159,7 +159,7 @@ async fn watch(
     loop {
         let result = match &check {
             Ok(check) => check.run(target, timeout).await,
-            Err(reason) => Err(reason.clone()),
+            Err(reason) => Err(CheckFailure::Other(reason.clone())),
         };
 
         let success = result.is_ok();

@@ -25,7 +25,7 @@ const RETRY: Duration = Duration::from_secs(10);
 pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Result<(), String> {
     let dir = &ctx.deps.mounts.dir;
     if places.iter().any(|place| place.path.starts_with(&dir.0)) {
-        dir.share()?;
+        dir.share().map_err(|error| error.to_string())?;
     }
 
     for place in places {
@@ -61,7 +61,7 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Resu
 
 async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, place: ResolvedVolume) -> Result<(), String> {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
-    let policy = match ctx.deps.mounts.set_up(pod, wanted, place.read_only).await? {
+    let policy = match ctx.deps.mounts.set_up(pod, wanted, place.read_only).await.map_err(|error| error.to_string())? {
         Ownership::Unchanged => return Ok(()),
         Ownership::Apply => context.fs_group_change_policy,
         Ownership::ApplyOnMismatch => Some("OnRootMismatch".into()),
@@ -80,7 +80,7 @@ pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let _ = tokio::task::spawn_blocking(move || exposed::remove(&kubelet, &dir)).await;
 
     let (unmounted, unprepared) = tokio::join!(ctx.deps.mounts.tear_down(&uid), ctx.deps.claims.unprepare(&uid));
-    let unmounted = unmounted.map_err(String::from);
+    let unmounted = unmounted.map_err(|error| error.to_string());
     let unprepared = unprepared.map_err(String::from);
     for (reason, outcome) in [("FailedUnmount", &unmounted), ("FailedUnprepareDynamicResources", &unprepared)] {
         if let Err(why) = outcome {
@@ -107,7 +107,7 @@ pub async fn sweep(ctx: Arc<Context>, mut uids: BTreeSet<String>) -> TaskResult 
 async fn release_orphan(ctx: &Context, uid: &str) {
     tracing::debug!(uid, "releasing volumes and claims: their pod is not assigned to this node");
     loop {
-        let unmounted = ctx.deps.mounts.tear_down(uid).await.map_err(String::from);
+        let unmounted = ctx.deps.mounts.tear_down(uid).await.map_err(|error| error.to_string());
         let unprepared = ctx.deps.claims.unprepare(uid).await.map_err(String::from);
         let Err(error) = unmounted.and(unprepared) else { return };
 

@@ -11,6 +11,7 @@ use tracing::Instrument as _;
 use crate::context::Context;
 use crate::desired::DesiredState;
 use crate::life::exclusion::Conflict;
+use crate::life::observed::AwaitedData;
 use crate::storage::folders::{FolderError, LocalFolders};
 use crate::storage::local_volumes::LocalVolumes;
 use crate::storage::move_record::{MoveRecord, State};
@@ -22,6 +23,7 @@ use crate::storage::volumes::claims;
 pub struct Blocked {
     pub reason: &'static str,
     pub message: String,
+    pub awaited: Option<AwaitedData>,
 }
 
 /// Creates the pod's new `local-path` volumes and registers it as running. Its sandbox must use the same `state`.
@@ -35,7 +37,7 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
     for volume in volumes {
         if let Some(image) = replicated::image_of(volume).filter(|_| volume_moves::is_held(volume)) {
             let message = format!("The volume {image:?} is being moved or restored; see `skiff volume ls`");
-            return Err(Blocked { reason: "FailedMount", message });
+            return Err(Blocked { reason: "FailedMount", message, awaited: None });
         }
 
         let Some(local) = LocalVolume::of(volume).filter(|local| local.node == ctx.config.node_name) else { continue };
@@ -52,13 +54,14 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
         if let Err(error) = prepared.unwrap_or_else(|error| Err(std::io::Error::from(error).into())) {
             let message =
                 format!("MountVolume.SetUp failed for volume {:?} on {}: {error}", local.directory, local.node);
-            return Err(Blocked { reason: "FailedMount", message });
+            let awaited = Some(AwaitedData::Volume(local.directory.to_owned()));
+            return Err(Blocked { reason: "FailedMount", message, awaited });
         }
     }
 
     ctx.running.acquire(pod, state).map_err(|conflict| {
         let reason = if matches!(conflict, Conflict::SameName { .. }) { "PreviousPodRunning" } else { "FailedMount" };
-        Blocked { reason, message: conflict.to_string() }
+        Blocked { reason, message: conflict.to_string(), awaited: None }
     })?;
 
     // A move or a restore sets its hold and then looks for running pods, so one of the two sees the other.
@@ -68,13 +71,15 @@ pub async fn check(ctx: &Context, pod: &Pod, state: &DesiredState) -> Result<(),
             return Err(Blocked {
                 reason: "FailedMount",
                 message: format!("The volume {directory:?} is not available: {error}"),
+                awaited: None,
             });
         }
     }
 
     if let Err(error) = check_folders(ctx, pod, state).await {
         ctx.running.release(pod);
-        return Err(Blocked { reason: "FailedMount", message: format!("MountVolume.SetUp failed: {error}") });
+        let awaited = error.downcast_ref().and_then(FolderError::awaited);
+        return Err(Blocked { reason: "FailedMount", message: format!("MountVolume.SetUp failed: {error}"), awaited });
     }
     Ok(())
 }

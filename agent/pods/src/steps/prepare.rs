@@ -89,7 +89,7 @@ pub async fn sandbox(
 async fn has_handler(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.clone());
     let Some(class) = class.filter(|class| !class.is_empty()) else { return Ok(()) };
-    let handler = ctx.deps.classes.handler(class).await?;
+    let handler = ctx.deps.classes.handler(class).await.map_err(|error| error.to_string())?;
     if HANDLERS.contains(&handler.as_str()) {
         return Ok(());
     }
@@ -112,7 +112,8 @@ pub async fn clear(ctx: &Context, pod: &Pod) {
 pub async fn attach(ctx: &Context, pod: &Pod, runtime_pod: &RuntimePod) -> Result<Vec<IpAddr>, String> {
     let netns = runtime_pod.netns_path().map_err(|error| error.to_string())?;
     let network = &ctx.deps.network;
-    let ips = network.attach(identity(pod), netns.clone(), host_ports(pod), crate::spec::bandwidth::of(pod)?).await?;
+    let attaching = network.attach(identity(pod), netns.clone(), host_ports(pod), crate::spec::bandwidth::of(pod)?);
+    let ips = attaching.await.map_err(|error| error.to_string())?;
 
     let dns_ip = ctx.config.cluster_dns.iter().find_map(|ip| ip.parse().ok().filter(IpAddr::is_ipv4));
     if docker::has_docker_network(pod)
@@ -136,7 +137,7 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, runtime_pod: Option<RuntimePod>
         metrics::runtime("stop_podsandbox", deleting).await.map_err(|error| error.to_string())?;
     }
     if has_pod_network {
-        ctx.deps.network.detach(identity(pod).uid).await?;
+        ctx.deps.network.detach(identity(pod).uid).await.map_err(|error| error.to_string())?;
     }
     ctx.running.release(pod);
     mounts::tear_down(ctx, pod).await

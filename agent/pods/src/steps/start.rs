@@ -19,7 +19,7 @@ use crate::life::lease;
 use crate::life::observed::{container_id, public_id};
 use crate::logging;
 use crate::metrics;
-use crate::probes::check::ProbeCheck;
+use crate::probes::check::{CheckFailure, ProbeCheck};
 use crate::probes::http::HttpGet;
 use crate::probes::target::ProbeTarget;
 use crate::spec::admit;
@@ -55,7 +55,7 @@ pub struct Started {
     /// The image reference for the status.
     pub image_ref: String,
     /// The post-start hook failed: the container must be killed.
-    pub hook_failure: Option<String>,
+    pub hook_failure: Option<CheckFailure>,
 }
 
 /// The reason that a container did not start.
@@ -395,10 +395,10 @@ pub async fn report_hook_failure(
     container: &str,
     kind: &str,
     hook: &LifecycleHandler,
-    cause: &str,
+    cause: &CheckFailure,
 ) {
     let reason = format!("Failed{kind}");
-    let logged = logging::handler_failure(hook.exec.is_some(), cause);
+    let logged = cause.redacted(hook.exec.is_some());
     ctx.log_failure(pod, Some(container), &reason, &format!("{kind} failed: {logged}"));
     ctx.report_event(pod, Some(container), true, &reason, format!("{kind} failed: {cause}")).await;
 }
@@ -409,15 +409,22 @@ pub async fn run_hook(
     container: &Container,
     target: &ProbeTarget,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), CheckFailure> {
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0) as u64).min(timeout)).await;
         return Ok(());
     }
     let check = match (&hook.exec, &hook.http_get) {
         (Some(exec), _) => ProbeCheck::Exec(exec.command.clone().unwrap_or_default()),
-        (None, Some(get)) => return HttpGet::of(get, container)?.run_as_hook(target, timeout).await,
-        (None, None) => return Err("the hook has no handler that can run (use exec, httpGet or sleep)".into()),
+        (None, Some(get)) => {
+            let get = HttpGet::of(get, container).map_err(CheckFailure::Other)?;
+            return get.run_as_hook(target, timeout).await.map_err(CheckFailure::Other);
+        }
+        (None, None) => {
+            return Err(CheckFailure::Other(
+                "the hook has no handler that can run (use exec, httpGet or sleep)".into(),
+            ));
+        }
     };
     check.run(target, timeout).await.map(drop)
 }

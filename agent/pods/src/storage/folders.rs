@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use skiff_folders::{Folder, State, is_id};
 use skiff_runtime::{durable, private};
 
+use crate::life::observed::AwaitedData;
 use crate::storage::folder_disks::{Disks, MountTable, PLACEHOLDERS, STAGING, is_filled_since};
-use crate::storage::local_volumes::sandbox_failures;
+use crate::storage::local_volumes::awaited_data;
 
 /// A single file that a service mounts counts as a folder. Its copy is a tree with only this entry.
 pub const SINGLE_FILE: &str = ".skiff-file";
@@ -58,6 +59,17 @@ pub enum FolderError {
     NotRecorded,
     #[error("cannot access the folder or its record: {0}")]
     Io(#[from] io::Error),
+}
+
+impl FolderError {
+    /// The folder whose data must return before a pod can start.
+    pub(crate) fn awaited(&self) -> Option<AwaitedData> {
+        match self {
+            FolderError::Awaited { folder } => Some(AwaitedData::Folder(folder.id())),
+            FolderError::DiskMissing { folder, .. } => Some(AwaitedData::Folder(folder.id())),
+            _ => None,
+        }
+    }
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -126,8 +138,8 @@ impl LocalFolders {
             return Vec::new();
         }
 
-        let failures: Vec<_> = sandbox_failures(pods_dir).collect();
-        let is_awaited = |record: &&Record| failures.iter().any(|message| message.contains(&record.folder.id()));
+        let awaited: Vec<_> = awaited_data(pods_dir).collect();
+        let is_awaited = |record: &&Record| awaited.contains(&AwaitedData::Folder(record.folder.id()));
         records.iter().filter(is_awaited).filter_map(|record| self.check_disks(record).err()).collect()
     }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use skiff_runtime::{durable, private};
 
-use crate::life::observed::Sandbox;
+use crate::life::observed::{AwaitedData, Sandbox};
 use crate::life::record::PodRecord;
 use crate::storage::volumes::set_group_and_mode;
 
@@ -114,7 +114,8 @@ impl LocalVolumes {
             Err(error) => return vec![error],
         };
 
-        let is_awaited = |name: &&String| sandbox_failures(pods_dir).any(|message| message.contains(*name));
+        let is_awaited =
+            |name: &&String| awaited_data(pods_dir).any(|data| data == AwaitedData::Volume((*name).clone()));
         missing.iter().filter(is_awaited).filter_map(|name| self.check(name).err()).collect()
     }
 
@@ -200,11 +201,11 @@ impl LocalVolumes {
     }
 }
 
-/// Why the pods in `pods_dir` that have no sandbox wait.
-pub(super) fn sandbox_failures(pods_dir: &Path) -> impl Iterator<Item = String> {
+/// The data for which the pods in `pods_dir` wait.
+pub(super) fn awaited_data(pods_dir: &Path) -> impl Iterator<Item = AwaitedData> {
     let pods = fs::read_dir(pods_dir).into_iter().flatten().flatten();
     pods.filter_map(|pod| match PodRecord::load(&pod.path())?.observed.sandbox {
-        Sandbox::Failed { message, .. } => Some(message),
+        Sandbox::Failed { awaited, .. } => awaited,
         _ => None,
     })
 }
@@ -303,6 +304,29 @@ mod tests {
                 scope.spawn(|| volumes.accept_volume(&name).unwrap());
             });
             assert_eq!(volumes.recorded(&name).unwrap(), observe(&volumes.dir.join(&name)).unwrap());
+        }
+    }
+
+    #[test]
+    fn a_missing_volume_is_a_fault_only_while_a_pod_waits_for_it() {
+        let agent = skiff_test_support::temp_dir("volume-faults");
+        let pods_dir = agent.path().join("pods");
+        let volumes = LocalVolumes::new(&agent.path().join("volumes"));
+        volumes.prepare("present", false, None).unwrap();
+        volumes.prepare("data", true, None).unwrap_err();
+
+        for (awaited, faults) in [
+            (Some(AwaitedData::Volume("data".into())), 1),
+            (Some(AwaitedData::Volume("data-2".into())), 0),
+            (Some(AwaitedData::Folder("data".into())), 0),
+            (None, 0),
+        ] {
+            let mut record =
+                PodRecord { pod: Default::default(), observed: Default::default(), status: Default::default() };
+            record.observed.sandbox = Sandbox::Failed { message: "data".into(), retry_ms: 0, awaited: awaited.clone() };
+            record.save(&pods_dir.join("uid")).unwrap();
+
+            assert_eq!(volumes.faults(&pods_dir).len(), faults, "{awaited:?}");
         }
     }
 }

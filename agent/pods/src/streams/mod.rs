@@ -1,6 +1,7 @@
 //! Logs, exec, attach and port forwarding as byte channels, independent of any wire protocol.
 
 pub mod directory;
+mod error;
 pub mod logs;
 pub mod relay;
 
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::probes::netns;
 use directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
+pub use error::StreamError;
 use logs::LogRange;
 use relay::{ExecStream, Peer};
 
@@ -44,26 +46,6 @@ pub struct ExecRequest {
     pub window: Option<(u16, u16)>,
 }
 
-/// The reason that a stream could not be opened.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StreamError {
-    /// No such pod on this node.
-    #[error("pod {name:?} is not on this node")]
-    NoPod {
-        /// `namespace/name`.
-        name: String,
-    },
-    /// The pod has no such container, or several.
-    #[error("{0}")]
-    NoContainer(String),
-    /// The container is not running, or has never run.
-    #[error("{0}")]
-    NotRunning(String),
-    /// The runtime operation failed.
-    #[error("{0}")]
-    Failed(String),
-}
-
 impl PodDirectory {
     fn find(&self, namespace: &str, name: &str) -> Result<PodSnapshot, StreamError> {
         self.get(namespace, name).ok_or_else(|| StreamError::NoPod { name: format!("{namespace}/{name}") })
@@ -78,7 +60,7 @@ impl PodDirectory {
         let pod = self.find(namespace, name)?;
         // As in kubectl, default to the first container.
         let found = pod.containers.iter().find(|(have, _)| have == container || container.is_empty()).cloned();
-        let missing = || StreamError::NoContainer(format!("container {container} is not valid for pod {name}"));
+        let missing = || StreamError::NoContainer { pod: name.into(), container: container.into() };
         let (container, visible) = found.ok_or_else(missing)?;
         Ok((pod, container, visible))
     }
@@ -87,13 +69,14 @@ impl PodDirectory {
     pub fn logs(&self, request: &LogRequest) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, StreamError> {
         let (_, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
         let wanted = if request.previous { visible.previous } else { visible.log };
-        let kind = if request.previous { "previous terminated container" } else { "container" };
-        let path = wanted.ok_or_else(|| {
-            StreamError::NotRunning(format!(
-                "{kind} {container:?} in pod {:?} has no log: it has not been started",
-                request.name
-            ))
-        })?;
+        let Some(path) = wanted else {
+            let pod = request.name.clone();
+            return Err(if request.previous {
+                StreamError::NoPreviousLog { pod, container }
+            } else {
+                StreamError::NoLog { pod, container }
+            });
+        };
 
         let mut range = request.range.clone();
         range.follow &= !request.previous;
@@ -112,7 +95,7 @@ impl PodDirectory {
     pub async fn exec(&self, request: &ExecRequest) -> Result<ExecStream, StreamError> {
         let (pod, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
         let (Some(sandbox), Some(id)) = (pod.sandbox, visible.running) else {
-            return Err(StreamError::NotRunning(format!("container not found or not running (\"{container}\")")));
+            return Err(StreamError::ExecNotRunning { container });
         };
 
         let spec = ExecSpec {
@@ -123,7 +106,7 @@ impl PodDirectory {
             ..ExecSpec::default()
         };
         let mut session =
-            sandbox.exec(spec, request.stdin).await.map_err(|error| StreamError::Failed(error.to_string()))?;
+            sandbox.exec(spec, request.stdin).await.map_err(|error| StreamError::Exec(error.to_string()))?;
 
         let (sender, exit) = oneshot::channel();
         let gone = CancellationToken::new();
@@ -131,7 +114,7 @@ impl PodDirectory {
         let tty = request.tty;
         tokio::spawn(async move {
             tokio::select! {
-                code = session.wait() => drop(sender.send(code.map_err(|error| error.to_string()))),
+                code = session.wait() => drop(sender.send(code.map_err(|error| StreamError::Wait(error.to_string())))),
                 // Dropping the session kills the program.
                 () = gone.cancelled(), if tty => {}
             }
@@ -143,12 +126,9 @@ impl PodDirectory {
     pub async fn attach(&self, request: &ExecRequest) -> Result<ExecStream, StreamError> {
         let (pod, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
         let (Some(sandbox), Some(id)) = (pod.sandbox, visible.running) else {
-            return Err(StreamError::NotRunning(format!(
-                "container {container:?} in pod {:?} is not running",
-                request.name
-            )));
+            return Err(StreamError::AttachNotRunning { pod: request.name.clone(), container });
         };
-        let attached = sandbox.attach(&id).await.map_err(|error| StreamError::Failed(error.to_string()))?;
+        let attached = sandbox.attach(&id).await.map_err(|error| StreamError::Attach(error.to_string()))?;
 
         let (sender, exit) = oneshot::channel();
         // An attach succeeds when its streams close. The pod's status reports the container's exit.
@@ -160,12 +140,16 @@ impl PodDirectory {
     /// A connection to a port on the pod's own loopback address.
     pub async fn port_forward(&self, namespace: &str, name: &str, port: u16) -> Result<TcpStream, StreamError> {
         let pod = self.find(namespace, name)?;
-        let sandbox = pod.sandbox.ok_or_else(|| StreamError::NotRunning(format!("pod {name:?} is not running")))?;
-        let netns = sandbox.netns_path().map_err(|error| StreamError::Failed(error.to_string()))?;
+        let sandbox = pod.sandbox.ok_or_else(|| StreamError::NoSandbox { pod: name.into() })?;
+        let netns = sandbox.netns_path().map_err(|error| StreamError::FindNetworkNamespace(error.to_string()))?;
         let netns = pod.own_network.then_some(netns);
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], port));
         let stream = netns::connect(netns.as_deref(), address).await;
-        stream
-            .map_err(|error| StreamError::Failed(format!("connect to port {port} in pod {namespace}/{name}: {error}")))
+        stream.map_err(|error| StreamError::Connect {
+            namespace: namespace.into(),
+            pod: name.into(),
+            port,
+            cause: error.to_string(),
+        })
     }
 }

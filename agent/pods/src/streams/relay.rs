@@ -13,6 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::error::StreamError;
+
 /// Queue length. Together with the chunk size, it bounds memory per direction.
 const QUEUE_MAX: usize = 8;
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -47,7 +49,7 @@ pub struct ExecStream {
     /// Terminal resizes, as columns and rows.
     pub resize: mpsc::Sender<(u16, u16)>,
     /// The exit code. It can arrive before all output is read, so read the output first.
-    pub exit: oneshot::Receiver<Result<i32, String>>,
+    pub exit: oneshot::Receiver<Result<i32, StreamError>>,
     /// Cancels the relay tasks on drop.
     pub cancel_guard: DropGuard,
 }
@@ -67,7 +69,7 @@ pub enum Peer {
 pub fn connect(
     io: ExecIo,
     stdin: bool,
-    exit: oneshot::Receiver<Result<i32, String>>,
+    exit: oneshot::Receiver<Result<i32, StreamError>>,
     gone: CancellationToken,
     peer: Peer,
 ) -> ExecStream {

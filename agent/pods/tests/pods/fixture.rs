@@ -97,7 +97,8 @@ struct Labelled;
 impl NodeSource for Labelled {
     fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, skiff_pods::NodeError>> {
         let node = json!({"metadata": {"name": "node-1", "labels": {"disk": "ssd"}}});
-        async { skiff_json::from_value(node).map_err(|error| error.to_string().into()) }.boxed()
+        async { skiff_json::from_value(node).map_err(|error| skiff_pods::NodeError::ReadNode(error.to_string())) }
+            .boxed()
     }
 }
 
@@ -417,11 +418,12 @@ impl Cluster for NoCluster {
 
     fn request(
         &self,
-        _: &'static str,
-        _: String,
+        method: &'static str,
+        path: String,
         _: Value,
     ) -> BoxFuture<'_, Result<(u16, Value), skiff_volumes::ApiFailure>> {
-        async { Err("there is no cluster".into()) }.boxed()
+        async move { Err(skiff_volumes::ApiFailure::Unreachable { method, path, cause: "there is no cluster".into() }) }
+            .boxed()
     }
 
     fn volume(&self, _: &str, _: &str) -> Option<Arc<PersistentVolume>> {

@@ -57,7 +57,11 @@ impl TokenSource for DelayedTokens {
     fn service_account_token(&self, _: TokenRequest) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
         let mut gives = self.0.clone();
         async move {
-            gives.wait_for(|gives| *gives).await.map(|_| "late\n".to_owned()).map_err(|error| error.to_string().into())
+            gives
+                .wait_for(|gives| *gives)
+                .await
+                .map(|_| "late\n".to_owned())
+                .map_err(|error| skiff_pods::NodeError::RequestToken(error.to_string()))
         }
         .boxed()
     }
