@@ -16,6 +16,29 @@ pub enum Error {
     /// The helper rejected or failed a request, with this message.
     #[error("{0}")]
     Helper(String),
+    /// The helper could not start.
+    #[error("{0}")]
+    Launch(String),
+    /// A request could not be encoded, or the helper's reply does not fit it.
+    #[error("{0}")]
+    Protocol(String),
+    /// The pod's helper is older than a feature that the container needs.
+    #[error("this pod was created by an earlier version without {feature} support; delete and recreate it")]
+    OldHelper {
+        /// `seccomp profile`, `CDI hook`, ...
+        feature: &'static str,
+    },
+    /// A container's `poststart` hook failed, with this message.
+    #[error("{0}")]
+    Hook(String),
+    /// A blocking task panicked or was cancelled.
+    #[error("{what}: {cause}")]
+    Task {
+        /// The operation.
+        what: &'static str,
+        /// The cause.
+        cause: tokio::task::JoinError,
+    },
     /// The pod's helper has exited, and the pod with it.
     #[error("the helper of pod {pod} no longer responds ({cause}); the pod has ended and can be deleted and recreated")]
     HelperGone {

@@ -26,7 +26,7 @@ impl Connection {
             UnixStream::from_std(stream)
         });
         let stream = stream.map_err(gone)?;
-        let frame = wire::encode(request).map_err(|error| Error::Helper(format!("encode the request: {error}")))?;
+        let frame = wire::encode(request).map_err(|error| Error::Protocol(format!("encode the request: {error}")))?;
         let mut sent = 0;
         while sent < frame.len() {
             let fds = if sent == 0 { fds } else { &[] };

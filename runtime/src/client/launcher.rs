@@ -66,7 +66,7 @@ impl Launcher {
             (Ok(()), Some(helper)) => Ok(helper),
             (outcome, helper) => {
                 helper.into_iter().for_each(HelperProcess::kill);
-                Err(outcome.err().unwrap_or_else(|| Error::Helper("the helper did not report its PID".into())))
+                Err(outcome.err().unwrap_or_else(|| Error::Launch("the helper did not report its PID".into())))
             }
         }
     }
@@ -142,7 +142,7 @@ fn wait_ready(mut status: &UnixStream) -> Result<()> {
     (&mut status).take(1).read_to_end(&mut kind).context(|| "wait for the helper".into())?;
     match kind.as_slice() {
         b"R" => Ok(()),
-        b"E" => Err(Error::Helper(io::read_to_string(status).context(|| "read the helper's error".into())?)),
-        _ => Err(Error::Helper("the helper exited before it was ready".into())),
+        b"E" => Err(Error::Launch(io::read_to_string(status).context(|| "read the helper's error".into())?)),
+        _ => Err(Error::Launch("the helper exited before it was ready".into())),
     }
 }

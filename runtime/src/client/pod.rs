@@ -177,17 +177,13 @@ impl Pod {
     async fn start(&self, spec: ContainerSpec, output: &[RawFd]) -> Result<i32> {
         check_name("container id", &spec.id)?;
         if spec.security.seccomp_profile.is_some() && !self.shared.config.knows_profiles {
-            let reason =
-                "this pod was created by an earlier version without seccomp profile support; delete and recreate it";
-            return Err(Error::Helper(reason.into()));
+            return Err(Error::OldHelper { feature: "seccomp profile" });
         }
         if (spec.security.apparmor_profile.is_some() || !spec.devices.is_empty()) && !self.supports_apparmor() {
-            let reason = "this pod was created by an earlier version without AppArmor and device support; delete and recreate it";
-            return Err(Error::Helper(reason.into()));
+            return Err(Error::OldHelper { feature: "AppArmor and device" });
         }
         if !spec.hooks.is_empty() && !self.shared.config.knows_hooks {
-            let reason = "this pod was created by an earlier version without CDI hook support; delete and recreate it";
-            return Err(Error::Helper(reason.into()));
+            return Err(Error::OldHelper { feature: "CDI hook" });
         }
 
         let _ = self.watch().wait_for(|state| !state.is_frozen() || state.gone).await;
@@ -202,7 +198,7 @@ impl Pod {
         drop(permit);
 
         if let Reply::Mounted { pid } = reply.0 {
-            let socket = reply.1.pop().ok_or_else(|| Error::Helper("the helper sent no socket for hooks".into()))?;
+            let socket = reply.1.pop().ok_or_else(|| Error::Protocol("the helper sent no socket for hooks".into()))?;
             let hooks = hooks.clone();
             blocking(move || host_hooks::after_mounts(&hooks, pid, socket).context(|| "resume the container".into()))
                 .await?;
@@ -216,7 +212,7 @@ impl Pod {
         let pid = match reply {
             (Reply::Started { pid }, _) => pid,
             (other, _) => {
-                return Err(Error::Helper(format!("unexpected reply from the helper to a start request: {other:?}")));
+                return Err(Error::Protocol(format!("unexpected reply from the helper to a start request: {other:?}")));
             }
         };
         // Ensures that the next state the caller reads includes the container.
@@ -224,7 +220,7 @@ impl Pod {
             |state: &PodState| state.gone || state.containers.iter().any(|c| c.id == id && c.phase != Phase::Starting);
         let _ = self.watch().wait_for(known).await;
 
-        let poststart = move || hooks.run(HookStage::Poststart, Some(pid)).map_err(Error::Helper);
+        let poststart = move || hooks.run(HookStage::Poststart, Some(pid)).map_err(Error::Hook);
         if has_hooks && let Err(error) = blocking(poststart).await {
             self.container_cgroup(&id).kill();
             self.wait_exit(&id).await?;
@@ -295,7 +291,7 @@ impl Pod {
         if spec.tty {
             let mut connection = self.send_request(&Request::Exec(spec), &[]).await?;
             let (_, fds) = connection.reply().await?;
-            let master = fds.into_iter().next().ok_or_else(|| Error::Helper("the helper sent no terminal".into()))?;
+            let master = fds.into_iter().next().ok_or_else(|| Error::Protocol("the helper sent no terminal".into()))?;
             let io = ExecIo::of_terminal(master).context(|| "open a terminal".into())?;
             return Ok(ExecSession { io, connection });
         }
@@ -521,5 +517,5 @@ async fn watch_helper(pod: std::sync::Weak<Shared>) {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::Helper(format!("a runtime task failed: {error}")))?
+    done.map_err(|cause| Error::Task { what: "a runtime task failed", cause })?
 }

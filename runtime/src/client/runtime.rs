@@ -125,7 +125,7 @@ impl Runtime {
         let runtime = self.clone();
         let _permit = self.inner.limiter.acquire().await;
         let created = tokio::task::spawn_blocking(move || runtime.create_pod_blocking(spec)).await;
-        let (config, child) = created.map_err(|error| Error::Helper(format!("create a pod: {error}")))??;
+        let (config, child) = created.map_err(|cause| Error::Task { what: "create a pod", cause })??;
         let dir = self.pod_dir(&config.spec.id);
         Ok(Pod::new(self.inner.clone(), dir, config, Some(child), true))
     }
@@ -180,7 +180,7 @@ impl Runtime {
     pub async fn recover(&self) -> Result<Vec<RecoveredPod>> {
         let runtime = self.clone();
         let found = tokio::task::spawn_blocking(move || runtime.find_pods()).await;
-        let found = found.map_err(|error| Error::Helper(format!("list pods: {error}")))??;
+        let found = found.map_err(|cause| Error::Task { what: "list pods", cause })??;
 
         // Runs concurrently, so that a stopped helper does not delay another pod's lease renewal.
         let revive = |pod| {
@@ -190,7 +190,7 @@ impl Runtime {
 
         let mut pods = Vec::new();
         for task in found.into_iter().map(revive).collect::<Vec<_>>() {
-            pods.push(task.await.map_err(|error| Error::Helper(format!("recover a pod: {error}")))?);
+            pods.push(task.await.map_err(|cause| Error::Task { what: "recover a pod", cause })?);
         }
         Ok(pods)
     }

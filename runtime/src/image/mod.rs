@@ -163,7 +163,7 @@ pub fn architecture() -> &'static str {
 /// Runs disk I/O on a blocking thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::Helper(format!("an image task failed: {error}")))?
+    done.map_err(|cause| Error::Task { what: "an image task failed", cause })?
 }
 
 /// The entry of an index that a machine of this architecture can run.

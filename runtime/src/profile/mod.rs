@@ -64,8 +64,27 @@ struct Comparison {
 
 /// A seccomp profile that cannot be parsed or compiled.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct InvalidProfile(String);
+pub enum InvalidProfile {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("the system calls of this architecture are not known")]
+    UnknownArchitecture,
+    #[error("this runtime has no action {0:?}")]
+    UnknownAction(String),
+    #[error("this runtime has no flag {0:?}")]
+    UnknownFlag(String),
+    #[error("there is no comparison {0:?}")]
+    UnknownComparison(String),
+    #[error("no system call has an argument {0}")]
+    UnknownArgument(u32),
+    #[error(
+        "includes and excludes are Docker extensions, not part of OCI profiles: remove them and list only the rules \
+         that apply"
+    )]
+    DockerExtension,
+    #[error("it has more rules than the kernel takes in one filter")]
+    TooManyRules,
+}
 
 impl SeccompProfile {
     /// Parses and compiles a profile.
@@ -73,11 +92,7 @@ impl SeccompProfile {
     /// # Errors
     /// The profile is invalid or uses an unsupported feature.
     pub fn parse(json: &[u8]) -> Result<SeccompProfile, InvalidProfile> {
-        SeccompProfile::compile(json).map_err(InvalidProfile)
-    }
-
-    fn compile(json: &[u8]) -> Result<SeccompProfile, String> {
-        let document: Document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        let document: Document = serde_json::from_slice(json)?;
         let mut program = known_calls_only()?;
         let calls = syscalls::numbers();
 
@@ -95,7 +110,7 @@ impl SeccompProfile {
                     program.extend(&body);
                 }
                 if program.len() >= libc::BPF_MAXINSNS as usize {
-                    return Err("it has more rules than the kernel takes in one filter".into());
+                    return Err(InvalidProfile::TooManyRules);
                 }
             }
         }
@@ -194,9 +209,9 @@ impl Denial {
 impl Rule {
     /// The instructions to run for each of the rule's calls. All comparisons must hold, unless two test the same
     /// argument, in which case any may.
-    fn bodies(&self, action: u32) -> Result<Vec<Vec<Instruction>>, String> {
+    fn bodies(&self, action: u32) -> Result<Vec<Vec<Instruction>>, InvalidProfile> {
         if self.includes.iter().chain(&self.excludes).any(|conditions| !conditions.is_empty()) {
-            return Err("includes and excludes are Docker extensions, not part of OCI profiles: remove them and list only the rules that apply".into());
+            return Err(InvalidProfile::DockerExtension);
         }
 
         let all = self.args.as_deref().unwrap_or_default();
@@ -221,9 +236,9 @@ impl Rule {
 impl Comparison {
     /// Falls through if the comparison holds, and otherwise skips `skip` more instructions. BPF compares 64 bits as two
     /// halves.
-    fn or_skip(&self, skip: u8) -> Result<Vec<Instruction>, String> {
+    fn or_skip(&self, skip: u8) -> Result<Vec<Instruction>, InvalidProfile> {
         if self.index > 5 {
-            return Err(format!("no system call has an argument {}", self.index));
+            return Err(InvalidProfile::UnknownArgument(self.index));
         }
 
         let halves = |value: u64| ((value >> 32) as u32, value as u32);
@@ -243,7 +258,7 @@ impl Comparison {
                 let upper = [load_high, and(high), jump(BPF_JEQ, wanted.0, 0, skip + 3)];
                 return Ok([upper, [load_low, and(low), jump(BPF_JEQ, wanted.1, 0, skip)]].concat());
             }
-            other => return Err(format!("there is no comparison {other:?}")),
+            other => return Err(InvalidProfile::UnknownComparison(other.into())),
         };
 
         let above = if test == BPF_JEQ { no } else { yes };
@@ -257,7 +272,7 @@ impl Comparison {
     }
 }
 
-fn action(name: &str, errno: Option<u16>) -> Result<u32, String> {
+fn action(name: &str, errno: Option<u16>) -> Result<u32, InvalidProfile> {
     let errno = errno.map_or(libc::EPERM as u32, u32::from);
     match name {
         "SCMP_ACT_KILL_PROCESS" => Ok(libc::SECCOMP_RET_KILL_PROCESS),
@@ -267,23 +282,23 @@ fn action(name: &str, errno: Option<u16>) -> Result<u32, String> {
         "SCMP_ACT_TRACE" => Ok(libc::SECCOMP_RET_TRACE | errno),
         "SCMP_ACT_LOG" => Ok(libc::SECCOMP_RET_LOG),
         "SCMP_ACT_ALLOW" => Ok(libc::SECCOMP_RET_ALLOW),
-        other => Err(format!("this runtime has no action {other:?}")),
+        other => Err(InvalidProfile::UnknownAction(other.into())),
     }
 }
 
-fn flag(name: &str) -> Result<libc::c_ulong, String> {
+fn flag(name: &str) -> Result<libc::c_ulong, InvalidProfile> {
     match name {
         // The process is single-threaded when the filter is installed.
         "SECCOMP_FILTER_FLAG_TSYNC" => Ok(0),
         "SECCOMP_FILTER_FLAG_LOG" => Ok(libc::SECCOMP_FILTER_FLAG_LOG),
         "SECCOMP_FILTER_FLAG_SPEC_ALLOW" => Ok(libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW),
-        other => Err(format!("this runtime has no flag {other:?}")),
+        other => Err(InvalidProfile::UnknownFlag(other.into())),
     }
 }
 
 /// The prologue of every filter, which leaves the call's number loaded.
-fn known_calls_only() -> Result<Vec<Instruction>, String> {
-    let (arch, _) = syscalls::native().ok_or("the system calls of this architecture are not known")?;
+fn known_calls_only() -> Result<Vec<Instruction>, InvalidProfile> {
+    let (arch, _) = syscalls::native().ok_or(InvalidProfile::UnknownArchitecture)?;
     let foreign = [load(ARCH), jump(BPF_JEQ, arch, 1, 0), verdict(libc::SECCOMP_RET_KILL_PROCESS)];
     Ok([foreign, [load(NUMBER), jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]].concat())
 }
@@ -310,7 +325,8 @@ mod tests {
     use serde_json::json;
 
     fn parse(rules: &[Value]) -> Result<SeccompProfile, String> {
-        SeccompProfile::compile(json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules}).to_string().as_bytes())
+        let document = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules}).to_string();
+        SeccompProfile::parse(document.as_bytes()).map_err(|error| error.to_string())
     }
 
     fn deny(errno: i32, args: Value) -> Value {

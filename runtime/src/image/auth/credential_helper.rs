@@ -35,6 +35,19 @@ fn helper<'a>(config: &'a Value, registry: &'a str) -> Option<(&'a str, &'a str)
     (!name.is_empty() && !name.contains('/')).then_some((name, server))
 }
 
+/// Why a helper exited with an error.
+enum Failure {
+    NoCredentials,
+    Other,
+}
+
+impl Failure {
+    /// The protocol reports both with the same exit code, so only the output distinguishes them.
+    fn parse(output: &str) -> Failure {
+        if output.contains("credentials not found") { Failure::NoCredentials } else { Failure::Other }
+    }
+}
+
 fn get(mut helper: Command, server: &str) -> io::Result<Option<Credentials>> {
     let mut child = helper.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     if let Some(mut input) = child.stdin.take() {
@@ -45,11 +58,9 @@ fn get(mut helper: Command, server: &str) -> io::Result<Option<Credentials>> {
     let output = child.wait_with_output()?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stdout);
-        let is_absent = message.contains("credentials not found");
-        return if is_absent {
-            Ok(None)
-        } else {
-            Err(io::Error::other(format!("{}: {:.200}", output.status, message.trim())))
+        return match Failure::parse(&message) {
+            Failure::NoCredentials => Ok(None),
+            Failure::Other => Err(io::Error::other(format!("{}: {:.200}", output.status, message.trim()))),
         };
     }
 

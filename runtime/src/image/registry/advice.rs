@@ -2,6 +2,7 @@
 
 use super::distribution::RegistryError;
 use super::hosts::REGISTRIES_DIR;
+use super::ssrf::BlockedName;
 
 /// The registry operation that failed.
 #[derive(Clone, Copy)]
@@ -14,14 +15,40 @@ pub struct Attempt<'a> {
 
 /// Formats an error with its causes and the suggested next step.
 pub fn explain(attempt: Attempt<'_>, fault: &RegistryError) -> String {
-    let causes = std::iter::successors(Some(fault as &dyn std::error::Error), |error| error.source());
-    let cause = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+    let causes = || std::iter::successors(Some(fault as &(dyn std::error::Error + 'static)), |&error| error.source());
+    let cause = causes().map(ToString::to_string).collect::<Vec<_>>().join(": ");
+
     let advice = match fault {
         RegistryError::Status(status, _) => advice_for_status(attempt, status.as_u16(), &cause),
+        RegistryError::Transport(_) if causes().any(|error| error.is::<BlockedName>()) => None,
         RegistryError::Transport(_) => advice_for_connection(attempt.registry, &cause),
         _ => None,
     };
     advice.map(|advice| format!("{cause}; {advice}")).unwrap_or(cause)
+}
+
+/// What the body of an error response adds to its status.
+#[derive(PartialEq)]
+enum Complaint {
+    NeedsTls,
+    UnknownBlob,
+    UnknownRepository,
+    ImmutableTag,
+    InvalidManifest,
+}
+
+impl Complaint {
+    /// Registries and their proxies have no common format, so this looks for OCI error codes and known phrases.
+    fn parse(status: u16, text: &str) -> Option<Complaint> {
+        Some(match status {
+            400 if text.contains("HTTPS") => Complaint::NeedsTls,
+            404 if text.contains("BLOB_UNKNOWN") => Complaint::UnknownBlob,
+            404 if text.contains("NAME_UNKNOWN") => Complaint::UnknownRepository,
+            400 | 409 | 412 if text.to_ascii_lowercase().contains("immutable") => Complaint::ImmutableTag,
+            400 | 415 if text.contains("MANIFEST_INVALID") => Complaint::InvalidManifest,
+            _ => return None,
+        })
+    }
 }
 
 fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<String> {
@@ -33,18 +60,21 @@ fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<S
         ),
     };
     let mirror = format!("configure a mirror in {REGISTRIES_DIR}/{registry}/mirrors");
+    let complaint = Complaint::parse(status, cause);
 
     Some(match status {
-        400 if cause.contains("HTTPS") => tls_advice(registry),
+        _ if complaint == Some(Complaint::NeedsTls) => tls_advice(registry),
         401 | 403 if with_password => {
             "the password is wrong, has expired, or has no access to this repository: check it and the image name"
                 .into()
         }
         401 | 403 => format!("the repository is private or does not exist: check the name, or {authenticate}"),
-        404 if cause.contains("BLOB_UNKNOWN") => {
+        404 if complaint == Some(Complaint::UnknownBlob) => {
             "a blob of the image is missing from the registry: push it again".into()
         }
-        404 if pushing || cause.contains("NAME_UNKNOWN") => "there is no such repository: check the name".into(),
+        404 if pushing || complaint == Some(Complaint::UnknownRepository) => {
+            "there is no such repository: check the name".into()
+        }
         404 => {
             "there is no such tag or digest: check the name (without a tag it means :latest), and that it was pushed"
                 .into()
@@ -52,10 +82,10 @@ fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<S
         405 if pushing => "it is read-only, as a mirror or cache is: push to the registry behind it".into(),
         407 => "the proxy needs a password: add it to HTTPS_PROXY".into(),
         413 => "raise the limit for request bodies in the proxy in front of it (nginx: client_max_body_size)".into(),
-        400 | 409 | 412 if pushing && cause.to_ascii_lowercase().contains("immutable") => {
+        _ if pushing && complaint == Some(Complaint::ImmutableTag) => {
             "the tag exists and cannot be changed: push another tag".into()
         }
-        400 | 415 if pushing && cause.contains("MANIFEST_INVALID") => {
+        _ if pushing && complaint == Some(Complaint::InvalidManifest) => {
             "it does not accept the manifest: check that it supports OCI images, and allows this tag".into()
         }
         429 if pushing => "its rate limit is reached: wait".into(),
@@ -68,31 +98,55 @@ fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<S
     })
 }
 
+#[derive(Clone, Copy)]
+enum ConnectionFailure {
+    ServerUsesPlainHttp,
+    ServerUsesTls,
+    WrongName,
+    OutsideValidity,
+    UntrustedCertificate,
+    Dns,
+    Unreachable,
+}
+
+impl ConnectionFailure {
+    /// Parses the messages of the HTTP client and its TLS library, whose error types are mostly private.
+    fn parse(text: &str) -> Option<ConnectionFailure> {
+        const PHRASES: [(&str, ConnectionFailure); 10] = [
+            ("InvalidContentType", ConnectionFailure::ServerUsesPlainHttp),
+            ("invalid HTTP version", ConnectionFailure::ServerUsesTls),
+            ("not valid for name", ConnectionFailure::WrongName),
+            ("NotValidForName", ConnectionFailure::WrongName),
+            ("certificate expired", ConnectionFailure::OutsideValidity),
+            ("not valid yet", ConnectionFailure::OutsideValidity),
+            ("invalid peer certificate", ConnectionFailure::UntrustedCertificate),
+            ("dns error", ConnectionFailure::Dns),
+            ("tcp connect error", ConnectionFailure::Unreachable),
+            ("timed out", ConnectionFailure::Unreachable),
+        ];
+        PHRASES.into_iter().find_map(|(phrase, failure)| text.contains(phrase).then_some(failure))
+    }
+}
+
 fn advice_for_connection(registry: &str, cause: &str) -> Option<String> {
-    let has = |needles: &[&str]| needles.iter().any(|needle| cause.contains(needle));
-    Some(if has(&["is blocked"]) {
-        return None;
-    } else if has(&["InvalidContentType"]) {
-        format!(
+    Some(match ConnectionFailure::parse(cause)? {
+        ConnectionFailure::ServerUsesPlainHttp => format!(
             "it seems to use plain HTTP: to allow unencrypted access, pass --insecure-registry {registry} (for a cluster: to skiff server and agent, or skiff up)"
-        )
-    } else if has(&["invalid HTTP version"]) {
-        tls_advice(registry)
-    } else if has(&["not valid for name", "NotValidForName"]) {
-        "use a name that its certificate covers, or reissue the certificate with this name as a subjectAltName".into()
-    } else if has(&["certificate expired", "not valid yet"]) {
-        "renew its certificate, or set this machine's clock".into()
-    } else if has(&["invalid peer certificate"]) {
-        format!(
+        ),
+        ConnectionFailure::ServerUsesTls => tls_advice(registry),
+        ConnectionFailure::WrongName => {
+            "use a name that its certificate covers, or reissue the certificate with this name as a subjectAltName"
+                .into()
+        }
+        ConnectionFailure::OutsideValidity => "renew its certificate, or set this machine's clock".into(),
+        ConnectionFailure::UntrustedCertificate => format!(
             "its certificate is not signed by a trusted CA: {}; for a public CA, install ca-certificates",
             trust_advice(registry)
-        )
-    } else if has(&["dns error"]) {
-        "check the registry's name, and this machine's name servers".into()
-    } else if has(&["tcp connect error", "timed out"]) {
-        "check that it is running and reachable from this machine (set HTTPS_PROXY to use a proxy)".into()
-    } else {
-        return None;
+        ),
+        ConnectionFailure::Dns => "check the registry's name, and this machine's name servers".into(),
+        ConnectionFailure::Unreachable => {
+            "check that it is running and reachable from this machine (set HTTPS_PROXY to use a proxy)".into()
+        }
     })
 }
 
@@ -122,9 +176,26 @@ mod tests {
         check("invalid peer certificate: UnknownIssuer", "/etc/skiff/registries/r:5000/ca.crt");
         check("invalid HTTP version parsed", "use TLS");
         check("dns error: failed to lookup address information", "name servers");
-        check("dns error: x is blocked: it is on this machine", "");
         check("tcp connect error: Connection refused", "that it is running");
         check("something new", "");
+    }
+
+    #[tokio::test]
+    async fn a_blocked_name_gets_no_advice_about_name_servers() {
+        struct Blocking;
+        impl reqwest::dns::Resolve for Blocking {
+            fn resolve(&self, name: reqwest::dns::Name) -> reqwest::dns::Resolving {
+                let blocked = BlockedName { name: name.as_str().into(), reason: "it is on this machine" };
+                Box::pin(async { Err(blocked.into()) })
+            }
+        }
+
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).dns_resolver(Blocking).build().unwrap();
+        let error = client.get("http://x.invalid/").send().await.unwrap_err();
+
+        let message = explain(Attempt { registry: "x.invalid", with_password: false, pushing: false }, &error.into());
+        assert!(message.ends_with("x.invalid is blocked: it is on this machine"), "{message}");
     }
 
     #[test]

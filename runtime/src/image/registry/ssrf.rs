@@ -27,6 +27,14 @@ pub struct AddressPolicy {
     requested: Arc<Mutex<BTreeSet<(String, u16)>>>,
 }
 
+/// A name that has no address that may be dialled.
+#[derive(Debug, thiserror::Error)]
+#[error("{name} is blocked: {reason}")]
+pub struct BlockedName {
+    pub name: String,
+    pub reason: &'static str,
+}
+
 impl AddressPolicy {
     pub fn of(registry: &Url) -> AddressPolicy {
         let local = address(registry).map_or_else(OnceLock::new, |address| address.is_loopback().into());
@@ -61,7 +69,7 @@ impl AddressPolicy {
     }
 
     /// Filters a name's addresses to those that may be dialled.
-    fn filter_addresses(&self, name: &str, mut found: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, String> {
+    fn filter_addresses(&self, name: &str, mut found: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, BlockedName> {
         if name == self.host {
             self.local.get_or_init(|| found.iter().all(|at| at.ip().is_loopback()));
         }
@@ -71,7 +79,7 @@ impl AddressPolicy {
         let blocked = |at: &SocketAddr| self.check(at.ip(), &ports).err();
         let reason = found.iter().find_map(blocked).unwrap_or("it has no address");
         found.retain(|at| blocked(at).is_none());
-        if found.is_empty() { Err(format!("{name} is blocked: {reason}")) } else { Ok(found) }
+        if found.is_empty() { Err(BlockedName { name: name.into(), reason }) } else { Ok(found) }
     }
 }
 

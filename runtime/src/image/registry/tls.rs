@@ -28,6 +28,11 @@ struct Verifier {
     configured: Vec<CertificateDer<'static>>,
 }
 
+/// rustls has no variant for this rejection, and passes on the error of its verifier, whose type it does not export.
+fn is_ca_used_as_end_entity(error: &Error) -> bool {
+    error.to_string().contains("CaUsedAsEndEntity")
+}
+
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
@@ -40,7 +45,7 @@ impl ServerCertVerifier for Verifier {
         let is_configured = self.configured.iter().any(|configured| configured[..] == presented[..]);
         match self.web.verify_server_cert(presented, chain, name, ocsp, now) {
             // The validity period is checked before this error arises, but the names only afterwards.
-            Err(error) if is_configured && error.to_string().contains("CaUsedAsEndEntity") => {
+            Err(error) if is_configured && is_ca_used_as_end_entity(&error) => {
                 verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
                 Ok(ServerCertVerified::assertion())
             }
