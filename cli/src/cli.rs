@@ -103,11 +103,13 @@ pub fn run() -> anyhow::Result<ExitCode> {
 
     let arguments = crate::config_file::complete(&root, arguments)?;
     skiff_daemon::debug::set_arguments(&arguments);
+
     let wants_summary = arguments.iter().any(|word| word == "-h");
     let root = if wants_summary { crate::help::with_short_summaries(root) } else { root };
     let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
     crate::secrets::clear_secrets_from_env();
+
     match cli.command {
         Command::Server(args) => {
             // All server files are private: keys, objects and images.
@@ -115,6 +117,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             skiff_daemon::log::init();
             restore_cgroup_limits();
             raise_priority();
+
             let data = wait_for_data(args.data())?;
             let options = args.options(matches.subcommand_matches("server").unwrap_or(&matches))?;
             data_dir::open_server(&options.data_dir, options.agent_flags.is_some())?;
@@ -127,6 +130,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             skiff_daemon::log::init();
             restore_cgroup_limits();
             reset_priority();
+
             let data = wait_for_data(args.data())?;
             let options = args.options()?;
             data_dir::open_agent(&options.data_dir)?;

@@ -36,6 +36,7 @@ pub fn complete(root: &Command, mut arguments: Vec<OsString>) -> anyhow::Result<
     if !arguments.get(1).is_some_and(|name| COMMANDS.iter().any(|command| name == command)) {
         return Ok(arguments);
     }
+
     // `--help` and syntax errors are left to the final parse. A required flag may still come from the file.
     let lenient = root.clone().mut_subcommands(|command| command.mut_args(|arg| arg.required(false)));
     let given = match lenient.clone().try_get_matches_from(&arguments) {
@@ -45,12 +46,14 @@ pub fn complete(root: &Command, mut arguments: Vec<OsString>) -> anyhow::Result<
         given => given.ok(),
     };
     let Some((name, given)) = given.as_ref().and_then(ArgMatches::subcommand) else { return Ok(arguments) };
+
     let named = given.get_one::<PathBuf>("config");
     let path = named.map_or(Path::new(DEFAULT_PATH), PathBuf::as_path);
     let bytes = match std::fs::read(path) {
         Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => return Ok(arguments),
         read => read.with_context(|| format!("reading the configuration file {}", path.display()))?,
     };
+
     let flags = flags(root, name, &bytes, given).with_context(|| path.display().to_string())?;
     arguments.extend(flags.into_iter().map(Into::into));
     Ok(arguments)
@@ -80,10 +83,12 @@ pub fn parse(file: &[u8]) -> anyhow::Result<(&str, Keys)> {
 pub fn keys(command: &Command, matches: &ArgMatches) -> anyhow::Result<Keys> {
     let mut keys = Keys::new();
     for arg in command.get_arguments() {
-        let (id, key) = (arg.get_id().as_str(), arg.get_long().unwrap_or_default());
+        let id = arg.get_id().as_str();
+        let key = arg.get_long().unwrap_or_default();
         if matches.value_source(id).is_none_or(|source| source == ValueSource::DefaultValue) {
             continue;
         }
+
         let values = matches.get_raw(id).into_iter().flatten().map(|value| portable(arg, value).map(Value::String));
         let mut values = values.collect::<anyhow::Result<Vec<_>>>().with_context(|| format!("--{key}"))?;
         let value = match arg.get_action() {
@@ -99,7 +104,8 @@ pub fn keys(command: &Command, matches: &ArgMatches) -> anyhow::Result<Keys> {
 /// A flag's value that means the same in any working directory.
 fn portable(arg: &Arg, value: &OsStr) -> anyhow::Result<String> {
     let utf8 = |text: &OsStr| text.to_str().map(String::from).context("the value is not UTF-8");
-    let (value, parsed) = (utf8(value)?, arg.get_value_parser().type_id());
+    let value = utf8(value)?;
+    let parsed = arg.get_value_parser().type_id();
     let absolute = |path: &str| utf8(std::path::absolute(path)?.as_os_str());
     match value.split_once('=') {
         // `-` is standard output.
@@ -148,6 +154,7 @@ fn find<'c>(root: &'c Command, name: &str, key: &str) -> anyhow::Result<&'c Arg>
     if let Some(arg) = args(name).find(is_named) {
         return Ok(arg);
     }
+
     if let Some(other) = COMMANDS.into_iter().find(|other| args(other).any(|arg| is_named(&arg))) {
         bail!("this key is for `skiff {other}`, not for `skiff {name}`; remove it, or use another file with --config");
     }
@@ -175,6 +182,7 @@ fn convert(root: &Command, name: &str, arg: &Arg, value: &Value) -> anyhow::Resu
         }
         single => vec![scalar(single)?],
     };
+
     let flags: Vec<_> = values.iter().map(|value| format!("{flag}={value}")).collect();
     if let Err(error) =
         root.clone().try_get_matches_from(["skiff", name].into_iter().chain(flags.iter().map(String::as_str)))

@@ -32,13 +32,16 @@ use skiff_daemon::process;
 pub fn main(version: &'static str) -> std::process::ExitCode {
     process::set_version(version);
     allocator::init();
+
     // These must run while the process has one thread. None returns if the process has that role.
     skiff_runtime::maybe_run_helper();
     skiff_node::dataplane::maybe_run();
     skiff_daemon::upgrade::maybe_run_watchdog();
+
     skiff_identity::install_crypto();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_name_services();
+
     let restart = |code| process::restart_if_requested().context("restarting").map(|()| code);
     match cli::run().and_then(restart) {
         Ok(code) => code,

@@ -23,6 +23,7 @@ impl ProgressArgs {
         let bar = ProgressBar::hidden().with_message(message.into().one_line());
         let (running, ended) = mpsc::channel();
         let is_plain = !self.quiet && !std::io::stderr().is_terminal();
+
         if is_plain {
             print(&line(&bar));
             let bar = bar.clone();
@@ -73,7 +74,8 @@ impl Step {
 impl Drop for Step {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
-        let (bytes, seconds) = (self.bar.position(), self.bar.elapsed().as_secs_f64());
+        let bytes = self.bar.position();
+        let seconds = self.bar.elapsed().as_secs_f64();
         // A plain step without a count has said everything when it started.
         if !self.quiet && (bytes > 0 || !self.is_plain) {
             print(&format!("{}{}", self.bar.message(), amount(bytes, None, bytes as f64 / seconds)));

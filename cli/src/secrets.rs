@@ -36,7 +36,9 @@ fn split_secrets(arguments: impl Iterator<Item = OsString>) -> Option<SplitArgs>
     if !arguments.peek().is_some_and(|verb| verb == "server" || verb == "agent" || verb == "install") {
         return None;
     }
-    let (mut rest, mut secrets) = (Vec::new(), Vec::<(&'static str, OsString)>::new());
+
+    let mut rest = Vec::new();
+    let mut secrets = Vec::<(&'static str, OsString)>::new();
     while let Some(argument) = arguments.next() {
         let found = [TOKEN, BOOTSTRAP_TOKENS].into_iter().find_map(|(option, variable)| {
             let behind = argument.as_bytes().strip_prefix(option.as_bytes())?;
@@ -54,6 +56,7 @@ fn split_secrets(arguments: impl Iterator<Item = OsString>) -> Option<SplitArgs>
             rest.push(argument);
             continue;
         };
+
         match secrets.iter_mut().find(|(known, _)| *known == variable) {
             Some((_, values)) => {
                 values.push(",");

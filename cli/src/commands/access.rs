@@ -115,21 +115,23 @@ impl AccessArgs {
             ca_file: self.oidc_ca_file.clone(),
             required_claims: self.oidc_required_claim.clone(),
         });
+
         let cache_ttl = Duration::try_from(self.authentication_token_webhook_cache_ttl)
             .context("--authentication-token-webhook-cache-ttl must not be negative")?;
         let token_webhook = self.authentication_token_webhook_config_file.clone().map(|path| (path, cache_ttl));
+
         Ok(AuthenticationOptions { configuration: self.authentication_config.clone(), oidc, token_webhook })
     }
 
     pub fn authorizers(&self) -> AuthorizerOptions {
-        let (configuration, webhook) =
-            (self.authorization_config.clone(), self.authorization_webhook_config_file.clone());
+        let configuration = self.authorization_config.clone();
+        let webhook = self.authorization_webhook_config_file.clone();
         AuthorizerOptions { configuration, webhook }
     }
 
     pub fn admission(&self) -> AdmissionOptions {
-        let (plugins, configuration) =
-            (self.enable_admission_plugins.clone(), self.admission_control_config_file.clone());
+        let plugins = self.enable_admission_plugins.clone();
+        let configuration = self.admission_control_config_file.clone();
         AdmissionOptions { plugins, configuration }
     }
 
@@ -145,7 +147,8 @@ impl AccessArgs {
             backups_max: self.audit_log_maxbackup,
             days_max: self.audit_log_maxage,
         };
-        let (log, webhook) = (self.audit_log_path.clone(), self.audit_webhook_config_file.clone());
+        let log = self.audit_log_path.clone();
+        let webhook = self.audit_webhook_config_file.clone();
         self.audit_policy_file.clone().map(|policy| AuditOptions { policy, log, rotation, webhook })
     }
 }

@@ -137,6 +137,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
     ensure!(nix::unistd::geteuid().is_root(), "skiff build needs root, because its steps are containers (try sudo)");
     // File modes in the image must not depend on the caller's umask.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+
     args.docker.check()?;
     let options = args.options()?;
     let quiet = args.quiet || ["quiet", "none"].contains(&args.progress.as_str());
@@ -145,20 +146,24 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         args.push.as_deref() != Some("") || !args.tag.is_empty(),
         "--push to the cluster needs a name: -t NAME:TAG"
     );
+
     crate::data_dir::open_images(&args.data_dir)?;
     let builder = std::sync::Arc::new(Builder::open(&args.data_dir, &args.registries.insecure)?);
     args.registries.apply(builder.images())?;
-    let (own, names) = (builder.clone(), options.names.clone());
+
+    let own = builder.clone();
+    let names = options.names.clone();
     // Run in a separate task, because copying blocks its thread and signals must still be handled.
     let mut build = tokio::spawn(async move {
         let pull = Mutex::new(None);
-        let tell = |event: BuildEvent<'_>| {
+        let report = |event: BuildEvent<'_>| {
             if !quiet {
                 show(event, &mut pull.lock());
             }
         };
-        skiff_build::build(&own, &options, &ClusterImageSource(ProgressArgs { quiet }, source), &tell).await
+        skiff_build::build(&own, &options, &ClusterImageSource(ProgressArgs { quiet }, source), &report).await
     });
+
     let record = tokio::select! {
         built = &mut build => built.context("the build task terminated unexpectedly")??,
         () = interrupted()? => {
@@ -171,6 +176,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(130));
         }
     };
+
     if args.quiet {
         outln!("{}", record.id);
     } else {
@@ -192,6 +198,7 @@ async fn deliver(args: &BuildArgs, store: &ImageStore, record: &ImageRecord) -> 
     for output in args.output.iter().chain(&args.output_dir) {
         output.write(store, record, &args.tag, progress).await?;
     }
+
     match args.push.as_deref() {
         None => {}
         Some("") => {
@@ -217,7 +224,8 @@ async fn upload_to_cluster(
     let full = args.tag.iter().map(|name| Ok(skiff_runtime::image::ImageName::parse(name)?.to_string()));
     let full = full.collect::<anyhow::Result<Vec<_>>>()?;
     let chunks = transfer::send_as(store, record.id.to_string(), full);
-    let (api, step) = (Api::load(&args.cluster.source())?, progress.step("pushing to the cluster"));
+    let api = Api::load(&args.cluster.source())?;
+    let step = progress.step("pushing to the cluster");
     api.put_chunks(chunks, push::counter(&step)).await.context("uploading the image to the cluster")
 }
 
@@ -236,7 +244,7 @@ struct ClusterImageSource(ProgressArgs, ConfigSource);
 
 impl ImageSource for ClusterImageSource {
     async fn fetch(&self, store: &ImageStore, name: &str) -> bool {
-        let bring = async {
+        let fetch_image = async {
             let channel = Api::load(&self.1)?.grpc()?;
             let architecture = store.architecture().to_owned();
             let request = pb::ImageRequest { reference: name.to_owned(), architecture, ..Default::default() };
@@ -244,12 +252,13 @@ impl ImageSource for ClusterImageSource {
             let stored =
                 tokio::time::timeout(CLUSTER_LOOKUP_TIMEOUT, client.images(request)).await??.into_inner().images;
             let Some(stored) = stored.first() else { return anyhow::Ok(false) };
+
             let pull = PullStep::start(self.0, &format!("{name} from the cluster"));
             transfer::fetch(store, channel, stored, &ProgressMeter::new(&|progress| pull.update(progress))).await?;
             Ok(true)
         };
         // Without a cluster, fall back to the registry.
-        bring.await.unwrap_or(false)
+        fetch_image.await.unwrap_or(false)
     }
 }
 
@@ -265,19 +274,23 @@ impl BuildArgs {
             None => Some((text.clone(), std::env::var(text).ok()?)),
         });
         let arguments: BTreeMap<String, String> = arguments.flatten().collect();
+
         let newest = arguments.get("SOURCE_DATE_EPOCH").cloned().or_else(|| std::env::var("SOURCE_DATE_EPOCH").ok());
         let newest = newest.filter(|text| !text.is_empty()).map(|text| {
             text.parse::<i64>()
                 .with_context(|| format!("SOURCE_DATE_EPOCH={text} is not a number of seconds since 1970"))
         });
+
         let label = |text: &String| {
             let (name, value) = text.split_once('=').unwrap_or((text, ""));
             ensure!(!name.is_empty(), "--label {text:?} is not NAME=VALUE");
             Ok((name.to_owned(), value.to_owned()))
         };
+
         let dir = self.dir.to_string_lossy();
         let is_remote = !self.dir.exists() && (dir.contains("://") || dir.starts_with("git@"));
         ensure!(!is_remote, "a URL is not supported as the context: clone it, or pipe its archive to `skiff build -`");
+
         Ok(BuildOptions {
             context: self.dir.clone(),
             dockerfile: self.file.clone(),
@@ -304,13 +317,16 @@ fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
     use std::io::Read as _;
     let mut options: BTreeMap<&str, &str> = text.split(',').filter_map(|option| option.split_once('=')).collect();
     let id = options.remove("id").with_context(|| format!("--secret {text:?} has no name: id=NAME,src=FILE"))?;
-    let (source, variable) = (options.remove("src").or_else(|| options.remove("source")), options.remove("env"));
+    let source = options.remove("src").or_else(|| options.remove("source"));
+    let variable = options.remove("env");
+
     // As in Docker, the ID alone names a variable, or else a file.
     let is_file = variable.is_none() && std::env::var_os(id).is_none() && std::path::Path::new(id).is_file();
     let place = match options.remove("type") {
         Some("env") => (None, variable.or(source)),
         _ => (source.or(is_file.then_some(id)), variable),
     };
+
     let content = match place {
         (Some(path), _) => {
             let file = std::fs::File::open(path).with_context(|| format!("opening the secret {id}, {path}"))?;
@@ -324,6 +340,7 @@ fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
             value.with_context(|| format!("--secret {text:?}: the variable {variable} is not set"))?.into_bytes()
         }
     };
+
     ensure!(content.len() as u64 <= SECRET_BYTES_MAX, "the secret {id} has more than {SECRET_BYTES_MAX} bytes");
     ensure!(options.is_empty(), "--secret {text:?}: only id, src and env are supported");
     Ok((id.to_owned(), content))
@@ -339,9 +356,18 @@ fn show(event: BuildEvent<'_>, pull: &mut Option<PullStep>) {
             let stage = stage.map(|stage| format!("{stage} ")).unwrap_or_default();
             writeln!(out, "[{stage}{number}/{of}] {text}")
         }
-        BuildEvent::Pulling { image } => return *pull = Some(PullStep::start(ProgressArgs::default(), image)),
-        BuildEvent::PullProgress(progress) => return pull.iter().for_each(|pull| pull.update(progress)),
-        BuildEvent::PullEnded => return *pull = None,
+        BuildEvent::Pulling { image } => {
+            *pull = Some(PullStep::start(ProgressArgs::default(), image));
+            Ok(())
+        }
+        BuildEvent::PullProgress(progress) => {
+            pull.iter().for_each(|pull| pull.update(progress));
+            Ok(())
+        }
+        BuildEvent::PullEnded => {
+            *pull = None;
+            Ok(())
+        }
         BuildEvent::Cached => writeln!(out, "  CACHED"),
         BuildEvent::Output(line) => out.write_all(&[b"  ", line, b"\n"].concat()),
         BuildEvent::Done { ms } => writeln!(out, "  DONE {:.1}s", ms as f64 / 1000.0),

@@ -105,6 +105,7 @@ impl LocalCluster {
             supervisor_args: vec!["local-supervisor".into()],
             registry: registry(),
         })?;
+
         std::fs::write(dir.join("subnet"), host.subnet().to_string())?;
         if shape.registries != PullArgs::default() {
             folder.manifest.node_flags = shape.registries.arguments();
@@ -120,8 +121,10 @@ impl LocalCluster {
         if former_port != 0 && former_port != host.port() {
             eprintln!("the API moved from port {former_port} to {}: update any copies of the kubeconfig", host.port());
         }
+
         folder.grow(shape.servers, shape.agents)?;
         let families = shape.families.load_or_store(&dir)?;
+
         // The keys are created before any server runs, so that tokens and the kubeconfig exist from the start.
         let files = ServerFiles::new(dir.join("s1"))?;
         if !files.has_cluster() {
@@ -135,8 +138,10 @@ impl LocalCluster {
             );
             files.bootstrap()?;
         }
+
         let ca = Ca::load(files.ca()?)?;
         write_kubeconfig(&host, &dir)?;
+
         let cluster = LocalCluster { api: Api::from_kubeconfig(&dir.join("kubeconfig"))?, host, dir };
         cluster.spawn_missing(folder, families, &ca).await?;
         cluster.wait_for(async || cluster.not_ready(folder).await).await?;
@@ -155,9 +160,11 @@ impl LocalCluster {
         let started = self.host.status()?.nodes;
         let mut missing = folder.nodes();
         missing.retain(|name| !started.iter().any(|node| node.name == *name));
+
         // s1 accepts these tokens when it starts with them. A node that has joined before only compares their CA.
         let generate = |role| anyhow::Ok(Token::generate(ca.hash()?, role));
         let tokens = JoinTokens { agent: generate(Role::Agent)?, server: generate(Role::Server)? };
+
         let starts_s1 = missing.iter().any(|name| name == "s1");
         let has_joined = |name: &String| {
             ["server/ca.key", "agent/node.crt"].iter().any(|file| self.dir.join(name).join(file).exists())
@@ -167,6 +174,7 @@ impl LocalCluster {
         if new.is_empty() {
             return Ok(());
         }
+
         self.wait_for(async || self.api.get(DEFAULT_NAMESPACE).await.map(|_| None)).await?;
         let create = |role| write_token(&self.api, ca.certificate(), role, Some(TOKEN_TTL));
         let adds_server = new.iter().any(|name| plan::is_server(name));
@@ -176,9 +184,11 @@ impl LocalCluster {
     }
 
     fn spawn_node(&self, name: &str, folder: &Folder, families: IpFamilies, tokens: &JoinTokens) -> anyhow::Result<()> {
-        let (host, data) = (&self.host, self.dir.join(name).display().to_string());
+        let host = &self.host;
+        let data = self.dir.join(name).display().to_string();
         let first = SocketAddr::new(families.addresses(host.address("s1")?)[0], plan::API_PORT).to_string();
         let addresses = families.addresses(host.address(name)?);
+
         let mut argv;
         let secret = if plan::is_server(name) {
             let address = addresses[0].to_string();
@@ -222,6 +232,7 @@ impl LocalCluster {
             argv.extend(["--eviction-hard=", "--image-gc-high-threshold=100"].map(String::from));
             (secrets::TOKEN.1, tokens.agent.to_string())
         };
+
         argv.extend(folder.manifest.node_flags.iter().cloned());
         spawn(host, &self.dir, name, argv, secret)
     }
@@ -236,6 +247,7 @@ impl LocalCluster {
                     bail!("{} exited ({ended}): {}", node.name, log.lines().last().unwrap_or("its log is empty"));
                 }
             }
+
             let reason = match tokio::time::timeout(READY_TIMEOUT / 3, missing()).await {
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Ok(Some(reason))) => reason,
@@ -243,7 +255,8 @@ impl LocalCluster {
                 Err(_) => "the API does not respond".to_owned(),
             };
             if poller.has_expired() {
-                let (seconds, dir) = (READY_TIMEOUT.as_secs(), self.dir.display());
+                let seconds = READY_TIMEOUT.as_secs();
+                let dir = self.dir.display();
                 bail!("the cluster did not start within {seconds} s: {reason}; the logs are in {dir}");
             }
             poller.pause().await;
@@ -288,10 +301,17 @@ impl LocalCluster {
                 }
             }
         }
+
         let wanted = folder.manifest.servers;
         let slices = self.api.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes").await;
-        let servers = slices.map_or(0, |s| {
-            s["endpoints"].as_array().into_iter().flatten().flat_map(|e| e["addresses"].as_array()).map(Vec::len).sum()
+        let servers = slices.map_or(0, |slice| {
+            slice["endpoints"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .flat_map(|endpoint| endpoint["addresses"].as_array())
+                .map(Vec::len)
+                .sum()
         });
         if wanted > 1 && servers < wanted {
             return Ok(Some(format!("{servers} of {} serving", skiff_types::plural::count(wanted, "server"))));
@@ -342,7 +362,8 @@ fn spawn(host: &Host, dir: &Path, name: &str, argv: Vec<String>, secret: (&str, 
 fn write_kubeconfig(host: &Host, dir: &Path) -> anyhow::Result<()> {
     let files = ServerFiles::new(dir.join("s1"))?;
     let pair = files.ca()?;
-    let (bundle, ca) = (pair.certificate.clone(), Ca::load(pair)?);
+    let bundle = pair.certificate.clone();
+    let ca = Ca::load(pair)?;
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
     let own = ca.issue_for(&admin, &files.admin_key()?)?;
     let config = kubeconfig(&format!("https://127.0.0.1:{}", host.port()), &bundle, &own);

@@ -107,6 +107,7 @@ async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
         outln!("warning: {}", warning.one_line());
     }
     confirm(args, &others.map(|member| format!("{} ({})", member.name, member.status)).collect::<Vec<_>>())?;
+
     let step = args.progress.step("waiting for the server to restart");
     api.post(RECOVER, &Value::Null).await?;
     let serving = async {
@@ -118,6 +119,7 @@ async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
     };
     tokio::time::timeout(RESTART_TIMEOUT, serving).await.context("the server did not come back; read its log")?;
     drop(step);
+
     outln!("recovered; {} serves the cluster alone", lost.server);
     Ok(())
 }

@@ -179,7 +179,8 @@ impl NodeArgs {
         let node = <Self as clap::Args>::augment_args(clap::Command::new("node"));
         let mut flags = Vec::new();
         for arg in node.get_arguments() {
-            let (id, flag) = (arg.get_id().as_str(), format!("--{}", arg.get_long().unwrap_or_default()));
+            let id = arg.get_id().as_str();
+            let flag = format!("--{}", arg.get_long().unwrap_or_default());
             if matches.value_source(id) != Some(clap::parser::ValueSource::CommandLine) {
                 continue;
             }
@@ -275,20 +276,24 @@ impl ServerArgs {
             None if !self.listen.ip().is_unspecified() => self.listen.ip(),
             None => skiff_daemon::address::default_address()?,
         };
+
         let mut listen = self.listen;
         // A wildcard listener must cover the families of the advertised address and of the virtual IP.
         if (advertise.is_ipv6() || self.virtual_ip.is_some_and(|ip| ip.is_ipv6())) && listen.ip().is_unspecified() {
             listen.set_ip(IpAddr::from([0u16; 8]));
         }
+
         let pressure = self.node.pressure.config()?;
         taints::parse_all(&self.node.node_taint).map_err(anyhow::Error::msg).context("--node-taint")?;
         if self.no_agent && !(self.node.node_taint.is_empty() && self.node.node_label.is_empty()) {
             tracing::warn!("--node-taint and --node-label have no effect with --no-agent, because there is no Node");
         }
+
         let mut agent_flags = NodeArgs::typed(matches);
         if self.node.network.node_ip.is_empty() {
             agent_flags.push(format!("--node-ip={advertise}").into());
         }
+
         let open_firewall =
             (!self.node.network.no_firewall_rules).then_some(skiff_network::firewall::start_for_server as _);
         Ok(skiff_server::Options {

@@ -63,10 +63,12 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     plan::check_size(args.servers.unwrap_or(0), args.agents.unwrap_or(0))?;
     let merge_into = args.merge_kubeconfig.then(user_kubeconfig::of_invoking_user).transpose()?;
     merge_into.iter().try_for_each(user_kubeconfig::check)?;
+
     let mut folder = claim(&args.dir)?;
     // Serialize `up` commands: a second one waits, then rereads the folder.
     let _turn = skiff_runtime::owned::lock_dir(&folder.dir)?;
     folder = Folder::find(&folder.dir)?.unwrap_or(folder);
+
     let shape = shape(&args, &folder)?;
     let running = Host::open(&folder.dir, &registry());
     let ports = ports(&args, &folder, running.is_ok())?;
@@ -80,6 +82,7 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
             LocalCluster::start_in(&mut folder, &shape).await?
         }
     };
+
     // The supervisor of an older release does not know the request.
     if !ports.is_empty() || !folder.manifest.published.is_empty() {
         let advice =
@@ -88,6 +91,7 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
         folder.manifest.published = ports;
         folder.save()?;
     }
+
     let Manifest { servers, agents, .. } = folder.manifest;
     if shape.servers < servers || shape.agents < agents {
         eprintln!("`skiff up` does not remove nodes: for a smaller cluster, {DOWN_FIRST}");
@@ -97,6 +101,7 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     for port in &folder.manifest.published {
         outln!("{} leads to port {} of the nodes", port.listen, port.node_port);
     }
+
     merge_contexts(&mut folder, merge_into)?;
     let is_roots = std::env::var_os("SUDO_UID").is_some() && folder.manifest.merged.is_empty();
     let access = if is_roots { " Use sudo, or repeat this command with --merge-kubeconfig." } else { "" };
@@ -113,6 +118,7 @@ fn ports(args: &UpArgs, folder: &Folder, is_running: bool) -> anyhow::Result<Vec
         let families = args.ip_family.unwrap_or_default().load_or_store(&folder.dir)?;
         anyhow::ensure!(families != IpFamilies::Ipv6, "--publish needs nodes with IPv4; use --ip-family ipv4 or dual");
     }
+
     let mut listeners = Vec::new();
     for (index, PublishedPort { listen, .. }) in ports.iter().enumerate() {
         anyhow::ensure!(ports[..index].iter().all(|other| other.listen != *listen), "--publish has {listen} twice");
@@ -133,11 +139,13 @@ fn context_name(dir: &Path) -> String {
 
 /// Adds the context to `selected`, and to the files that had it before the cluster was stopped.
 fn merge_contexts(folder: &mut Folder, selected: Option<MergedKubeconfig>) -> anyhow::Result<()> {
-    let (name, own) = (context_name(&folder.dir), folder.dir.join("kubeconfig"));
+    let name = context_name(&folder.dir);
+    let own = folder.dir.join("kubeconfig");
     let is_selected = |file: &MergedKubeconfig| selected.as_ref().is_some_and(|selected| selected.path == file.path);
     if !folder.manifest.merged.iter().any(is_selected) {
         folder.manifest.merged.extend(selected.clone());
     }
+
     for file in &mut folder.manifest.merged {
         match user_kubeconfig::add(file, &name, &own, is_selected(file)) {
             Ok(()) => outln!("{} has the context {name}", file.path.display()),
@@ -152,9 +160,11 @@ fn merge_contexts(folder: &mut Folder, selected: Option<MergedKubeconfig>) -> an
 fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
     if let Some(wanted) = args.ip_family {
         let has = wanted.load_or_store(&folder.dir)?;
-        let (dir, name) = (folder.dir.display(), format!("{has:?}").to_lowercase());
+        let dir = folder.dir.display();
+        let name = format!("{has:?}").to_lowercase();
         anyhow::ensure!(has == wanted, "the cluster in {dir} has --ip-family {name}: for another, {DOWN_FIRST}");
     }
+
     let Manifest { servers, agents, .. } = folder.manifest;
     Ok(ClusterSpec {
         dir: folder.dir.clone(),
@@ -177,6 +187,7 @@ fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()>
     if args.registries != PullArgs::default() && args.registries.arguments() != manifest.node_flags {
         eprintln!("the cluster is already running with other registry flags: to change them, {DOWN_FIRST}");
     }
+
     for node in host.status()?.nodes.into_iter().filter(|node| node.pid.is_none()) {
         host.restart(&node.name)?;
         outln!("{} was not running; restarted it", node.name);
@@ -187,18 +198,22 @@ fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()>
 pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
     let dir = std::path::absolute(&args.dir)?;
     anyhow::ensure!(nix::unistd::geteuid().is_root(), "removing a local cluster needs root: run it with sudo");
+
     let folder = Folder::find(&dir)?;
-    let (had_files, name) = (folder.is_some(), context_name(&dir));
+    let had_files = folder.is_some();
+    let name = context_name(&dir);
     let was_running = Host::stop(&dir, &registry())?;
     for file in folder.iter().flat_map(|folder| &folder.manifest.merged) {
         if let Err(error) = user_kubeconfig::remove(file, &name) {
             eprintln!("the context {name} was not removed: {error:#}");
         }
     }
+
     if args.keep_data && Folder::find(&dir)?.is_some() {
         outln!("stopped the local cluster in {}; `skiff up` starts it again", dir.display());
         return Ok(ExitCode::SUCCESS);
     }
+
     // Read again: the files of a demo are removed with its processes.
     let kept = Folder::find(&dir)?.map(Folder::remove).transpose()?.unwrap_or_default();
     if had_files || was_running {

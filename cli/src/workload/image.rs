@@ -27,13 +27,16 @@ pub fn write_archive(path: &Path, scratch: &Path) -> anyhow::Result<()> {
 pub async fn upload(api: &skiff_client::Api) -> anyhow::Result<()> {
     let scratch = std::env::temp_dir().join(format!("skiff-image-{}", std::process::id()));
     std::fs::create_dir_all(&scratch).with_context(|| format!("creating {}", scratch.display()))?;
+
     let archive = scratch.join("image.tar");
-    let (at, work) = (archive.clone(), scratch.join("store"));
-    let made = tokio::task::spawn_blocking(move || write_archive(&at, &work)).await?;
-    let uploaded = match made {
+    let at = archive.clone();
+    let work = scratch.join("store");
+    let written = tokio::task::spawn_blocking(move || write_archive(&at, &work)).await?;
+    let uploaded = match written {
         Ok(()) => api.put_image(&archive).await.map(drop),
         Err(e) => Err(e),
     };
+
     let _ = std::fs::remove_dir_all(&scratch);
     uploaded
 }

@@ -42,24 +42,27 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<()> {
     let mut send = tokio::time::interval(Duration::from_secs(1) / args.rate.max(1));
     let mut report = tokio::time::interval(Duration::from_millis(100));
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+
     loop {
         tokio::select! {
-            _ = send.tick() => {
-                let (interval, target) = (interval.clone(), args.target.clone());
-                let limit = Duration::from_millis(args.timeout_ms);
-                tokio::spawn(async move {
-                    let (begun, begun_ms) = (std::time::Instant::now(), now_ms());
-                    let stage = Stage::default();
-                    let result = match tokio::time::timeout(limit, request(&target, &stage)).await {
-                        Ok(result) => result.map_err(|e| format!("{e:#}")),
-                        Err(_) => Err(format!("timed out: {}", stage.get())),
-                    };
-                    note(&interval, result, begun_ms, begun.elapsed());
-                });
-            }
-            _ = report.tick() => print_interval(&interval),
-            _ = term.recv() => return Ok(()),
-        }
+                    _ = send.tick() => {
+                        let interval = interval.clone();
+        let target = args.target.clone();
+                        let limit = Duration::from_millis(args.timeout_ms);
+                        tokio::spawn(async move {
+                            let begun = std::time::Instant::now();
+        let begun_ms = now_ms();
+                            let stage = Stage::default();
+                            let result = match tokio::time::timeout(limit, request(&target, &stage)).await {
+                                Ok(result) => result.map_err(|e| format!("{e:#}")),
+                                Err(_) => Err(format!("timed out: {}", stage.get())),
+                            };
+                            note(&interval, result, begun_ms, begun.elapsed());
+                        });
+                    }
+                    _ = report.tick() => print_interval(&interval),
+                    _ = term.recv() => return Ok(()),
+                }
     }
 }
 
@@ -81,12 +84,15 @@ impl Stage {
 async fn request(target: &str, stage: &Stage) -> anyhow::Result<String> {
     stage.set("resolve");
     let address = tokio::net::lookup_host(target).await.context("resolve")?.next().context("resolve: no address")?;
+
     stage.set("connect");
     let mut stream = TcpStream::connect(address).await.context("connect")?;
+
     stage.set("receive");
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n").await.context("send")?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await.context("receive")?;
+
     let text = String::from_utf8_lossy(&response);
     let (head, body) = text.split_once("\r\n\r\n").context("no response")?;
     anyhow::ensure!(head.starts_with("HTTP/1.1 200"), "responded with {}", head.lines().next().unwrap_or_default());

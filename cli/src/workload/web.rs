@@ -38,19 +38,23 @@ pub async fn run(args: WebArgs) -> anyhow::Result<()> {
     let lookup = Arc::new(args.lookup);
     let connections = TaskTracker::new();
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+
     let serve = |stream: TcpStream| {
-        let (identity, lookup) = (identity.clone(), lookup.clone());
+        let identity = identity.clone();
+        let lookup = lookup.clone();
         connections.spawn(async move {
             let service = hyper::service::service_fn(move |request| respond(request, identity.clone(), lookup.clone()));
             let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
         });
     };
+
     loop {
         tokio::select! {
             _ = term.recv() => break,
             accepted = listener.accept() => if let Ok((stream, _)) = accepted { serve(stream) },
         }
     }
+
     // Drain the accept queue, because closing the listener would reset those connections. Use the std listener, since
     // Tokio also returns "not ready" just to yield to other tasks.
     let listener = listener.into_std()?;
@@ -58,6 +62,7 @@ pub async fn run(args: WebArgs) -> anyhow::Result<()> {
         stream.set_nonblocking(true)?;
         serve(TcpStream::from_std(stream)?);
     }
+
     drop(listener);
     connections.close();
     let _ = tokio::time::timeout(Duration::from_secs(10), connections.wait()).await;

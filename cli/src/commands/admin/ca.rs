@@ -66,6 +66,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 async fn rotate(step: &str, timeout: Duration, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let api = cluster.api()?;
     let current = api.rotation("").await?;
+
     // Reject a step that would lock the caller out.
     if step != "trust" {
         let trusted = split_certificates(&api.ca);
@@ -75,13 +76,15 @@ async fn rotate(step: &str, timeout: Duration, cluster: &ClusterArgs) -> anyhow:
         );
     }
     if step == "finish" && current.step == "issue" {
-        let (issuer, new) = (api.certificate().and_then(issuer_hash), split_certificates(&current.bundle));
-        let new = new.first().and_then(|pem| skiff_identity::hash(pem).ok());
+        let issuer = api.certificate().and_then(issuer_hash);
+        let bundle = split_certificates(&current.bundle);
+        let new = bundle.first().and_then(|pem| skiff_identity::hash(pem).ok());
         ensure!(
             issuer.is_none() || issuer == new,
             "the current kubeconfig's certificate is from the old CA and would be locked out: copy admin.kubeconfig from a server again"
         );
     }
+
     let mut now = api.rotation(step).await?;
     let poller = Poller::new(POLL_INTERVAL, timeout);
     let mut printed = Vec::new();
@@ -97,11 +100,12 @@ async fn rotate(step: &str, timeout: Duration, cluster: &ClusterArgs) -> anyhow:
                 now.waiting.join(", ")
             );
         }
+
         poller.pause().await;
         now = match api.rotation("").await {
             Ok(now) => now,
             // Connections to the servers are re-established during this step.
-            Err(e) if poller.has_expired() => return Err(e),
+            Err(error) if poller.has_expired() => return Err(error),
             Err(_) => continue,
         };
     }
@@ -116,7 +120,9 @@ fn describe(now: &pb::Rotation) -> String {
         "issue" => "next: replace kubeconfigs that have certificates from the old CA; then skiff ca rotate --finish\n".to_owned(),
         _ => String::new(),
     };
-    let (old, new) = (&now.old, &now.new);
+
+    let old = &now.old;
+    let new = &now.new;
     match now.step.as_str() {
         "" => "no CA rotation was started\n".to_owned(),
         "trust" => format!("{new} is trusted alongside {old}, which still issues certificates\n{next}"),

@@ -65,12 +65,14 @@ enum Verb {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Import { file, progress, cluster } => {
-            let (api, step) = (cluster.api()?, progress.step(format!("importing {}", file.display())));
+            let api = cluster.api()?;
+            let step = progress.step(format!("importing {}", file.display()));
             if let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.is_file()) {
                 step.bytes().set_length(metadata.len());
             }
             let records = api.put_image_with_progress(&file, push::counter(&step)).await?;
             drop(step);
+
             for record in records {
                 print_text(&format!("imported {}\n", describe(&record)))?;
             }
@@ -81,12 +83,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             let credentials =
                 skiff_runtime::image::Credentials::from_user_config(&read_docker_config(docker_config)?, &image);
             let docker_config = credentials.map(|found| found.to_docker_config(&image)).unwrap_or_default();
-            let (api, pull) = (cluster.api()?, PullStep::start(progress, &name));
+
+            let api = cluster.api()?;
+            let pull = PullStep::start(progress, &name);
             let show = |&pb::PullProgress { layers, layers_total, bytes, bytes_total, .. }: &_| {
                 pull.update(PullProgress { layers, layers_total, bytes, bytes_total, ..PullProgress::default() });
             };
             let record = api.pull_image(&name, docker_config, show).await?;
             drop(pull);
+
             print_text(&format!("pulled {}\n", describe(&record)))?;
         }
         Verb::Push(args) => print_text(&push::run(args).await?)?,

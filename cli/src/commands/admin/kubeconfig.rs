@@ -91,9 +91,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         print_text(&create(&api, &args).await?)?;
         return Ok(ExitCode::SUCCESS);
     };
+
     // Open the file first, so that an unusable path changes nothing in the cluster.
     let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut file = file.with_context(|| format!("creating {}, which must be a new file", path.display()))?;
+
     let written = async {
         let text = create(&api, &args).await?;
         file.write_all(text.as_bytes()).with_context(|| format!("writing {}", path.display()))
@@ -110,18 +112,22 @@ async fn create(api: &Api, args: &CreateArgs) -> anyhow::Result<String> {
         None => default_server(api).await,
     };
     let role = find_role(api, args).await?;
+
     let key = user::generate_key()?;
     let certificate = sign(api, &user::request(&key, &args.name, &args.group)?, args.ttl).await?;
     let access = match role {
         Some(role) => bind(api, args, role).await?,
         None => "no role was bound (see --admin and --clusterrole), so only existing bindings of the user and its groups apply".into(),
     };
+
     let text = skiff_client::kubeconfig(&format!("https://{server}"), &api.ca, &CertPair { certificate, key });
-    let (mut config, context): (Value, _) = (skiff_json::from_str(&text)?, format!("{}@skiff", args.name));
+    let mut config: Value = skiff_json::from_str(&text)?;
+    let context = format!("{}@skiff", args.name);
     config["users"][0]["name"] = json!(args.name);
     config["contexts"][0] =
         json!({"name": context, "context": {"cluster": "skiff", "user": args.name, "namespace": api.namespace}});
     config["current-context"] = json!(context);
+
     let expires = meta::format_time(Timestamp::now() + args.ttl);
     eprintln!("issued a certificate for {} at https://{server}, valid until {expires}; {access}", args.name);
     Ok(format!("{config:#}\n"))
@@ -147,6 +153,7 @@ async fn find_role(api: &Api, args: &CreateArgs) -> anyhow::Result<Option<Value>
         (_, Some(name)) => ("ClusterRole", name, "clusterroles".into(), "(see `skiff get clusterroles`)".into()),
         _ => return Ok(args.admin.then(|| json!({"apiGroup": RBAC, "kind": "ClusterRole", "name": "cluster-admin"}))),
     };
+
     let missing = |message: String| move |error| if is_missing(&error) { anyhow!(message) } else { error };
     let found = api.get(&format!("/api/v1/namespaces/{namespace}")).await;
     found.map_err(missing(format!("there is no namespace {:?}; create it first", api.namespace)))?;
@@ -164,6 +171,7 @@ async fn sign(api: &Api, request: &str, ttl: SignedDuration) -> anyhow::Result<S
     let object = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": {"generateName": "kubeconfig-"}, "spec": spec});
     let mut object = api.post(REQUESTS, &object).await?;
+
     let path = format!("{REQUESTS}/{}", meta::name(&object));
     object["status"] =
         json!({"conditions": [{"type": "Approved", "status": "True", "reason": "SkiffKubeconfigCreate"}]});
@@ -175,7 +183,9 @@ async fn sign(api: &Api, request: &str, ttl: SignedDuration) -> anyhow::Result<S
         if let Some(certificate) = status["certificate"].as_str().and_then(base64::decode) {
             return Ok(String::from_utf8(certificate)?);
         }
-        if let Some(failed) = meta::list_at(&status, &["conditions"]).iter().find(|one| one["type"] == "Failed") {
+        if let Some(failed) =
+            meta::list_at(&status, &["conditions"]).iter().find(|condition| condition["type"] == "Failed")
+        {
             bail!("the cluster did not sign the request: {}", meta::str_at(failed, &["message"]));
         }
         poller.pause().await;
@@ -197,6 +207,7 @@ async fn bind(api: &Api, args: &CreateArgs, role: Value) -> anyhow::Result<Strin
     let subject = json!({"apiGroup": RBAC, "kind": "User", "name": user});
     let binding = json!({"apiVersion": format!("{RBAC}/v1"), "kind": kind, "metadata": {"name": name},
         "roleRef": role, "subjects": [subject]});
+
     let path = format!("/apis/{RBAC}/v1/{collection}");
     if let Err(error) = api.post(&path, &binding).await {
         if error.downcast_ref::<ApiError>().is_none_or(|error| error.code != 409) {

@@ -45,12 +45,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let Verb::Trace { from, to, port, cluster } = options.verb;
     let api = cluster.api()?;
     let target = target(&port)?;
-    let (from, to) = (resolve_endpoint(&api, &from).await?, resolve_endpoint(&api, &to).await?);
+    let from = resolve_endpoint(&api, &from).await?;
+    let to = resolve_endpoint(&api, &to).await?;
     let at = format!("{}/{}", target.port, target.protocol);
+
     if let Some(reason) = is_always_allowed(&from, &to) {
         print_text(&format!("{} may connect to {} on {at}: {reason}\n", from.name, to.name))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut passes = true;
     for (direction, own, preposition) in [(Direction::Egress, &from, "out of"), (Direction::Ingress, &to, "into")] {
         let outcome = match &own.end.pod {
@@ -65,6 +68,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         };
         print_text(&format!("{preposition} {}: {outcome}\n", own.name))?;
     }
+
     print_text(&format!("{} {} connect to {} on {at}\n", from.name, if passes { "may" } else { "may not" }, to.name))?;
     Ok(if passes { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -101,13 +105,15 @@ async fn resolve_endpoint(api: &Api, text: &str) -> anyhow::Result<PodOrAddress>
         let end = TraceEndpoint { ip: Some(ip), pod: None };
         return Ok(PodOrAddress { name: text.to_owned(), end, node: String::new(), is_host: false });
     }
+
     let (namespace, name) = text.split_once('/').unwrap_or((&api.namespace, text));
     let object = api.get(&format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?;
     let is_host = meta::bool_at(&object, &["spec", "hostNetwork"]);
-    let around = api.get(&format!("/api/v1/namespaces/{namespace}")).await?;
+    let namespace_object = api.get(&format!("/api/v1/namespaces/{namespace}")).await?;
+
     let pod = Pod {
         namespace: namespace.to_owned(),
-        namespace_labels: labels(&around),
+        namespace_labels: labels(&namespace_object),
         labels: labels(&object),
         ports: ports(&object),
     };

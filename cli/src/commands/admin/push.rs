@@ -38,11 +38,13 @@ pub async fn run(args: PushArgs) -> anyhow::Result<String> {
     if built.exists() {
         skiff_runtime::data_format::check(&args.data_dir)?;
     }
+
     let own = built.join("images.json").exists().then(|| open(&built, &args)).transpose()?;
     if let Some((store, image)) = own.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
         send(&store, &image.manifest, &args.to, &docker_config, args.progress).await?;
         return Ok(format!("pushed {} ({})\n", args.to, image.manifest));
     }
+
     let scratch = std::env::temp_dir().join(format!("skiff-push-{}", std::process::id()));
     let sent = from_cluster(&scratch, &args, &docker_config).await;
     let _ = std::fs::remove_dir_all(&scratch);
@@ -66,11 +68,13 @@ async fn from_cluster(scratch: &Path, args: &PushArgs, docker_config: &[u8]) -> 
     let record = response.into_inner().images.into_iter().next().with_context(|| {
         format!("there is no image {}: it was not built on this machine, and the cluster does not have it", args.name)
     })?;
+
     let store = open(scratch, args)?;
     let step = args.progress.step(format!("fetching {} from the cluster", args.name));
     let show = |progress: PullProgress| step.bytes().set_position(progress.bytes);
     transfer::fetch_packed(&store, channel, &record, Some(&ProgressMeter::new(&show))).await?;
     drop(step);
+
     let manifest = Digest::parse(&record.manifest)?;
     send(&store, &manifest, &args.to, docker_config, args.progress).await?;
     Ok(manifest)
@@ -103,6 +107,7 @@ pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
     let folder = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     let folder = folder.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
     let Some(path) = named.or(folder.map(|folder| folder.join("config.json"))) else { return Ok(Vec::new()) };
+
     let read = || {
         let text = skiff_runtime::text::read(&path)?;
         if !text.trim().is_empty() {

@@ -49,6 +49,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if moves.is_empty() {
         print_text("No pod would be much better off on another node.\n")?;
     }
+
     for step in &moves {
         let (before, after) = step.loads;
         let percent = |load: i64| format!("{}.{} %", load / 10, load % 10);
@@ -78,16 +79,19 @@ fn is_movable(pod: &Pod) -> bool {
 fn plan(cluster: &mut WhatIf, margin: i64, max: usize) -> anyhow::Result<Vec<Move>> {
     let mut moves: Vec<Move> = Vec::new();
     let nodes: Vec<String> = cluster.view.nodes.iter().map(|(key, _)| key.name.clone()).collect();
+
     while moves.len() < max {
         let mut best: Option<Move> = None;
         for from in &nodes {
             for (key, pod) in cluster.pods_on(from).into_iter().filter(|(_, pod)| is_movable(pod)) {
-                if moves.iter().any(|made| made.pod == key) {
+                if moves.iter().any(|planned| planned.pod == key) {
                     continue;
                 }
+
                 cluster.unplace(&key)?;
                 let found = better(cluster, &key, from, margin);
                 cluster.place(&key, from)?;
+
                 let Some((to, loads)) = found else { continue };
                 let gain = |(before, after): (i64, i64)| before - after;
                 if best.as_ref().is_none_or(|best| gain(loads) > gain(best.loads)) {
@@ -96,6 +100,7 @@ fn plan(cluster: &mut WhatIf, margin: i64, max: usize) -> anyhow::Result<Vec<Mov
                 }
             }
         }
+
         let Some(step) = best else { break };
         cluster.place(&step.pod, &step.to)?;
         moves.push(step);
@@ -123,6 +128,7 @@ async fn execute(api: &Api, step: &Move) -> anyhow::Result<()> {
         anyhow::Ok((there, items(&pods).filter(|pod| is_owned_by(pod, &step.owner) && is_ready(pod)).count()))
     };
     let (_, before) = ready().await?;
+
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
     api.post(&format!("{path}/{name}/eviction"), &eviction).await?;

@@ -102,13 +102,19 @@ async fn wait(api: &Api, done: impl Fn(&EncryptionStatus) -> bool) -> anyhow::Re
         if done(&report) {
             return Ok(report);
         }
+
         let sealing: Vec<_> = report.servers.iter().filter(|server| server.seals_with.is_some()).collect();
         ensure!(
             sealing.windows(2).all(|pair| pair[0].prefixes == pair[1].prefixes),
             "the servers run with different --encrypt-resources values, so one writes in plaintext what another encrypts; use the same value on all of them"
         );
-        let late: Vec<_> =
-            report.servers.iter().filter(|s| s.seals_with != report.key).map(|s| s.name.as_str()).collect();
+
+        let late: Vec<_> = report
+            .servers
+            .iter()
+            .filter(|server| server.seals_with != report.key)
+            .map(|server| server.name.as_str())
+            .collect();
         let late = late.join(", ");
         if !late.is_empty() && late != printed {
             eprintln!("waiting for {late}");

@@ -37,12 +37,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         [kind, name] if !kind.is_empty() && !name.is_empty() => Some((kind, name)),
         _ => bail!("specify KIND/NAME, such as node/worker-1 or deployment/web"),
     };
-    let (api, namespace) = (options.cluster.api()?, options.cluster.namespace.as_deref());
+
+    let api = options.cluster.api()?;
+    let namespace = options.cluster.namespace.as_deref();
     let report = match fetch(&api, namespace.unwrap_or_default()).await {
         Err(error) if namespace.is_none() && has_code(&error, 403) => fetch(&api, &api.namespace).await,
         other => other,
     };
     let Report { now_ms, mut incidents, .. } = skiff_json::from_value(report?)?;
+
     let since_ms = options.since.and_then(|since| now_ms.checked_sub_unsigned(since.as_millis() as u64));
     incidents.retain_mut(|incident| {
         since_ms.is_none_or(|since_ms| incident.end_ms.unwrap_or(now_ms) >= since_ms)
@@ -51,6 +54,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if incidents.is_empty() {
         eprintln!("No matching failover, rollout or leader change is recorded.");
     }
+
     let zone = TimeZone::system();
     options.output.print(&incidents, || match (subject, incidents.first()) {
         (None, Some(newest)) => format!("{}\n{}", table(&incidents, &zone), details(newest, &zone)),
@@ -138,6 +142,7 @@ fn result(incident: &Incident) -> String {
         (_, Some((Outcome::Superseded, ms))) => format!("superseded after {}", after(ms)),
         (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", after(ms)),
     };
+
     let has_ended = incident.outcome.is_some_and(|outcome| outcome != Outcome::Complete);
     match (incident.r#type, failure) {
         (IncidentType::Failover, Some(failure)) => end = format!("not replaced: {failure}; {end}"),
@@ -180,6 +185,7 @@ fn phase_line(phase: &Phase, start_ms: i64, has_pods: bool) -> String {
         Step::Endpoint => "Endpoint added",
         Step::Restoration => "Endpoint restored",
     };
+
     let [from, to, took] = [phase.from_ms - start_ms, phase.to_ms - start_ms, phase.longest_ms].map(precise_duration);
     let pods = has_pods.then(|| phase.count.to_string());
     step_line([name.to_owned(), from, to, took].into_iter().chain(pods))
@@ -195,6 +201,7 @@ fn details(incident: &Incident, zone: &TimeZone) -> String {
     let mut text = format!("{} at {}\n  {}\n", title(incident), time(incident.start_ms, zone), result(incident));
     text += &step_line(["STEP", "FROM", "TO", "LONGEST", "PODS"]);
     text.extend(incident.phases.iter().map(|phase| phase_line(phase, incident.start_ms, false)));
+
     for workload in &incident.workloads {
         if incident.r#type == IncidentType::Failover {
             let name = object(&workload.kind, &workload.namespace, &workload.name);
@@ -203,6 +210,7 @@ fn details(incident: &Incident, zone: &TimeZone) -> String {
         }
         text.extend(workload.all_phases().iter().map(|phase| phase_line(phase, incident.start_ms, true)));
     }
+
     text.extend(incident.traffic.as_ref().map(traffic_line));
     if incident.other_nodes > 0 {
         let _ = writeln!(text, "  Not listed: {} lost within a minute.", count(incident.other_nodes, "more node"));

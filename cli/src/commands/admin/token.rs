@@ -67,14 +67,17 @@ fn lifetime(text: &str) -> anyhow::Result<Option<SignedDuration>> {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Create { server, ttl, cluster } => {
-            let (lifetime, api) = (lifetime(&ttl)?, cluster.api()?);
+            let lifetime = lifetime(&ttl)?;
+            let api = cluster.api()?;
             let role = if server { Role::Server } else { Role::Agent };
             anyhow::ensure!(
                 !api.ca.is_empty(),
                 "a token pins the CA, but your kubeconfig has no certificate-authority"
             );
+
             let token = join::write_token(&api, &api.ca, role, lifetime).await?;
             print_text(&format!("{token}\n"))?;
+
             let command = if server { "server --join" } else { "agent --server" };
             eprintln!(
                 "On the new machine, run:\n  skiff install {command} {} --token {token}",
@@ -86,10 +89,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             print_text(&if output.is_some() { format!("{:#}\n", json!(tokens)) } else { table(&tokens) })?;
         }
         Verb::Delete { token, cluster } => {
-            let (id, api) = (token.parse().map_or(token, |token: Token| token.id), cluster.api()?);
+            let id = token.parse().map_or(token, |token: Token| token.id);
+            let api = cluster.api()?;
             // The argument is not repeated, because it may be a mistyped token.
             let is_known = list(&api).await?.iter().any(|token| token.id == id);
             anyhow::ensure!(is_known, "there is no such token; `skiff token list` shows the IDs");
+
             api.delete(&format!("{SECRETS}/bootstrap-token-{}", encode(&id)), &json!({})).await?;
             print_text(&format!("deleted token {id}\n"))?;
         }

@@ -72,6 +72,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             perform(&api, &format!("/retire/{}", status.signing), step.timeout).await?
         }
     };
+
     print_text(&describe(&status))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -58,12 +58,14 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     ensure!(!path.to_string_lossy().starts_with("s3://"), "give a file; servers upload their backups with --backup-s3");
     ensure!(path.metadata().is_err() || path.is_file(), "{} is not a regular file; give a file name", path.display());
     ensure!(args.force || !path.exists(), "{} exists; choose another name, or pass --force", path.display());
+
     let dir = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
     let new = NewFile::create(&dir, &path.file_name().unwrap_or_default().to_string_lossy())?;
     let step = args.progress.step(format!("receiving the backup from {}", api.host()));
     let query = format!("{ARCHIVE}?images={}&volumes={}", args.images, args.volumes);
     let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
     let input = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
+
     let (backup, sha256) = tokio::task::block_in_place(|| {
         let threshold = disk_threshold(Default::default());
         let is_on_node = new.is_on_disk_of(&data_location::or_installed(None).join("agent"));
@@ -85,6 +87,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     step.set_message(format!("reading {} back", path.display()));
     tokio::task::block_in_place(|| new.finish_verified(path, &sha256))?;
     drop(step);
+
     outln!("wrote {}", path.display());
     if args.recipient.is_empty() {
         eprintln!(
@@ -124,12 +127,15 @@ async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
     let step = progress.step(format!("waiting for {} to take a backup", api.host()));
     let taken = api.post(NOW, &skiff_json::Value::Null).await.map_err(explain)?;
     drop(step);
+
     outln!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());
     for volume in taken["torn"].as_array().into_iter().flatten().filter_map(|volume| volume.as_str()) {
         warn_torn(volume);
     }
 
-    taken["url"].as_str().inspect(|url| eprintln!("copied it to {url}, and read it back"));
+    if let Some(url) = taken["url"].as_str() {
+        eprintln!("copied it to {url}, and read it back");
+    }
     coverage::print(taken["gaps"].as_array().into_iter().flatten().filter_map(|gap| Some(gap.as_str()?.to_owned())));
     taken["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))
 }

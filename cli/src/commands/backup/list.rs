@@ -55,7 +55,9 @@ fn table(backups: &[Stored]) -> String {
 async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     let api = cluster.api()?;
     let status: ClusterStatus = skiff_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
-    status.problem().inspect(|problem| eprintln!("warning: {problem}"));
+    if let Some(problem) = status.problem() {
+        eprintln!("warning: {problem}");
+    }
     let held: BTreeMap<_, _> = status.servers.iter().flat_map(|server| server.held.clone()).collect();
     let mut backups: Vec<_> = status.servers.iter().flat_map(|server| server.files.clone()).collect();
     match api.get(BUCKET).await {

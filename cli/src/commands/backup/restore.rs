@@ -239,6 +239,7 @@ fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
     let flags = stored.chain([("data-dir", &*data_dir)]).chain(name.map(|name| ("name", name)));
     let quote = |(flag, value): (&str, &str)| format!(" --{flag} '{}'", value.replace('\'', r"'\''"));
     let flags: String = flags.filter(|flag| !DEFAULTS.contains(flag)).map(quote).collect();
+
     outln!("\nMake sure that the former servers ({}) stay stopped. Then:", backup.manifest.servers.join(", "));
     outln!("  1. Start this server, with any other flags that it had: skiff install server{flags}");
     outln!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");

@@ -23,7 +23,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<()> {
     let has_images = verify_snapshots(&Data { source: &args.source, backup: &backup, dir: &dir.0 })?;
 
     let mut json = skiff_json::to_value(&backup)?;
-    (json["revision"], json["keys"]) = (store.revision.into(), store.keys.into());
+    json["revision"] = store.revision.into();
+    json["keys"] = store.keys.into();
     args.output.print(&json, || describe(&backup, &store, has_images))?;
     coverage::print_file(&backup, &args.source.file)
 }
@@ -58,6 +59,7 @@ fn describe(Backup { manifest, summary }: &Backup, store: &skiff_store::Snapshot
         format!("store     {} keys at revision {}", store.keys, store.revision),
         format!("images    {}, {images}", summary.images.len()),
     ];
+
     for volume in summary.data() {
         let state = match &volume.copy {
             VolumeCopy::NotRequested => "not included".into(),

@@ -53,7 +53,8 @@ impl<T: FlagTable> clap::FromArgMatches for DockerFlags<T> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let is_given = |(name, accepted, _): &(&str, Option<&str>, usize)| {
             let mut values = matches.get_many::<String>(name).into_iter().flatten();
-            values.any(|value| !value.is_empty() && !accepted.unwrap_or("false").split('|').any(|one| one == value))
+            values
+                .any(|value| !value.is_empty() && !accepted.unwrap_or("false").split('|').any(|choice| choice == value))
         };
         Ok(DockerFlags(flags::<T>().filter(is_given).map(|(name, _, row)| (name, row)).collect(), PhantomData))
     }
@@ -75,6 +76,7 @@ impl<T: FlagTable> clap::Args for DockerFlags<T> {
                 .hide_possible_values(true),
             _ => arg,
         });
+
         command.args(flags::<T>().map(|(name, values, _)| {
             let arg = Arg::new(name).long(name).action(ArgAction::Append).hide(true);
             let arg = arg.short((name == "attach").then_some('a'));

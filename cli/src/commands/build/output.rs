@@ -32,15 +32,20 @@ impl Output {
     }
 
     fn parse(text: &str, default: &str) -> anyhow::Result<Output> {
-        let mut options: BTreeMap<_, _> = text.split(',').map(|one| one.split_once('=').unwrap_or((one, ""))).collect();
+        let mut options: BTreeMap<_, _> =
+            text.split(',').map(|option| option.split_once('=').unwrap_or((option, ""))).collect();
         if !options.contains_key("type") {
             options = [("type", default), ("dest", text)].into();
         }
-        let (kind, dest, push) = (options.remove("type"), options.remove("dest"), options.remove("push"));
+
+        let kind = options.remove("type");
+        let dest = options.remove("dest");
+        let push = options.remove("push");
         if let Some(key) = options.keys().next() {
             bail!("the option {key:?} is not supported, only type, dest and push; name the image with -t");
         }
         ensure!(dest != Some("-"), "writing to stdout is not supported; name a file");
+
         Ok(match (kind.unwrap_or_default(), dest) {
             ("oci" | "docker", Some(path)) => Output::Archive(path.into()),
             ("local", Some(path)) => Output::Directory(path.into()),

@@ -34,15 +34,15 @@ impl AttachArgs {
         let first_exit = async {
             loop {
                 let all = containers::list(objects, &[]).await?;
-                let current = all
-                    .iter()
-                    .filter(|found| names.contains(&service(&found.pod)) && !meta::is_being_deleted(&found.pod));
-                let mut watched = current.filter(|found| match &self.exit_code_from {
-                    Some(name) => dns_label(name) == found.service,
-                    None => !steps.contains(&(found.service.clone(), Condition::Completed)),
-                });
-                if let Some(code) = watched.find_map(|found| found.status()["state"]["terminated"]["exitCode"].as_i64())
-                {
+                let is_current = |pod: &Value| names.contains(&service(pod)) && !meta::is_being_deleted(pod);
+                let mut watched =
+                    all.iter().filter(|found| is_current(&found.pod)).filter(|found| match &self.exit_code_from {
+                        Some(name) => dns_label(name) == found.service,
+                        None => !steps.contains(&(found.service.clone(), Condition::Completed)),
+                    });
+
+                let exit_code = watched.find_map(|found| found.status()["state"]["terminated"]["exitCode"].as_i64());
+                if let Some(code) = exit_code {
                     // Lets the logs find a container that was short-lived.
                     tokio::time::sleep(RESCAN_INTERVAL * 2).await;
                     return anyhow::Ok(code);

@@ -96,7 +96,9 @@ pub async fn run(objects: &Objects, args: ExecArgs) -> anyhow::Result<ExitCode> 
     }
     command.extend(args.words[1..].iter().map(String::as_str).skip_while(|word| *word == "--"));
 
-    exit_code(&stream(objects, &container, &command, process.has_tty(), process.input(), &mut std::io::stdout()).await?)
+    let status =
+        stream(objects, &container, &command, process.has_tty(), process.input(), &mut std::io::stdout()).await?;
+    exit_code(&status)
 }
 
 /// Runs a command, or attaches to the container if there is none. Returns the final Status.

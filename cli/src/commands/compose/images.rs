@@ -79,6 +79,7 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
     let mut conversion = project.convert(&ConvertArgs::of(args.services.clone()))?;
     conversion.images.retain(|image| image.build.is_none() && image.pull_policy != "never");
     conversion.images.retain(|image| args.include_deps || is_selected(&args.services, image));
+
     let mut survey = Survey::load(objects).await?;
     survey.ensure_namespace(objects).await?;
 
@@ -133,6 +134,16 @@ async fn cluster_images(objects: &Objects) -> BTreeMap<String, String> {
     listed.into_iter().flatten().map(|image| (image.reference, image.digest)).collect()
 }
 
+/// An image whose settings the record lacks.
+struct Inspection<'a> {
+    image: &'a Image,
+    /// Its ID in the cluster's registry.
+    id: Option<&'a String>,
+    /// The `imagePullPolicy` for a node that inspects it.
+    policy: &'a str,
+    workload: &'a Value,
+}
+
 impl ImageArgs {
     /// Builds the images that the cluster lacks, or all on request.
     pub async fn build_all(
@@ -169,6 +180,7 @@ impl ImageArgs {
                 "missing" | "if_not_present" | "build" | "never" => "IfNotPresent",
                 _ => "Always",
             };
+
             let id = stored.get(&full_name(&image.name));
             let is_current = record.images.get(&image.name).is_some_and(|known| match id {
                 Some(id) => known["Id"] == id.as_str(),
@@ -181,11 +193,12 @@ impl ImageArgs {
                 |workload: &&Value| specs(template(workload)).any(|spec| spec["name"] == image.service.as_str());
             let workload = conversion.objects().find(runs_it).filter(|workload| workload["spec"]["replicas"] != 0);
             if let Some(workload) = workload.filter(|_| !is_current) {
-                unknown.insert(&image.name, (image, id, if is_offline { "Never" } else { policy }, workload));
+                let policy = if is_offline { "Never" } else { policy };
+                unknown.insert(&image.name, Inspection { image, id, policy, workload });
             }
         }
 
-        let inspect = async |(image, id, policy, workload): (&Image, Option<&String>, &str, &Value)| {
+        let inspect = async |Inspection { image, id, policy, workload }: Inspection<'_>| {
             if let Some(id) = id {
                 match from_registry(objects, &image.name, id).await {
                     Ok(found) => return Ok((image.name.clone(), Some(found))),
@@ -198,6 +211,7 @@ impl ImageArgs {
                 .map(|found| (image.name.clone(), found))
                 .with_context(|| format!("the image {} of {}", image.name, image.service))
         };
+
         let mut results = stream::iter(unknown.into_values()).map(&inspect).buffered(PULLS_MAX);
         let mut failures = Vec::new();
         while let Some(result) = results.next().await {

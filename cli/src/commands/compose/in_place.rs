@@ -21,11 +21,8 @@ pub async fn restart(
 ) -> anyhow::Result<bool> {
     let wanted: Vec<_> =
         containers::of_pod(pod).filter(|found| is_wanted(found) && !found.status()["containerID"].is_null()).collect();
-    if wanted.is_empty()
-        || meta::is_being_deleted(pod)
-        || pod["status"]["phase"] == "Failed"
-        || pod["status"]["phase"] == "Succeeded"
-    {
+    let has_ended = matches!(meta::str_at(pod, &["status", "phase"]), "Succeeded" | "Failed");
+    if wanted.is_empty() || meta::is_being_deleted(pod) || has_ended {
         return Ok(true);
     }
 

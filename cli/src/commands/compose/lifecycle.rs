@@ -142,6 +142,7 @@ pub async fn start(objects: &Objects, args: &StartArgs) -> anyhow::Result<()> {
         "there is no such service to start in the project {}; run `skiff compose up`",
         objects.project
     );
+
     for other in in_stages(&all).into_iter().flatten().rev() {
         if !workloads.contains(&other)
             && workloads.iter().flat_map(dependencies).any(|(name, _)| name == service(&other))
@@ -149,8 +150,9 @@ pub async fn start(objects: &Objects, args: &StartArgs) -> anyhow::Result<()> {
             workloads.push(other);
         }
     }
-    resume_all(objects, &workloads, if args.wait { Condition::Healthy } else { Condition::Started }, args.waiting)
-        .await?;
+
+    let goal = if args.wait { Condition::Healthy } else { Condition::Started };
+    resume_all(objects, &workloads, goal, args.waiting).await?;
     previous_nodes::clear(objects).await
 }
 
@@ -205,11 +207,12 @@ pub async fn halt(
                 "{name} is still terminating, perhaps on an unreachable node; run the command again later"
             );
             step.get_or_insert_with(|| waiting.progress.step(format!("stopping {name}")));
+
             // With 0, the object would be gone before the container.
             if let Some(seconds) = timeout.map(|seconds| seconds.max(1)) {
-                for pod in
-                    pods.iter().filter(|pod| pod["metadata"]["deletionGracePeriodSeconds"].as_u64() > Some(seconds))
-                {
+                let has_longer_grace =
+                    |pod: &&Value| pod["metadata"]["deletionGracePeriodSeconds"].as_u64() > Some(seconds);
+                for pod in pods.iter().filter(has_longer_grace) {
                     objects.delete_with(pod, &json!({"gracePeriodSeconds": seconds})).await?;
                 }
             }

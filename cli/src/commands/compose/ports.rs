@@ -57,6 +57,7 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
         .flat_map(|object| published(object).into_iter().map(move |port| (service(object), port)))
         .collect();
     let mut new: Vec<_> = all.iter().filter(|(_, port)| !own.contains(port)).collect();
+
     let mut problems = Vec::new();
     for (name, port) in &all {
         if let Some((other, _)) = all.iter().find(|(other, taken)| other < name && overlaps(port, taken)) {
@@ -85,6 +86,7 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
         let node_name = meta::name(node);
         let held =
             held.inspect_err(|error| eprintln!("warning: cannot check the ports of the node {node_name}: {error:#}"));
+
         let is_served =
             |ip: IpAddr| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST || addresses(node).any(|own| own == ip);
         for (name, port) in new.iter().filter(|(_, port)| port.1.ip().is_loopback() || is_served(port.1.ip())) {

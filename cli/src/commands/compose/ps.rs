@@ -84,12 +84,14 @@ struct Row {
 /// Where a Service's ports are reachable. Until it has an address, its node ports on `host` serve instead.
 fn addresses(published: &Value, host: &str, virtual_ip: Option<&str>) -> Vec<String> {
     let balancers = published["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
-    let balancers: Vec<_> = balancers.filter_map(|one| one["ip"].as_str()).collect();
+    let balancers: Vec<_> = balancers.filter_map(|balancer| balancer["ip"].as_str()).collect();
     let preferred = [virtual_ip, Some(host)].into_iter().flatten().find(|ip| balancers.contains(ip));
     let own = preferred.or(balancers.first().copied());
+
     let loopback = ports::on_loopback(published).split(',').next().and_then(|entry| entry.rsplit_once(':'));
     let loopback =
         loopback.map(|(ip, _)| ip.trim_matches(['[', ']'])).filter(|_| published["spec"]["type"] == "ClusterIP");
+
     let address = own.or(published["spec"]["externalIPs"][0].as_str()).or(loopback);
     let describe = |port: &Value| {
         let (ip, number) = address.map_or((host, &port["nodePort"]), |address| (address, &port["port"]));
@@ -107,6 +109,7 @@ impl Row {
             .filter_map(|object| Some(addresses(object, pod["status"]["hostIP"].as_str()?, virtual_ip)))
             .flatten()
             .collect();
+
         let specs = containers::specs(pod).filter(|spec| spec["name"] == container.service.as_str());
         for port in specs.flat_map(|spec| meta::list_at(spec, &["ports"])) {
             let protocol = meta::str_at(port, &["protocol"]).to_lowercase();

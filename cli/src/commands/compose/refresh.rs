@@ -48,6 +48,7 @@ pub async fn copies(objects: &Objects, source: &ProjectArgs, services: &[String]
                 .collect::<std::collections::BTreeSet<_>>()
         })
     };
+
     let mut is_changed = false;
     for copy in conversion.objects().filter(|object| matches!(kind(object), "ConfigMap" | "Secret")) {
         let Some(live) = survey.find(copy).filter(|_| mounted.iter().any(|volume| volume["name"] == meta::name(copy)))

@@ -145,6 +145,7 @@ impl ChangeArgs {
             );
             settings.scale.insert(dns_label(&name), count);
         }
+
         if self.force_recreate {
             for name in if settings.services.is_empty() { &enabled } else { &settings.services } {
                 *settings.record.recreations.entry(dns_label(name)).or_default() += 1;
@@ -187,6 +188,7 @@ impl<'a> Deployment<'a> {
             one_off.add_to(&mut project, &settings.namespace, &std::env::current_dir()?)?;
             settings.one_off = Some(one_off.name.clone());
         }
+
         let mut survey = Survey::load(objects).await?;
         survey.complete(&mut settings)?;
         settings.record.has_ingresses = selection.traefik.unwrap_or(settings.record.has_ingresses);
@@ -205,10 +207,12 @@ impl<'a> Deployment<'a> {
         if settings.services.is_empty() {
             conversion.record.images.retain(|name, _| conversion.images.iter().any(|image| image.name == *name));
         }
+
         if !changes.force_recreate && !changes.renew_anon_volumes && !changes.no_recreate {
             earlier::ensure_no_files_are_lost(objects, &survey, &conversion).await?;
             earlier::keep_replicas(objects, &survey, &mut conversion).await?;
         }
+
         for service in &mut conversion.services {
             let live: Vec<_> =
                 survey.live.iter().filter(|live| super::objects::service(live) == service.name).collect();
@@ -220,6 +224,7 @@ impl<'a> Deployment<'a> {
                 service.objects.last_mut().into_iter().for_each(lifecycle::mark_stopped);
             }
         }
+
         let plan = Plan::new(objects, &survey, &conversion, &settings, common.remove_orphans).await?;
 
         // The record precedes the data that it describes.
@@ -363,24 +368,22 @@ impl<'a> Deployment<'a> {
             ports::publish_on_loopback(objects, &self.survey, object, &live).await?;
             if is_workload(object) && !self.changes.no_start {
                 lifecycle::resume_as(objects, &live, object).await?;
-                if before.is_some_and(|before| before["spec"]["template"] == live["spec"]["template"]) {
-                    lifecycle::replace_exited(objects, &live, pods).await?;
-                    let is_updated = |name| {
-                        self.workloads().any(|other| super::objects::service(other) == name && self.plan.changes(other))
-                    };
-                    if !self.plan.changes(object) && lifecycle::restarts_with(object).any(is_updated) {
-                        lifecycle::restart_containers(
-                            objects,
-                            &live,
-                            pods,
-                            |found| found.is_running(),
-                            None,
-                            self.waiting,
-                        )
-                        .await?;
-                    }
+                if before.is_some_and(|before| template(before) == template(&live)) {
+                    self.restart_unchanged(object, &live, pods).await?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Restarts the containers of a workload that keeps its pods, if they have exited or follow an updated dependency.
+    async fn restart_unchanged(&self, workload: &Value, live: &Value, pods: &[Value]) -> anyhow::Result<()> {
+        lifecycle::replace_exited(self.objects, live, pods).await?;
+
+        let is_updated = |name| self.workloads().any(|other| service(other) == name && self.plan.changes(other));
+        if !self.plan.changes(workload) && lifecycle::restarts_with(workload).any(is_updated) {
+            lifecycle::restart_containers(self.objects, live, pods, |found| found.is_running(), None, self.waiting)
+                .await?;
         }
         Ok(())
     }

@@ -57,8 +57,10 @@ impl ContainerHost {
         );
         // Files shared with the host must get their requested modes.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+
         let dir = std::path::absolute(dir)?;
         crate::data_dir::open_images(&dir)?;
+
         let runtime = Runtime::open(RuntimeConfig {
             state_dir: dir.join("containers"),
             image_dir: dir.join("images"),
@@ -78,15 +80,15 @@ impl ContainerHost {
     pub async fn all(&self) -> anyhow::Result<Vec<LocalContainer>> {
         let _turn = self.lock()?;
         let found = self.runtime.recover().await?;
-        let one = |mut one: skiff_runtime::RecoveredPod| LocalContainer {
-            spec: one.containers.remove(CONTAINER),
-            pod: one.pod,
+        let container = |mut recovered: skiff_runtime::RecoveredPod| {
+            let spec = recovered.containers.remove(CONTAINER);
+            LocalContainer { spec, pod: recovered.pod }
         };
-        Ok(found.into_iter().map(one).collect())
+        Ok(found.into_iter().map(container).collect())
     }
 
     pub async fn find(&self, name: &str) -> anyhow::Result<LocalContainer> {
-        let found = self.all().await?.into_iter().find(|one| one.name() == name);
+        let found = self.all().await?.into_iter().find(|container| container.name() == name);
         found.ok_or_else(|| anyhow::anyhow!("there is no container {name:?} here; `skiff container ps -a` lists them"))
     }
 }

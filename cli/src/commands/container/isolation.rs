@@ -94,6 +94,7 @@ impl IsolationArgs {
             drop_capabilities: self.cap_drop.clone(),
             ..Security::default()
         };
+
         for text in &self.security_opt {
             match text.split_once(['=', ':']).unwrap_or((text, "true")) {
                 ("no-new-privileges", value @ ("true" | "false")) => security.no_new_privileges = value == "true",
@@ -131,6 +132,8 @@ fn device(text: &str) -> anyhow::Result<Device> {
     };
     let is_valid = source.starts_with('/') && target.starts_with('/') && access.chars().all(|c| "rwm".contains(c));
     ensure!(is_valid, "expected PATH[:TARGET][:rwm] with absolute paths");
-    let (read, write) = (access.contains('r'), access.contains('w'));
+
+    let read = access.contains('r');
+    let write = access.contains('w');
     Ok(Device { source: source.into(), target: target.into(), read, write })
 }

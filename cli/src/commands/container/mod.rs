@@ -176,55 +176,57 @@ pub fn resolve_short_help(mut arguments: Vec<OsString>) -> Vec<OsString> {
 }
 
 pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
-    let place = || ContainerHost::open(&args.data_dir, &[]);
+    let open_host = || ContainerHost::open(&args.data_dir, &[]);
     match args.verb {
         Verb::Run(options) => return run::run(&args.data_dir, *options).await,
         Verb::Ports { to, pid, published } => ports::serve(&published, to, pid).await?,
         Verb::Supervise { name, policy } => {
-            let place = place()?;
-            restart::supervise(&place, place.find(&name).await?, policy).await?;
+            let host = open_host()?;
+            restart::supervise(&host, host.find(&name).await?, policy).await?;
         }
         Verb::Ps(PsArgs { all, quiet, output }) => {
-            let found = remove::prune_and_list(&place()?).await?;
-            let shown: Vec<_> = found.iter().filter(|one| all || one.is_running()).collect();
+            let found = remove::prune_and_list(&open_host()?).await?;
+            let shown: Vec<_> = found.iter().filter(|container| all || container.is_running()).collect();
             match quiet {
-                true => shown.iter().for_each(|one| outln!("{}", one.name())),
+                true => shown.iter().for_each(|container| outln!("{}", container.name())),
                 false => output.print(&list::json(&shown), || list::table(&shown, host::now_ms()) + "\n")?,
             }
         }
         Verb::Logs { follow, tail, timestamps, name } => {
-            let one = place()?.find(&name).await?;
+            let container = open_host()?.find(&name).await?;
             let range = LogRange { tail_lines: tail, timestamps, follow, ..LogRange::default() };
-            let states = one.pod.watch();
+            let states = container.pod.watch();
             let lives = move || {
-                let state = states.borrow();
-                !state.gone && state.containers.iter().any(|c| c.id == CONTAINER && c.phase != Phase::Exited)
+                let pod = states.borrow();
+                !pod.gone && pod.containers.iter().any(|state| state.id == CONTAINER && state.phase != Phase::Exited)
             };
-            let mut log = skiff_pods::read_log(host::log(&one.pod), range, lives);
+
+            let mut log = skiff_pods::read_log(host::log(&container.pod), range, lives);
             while let Some(piece) = log.recv().await {
                 super::shared::print_bytes(&piece.context("reading the container's log")?)?;
             }
         }
         Verb::Exec { interactive, tty, env, workdir, name, command } => {
-            let one = place()?.find(&name).await?;
+            let container = open_host()?.find(&name).await?;
             let env = options::variables(&env)?;
             let window = super::shared::window();
             let spec = ExecSpec { container: CONTAINER.into(), args: command, env, cwd: workdir, tty, window };
-            let mut session = one.pod.exec(spec, interactive).await?;
+
+            let mut session = container.pod.exec(spec, interactive).await?;
             streams::join(session.take_io(), interactive, tty).await?;
             return Ok(streams::code(session.wait().await?));
         }
         Verb::Stop(StopArgs { time, names }) => {
-            let place = place()?;
+            let host = open_host()?;
             for name in &names {
-                remove::stop(&place, name, time).await?;
+                remove::stop(&host, name, time).await?;
                 outln!("{name}");
             }
         }
         Verb::Rm(RmArgs { force, names, volumes: _ }) => {
-            let place = place()?;
+            let host = open_host()?;
             for name in &names {
-                remove::remove(&place, &place.find(name).await?, force).await?;
+                remove::remove(&host, &host.find(name).await?, force).await?;
                 outln!("{name}");
             }
         }

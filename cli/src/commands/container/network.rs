@@ -18,6 +18,7 @@ fn config(host: &ContainerHost) -> anyhow::Result<Config> {
     let [cluster, services] = ranges();
     let dir = host.dir.join("network");
     private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
+
     // Containers reach the host at this address.
     let node_ip = skiff_daemon::address::default_address();
     Ok(Config {
@@ -42,29 +43,34 @@ pub async fn attach(host: &ContainerHost, pod: &Pod) -> anyhow::Result<IpAddr> {
         !skiff_network::has_other_network(config.ranges[0].cluster, config.ranges[0].services)?,
         "this machine is a node of a cluster, whose pods use the network rules; use --network host, or none"
     );
+
     let network = Network::start(config)?;
     let ip = network.attach(&pod.spec().id, &pod.netns_path()?, PodNetworkOptions::default()).await?[0];
+
     let mut open = Policies::default();
     network.pods().iter().for_each(|pod| open.set_pod(&pod.uid, Some(Isolation::default())));
     network.set_policies(open).await?;
+
     let file = pod.dir().join(ADDRESS_FILE);
     std::fs::write(&file, ip.to_string()).with_context(|| format!("writing {}", file.display()))?;
     Ok(ip)
 }
 
 /// Detaches a container, and tears the network down after the last one.
-pub async fn detach(host: &ContainerHost, one: &LocalContainer) -> anyhow::Result<()> {
-    if !one.pod.dir().join(ADDRESS_FILE).exists() {
+pub async fn detach(host: &ContainerHost, container: &LocalContainer) -> anyhow::Result<()> {
+    if !container.pod.dir().join(ADDRESS_FILE).exists() {
         return Ok(());
     }
+
     // Without a default route, only the interface is left, and it is deleted with the container.
     let Ok(config) = config(host) else { return Ok(()) };
     let _turn = owned::lock_dir(&config.state_dir)?;
     if skiff_network::has_other_network(config.ranges[0].cluster, config.ranges[0].services)? {
         return Ok(());
     }
+
     let network = Network::start(config)?;
-    network.detach(one.name()).await?;
+    network.detach(container.name()).await?;
     if network.pods().is_empty() {
         network.teardown().await?;
     }

@@ -188,6 +188,7 @@ fn lines_of(file: &Path) -> anyhow::Result<Vec<String>> {
     // As in Docker, blanks at the end belong to a value.
     let rows =
         rows.map(|row| if row.contains('=') { row.trim_start().trim_end_matches('\r') } else { row.trim() }).zip(1..);
+
     let check = |(line, number): (&str, usize)| {
         let name = line.split('=').next().unwrap_or_default();
         ensure!(!name.is_empty(), "{}:{number}: write NAME=VALUE", file.display());
@@ -235,17 +236,21 @@ impl RunArgs {
         let is_own = !self.command().is_empty() || self.entrypoint.is_some();
         let args = [program, if is_own { self.command().to_vec() } else { image.cmd.clone() }].concat();
         ensure!(!args.is_empty(), "the image {} specifies no command: add one after its name", self.image());
+
         let cwd = self.workdir.as_ref().filter(|path| !path.is_empty());
         ensure!(cwd.is_none_or(|path| path.starts_with('/')), "--workdir must be an absolute path");
+
         let signal =
             |name: &String| signal_number(name).with_context(|| format!("--stop-signal {name}: no such signal"));
         let stop_signal = self.stop_signal.as_ref().map(signal).transpose()?.or(signal_number(&image.stop_signal));
+
         let label = |text: String| {
             let (name, value) = text.split_once('=').unwrap_or((&text, ""));
             (name.to_owned(), value.to_owned())
         };
         let labels = with_files(&self.label_file, &self.label)?.into_iter().map(label);
         let env = variables(&with_files(&self.env_file, &self.env)?)?;
+
         Ok(ContainerSpec {
             args,
             env: merge_env(image.env_pairs().into_iter().chain(env)),
@@ -272,7 +277,7 @@ impl RunArgs {
         for text in image.exposed_ports.keys().chain(&self.expose).filter(|_| self.publish_all) {
             match ports::parse(text) {
                 Ok(mut more) => {
-                    more.retain(|one| all.iter().all(|other| other.port != one.port));
+                    more.retain(|port| all.iter().all(|other| other.port != port.port));
                     all.extend(more);
                 }
                 Err(_) => eprintln!("warning: -P skips {text}, which is not a TCP port"),

@@ -42,9 +42,11 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<PublishedPort>> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let is_tcp = protocol.eq_ignore_ascii_case("tcp");
     ensure!(is_tcp, "-p {text}: only TCP ports can be published; with --network host, -p is not needed");
+
     let (at, own) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, outer) = at.rsplit_once(':').unwrap_or(("", at));
     let address = if address.is_empty() { "0.0.0.0" } else { address.trim_matches(['[', ']']) };
+
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         Some(first.parse::<u16>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
@@ -56,6 +58,7 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<PublishedPort>> {
         bail!("-p {text}: write PORT, HOST-PORT:PORT, or ADDRESS:HOST-PORT:PORT");
     };
     ensure!(outer == (0..=0) || outer.len() == own.len(), "-p {text}: the two ranges must have the same length");
+
     Ok(outer.cycle().zip(own).map(|(outer, port)| PublishedPort { at: (address, outer).into(), port }).collect())
 }
 
@@ -75,6 +78,7 @@ pub fn allocate(ports: &mut [PublishedPort]) -> anyhow::Result<()> {
 #[allow(clippy::zombie_processes, reason = "the proxy outlives this process")]
 pub fn open(ports: &[PublishedPort], to: Option<IpAddr>, pid: i32) -> anyhow::Result<()> {
     let Some(to) = to.filter(|_| !ports.is_empty()) else { return Ok(()) };
+
     let own = std::env::current_exe().context("finding this binary")?;
     let mut command = Command::new(own);
     command
@@ -83,6 +87,7 @@ pub fn open(ports: &[PublishedPort], to: Option<IpAddr>, pid: i32) -> anyhow::Re
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).current_dir("/");
     // A separate process group shields it from terminal hangup and Ctrl-C.
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
+
     let mut child = command.spawn().context("starting the port proxy")?;
     let mut output = String::new();
     if let Some(mut out) = child.stdout.take() {

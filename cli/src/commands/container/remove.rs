@@ -9,27 +9,31 @@ use std::time::Duration;
 pub async fn stop(host: &ContainerHost, name: &str, seconds: Option<i64>) -> anyhow::Result<()> {
     restart::cancel(host, &host.find(name).await?.pod)?;
     // It may have been restarted just before.
-    let one = host.find(name).await?;
-    let seconds = seconds.or(one.label(STOP_TIMEOUT).parse().ok()).unwrap_or(10).try_into().unwrap_or(u64::MAX);
-    if !one.is_running() {
+    let container = host.find(name).await?;
+    let seconds = seconds.or(container.label(STOP_TIMEOUT).parse().ok()).unwrap_or(10);
+    let grace = Duration::from_secs(seconds.try_into().unwrap_or(u64::MAX));
+    if !container.is_running() {
         return Ok(());
     }
-    let signal = one.spec.as_ref().map(|spec| spec.stop_signal).filter(|signal| *signal != 0);
-    one.pod.signal(CONTAINER, signal.unwrap_or(libc::SIGTERM), false).await?;
-    if tokio::time::timeout(Duration::from_secs(seconds), one.pod.wait_exit(CONTAINER)).await.is_err() {
-        one.pod.signal(CONTAINER, libc::SIGKILL, true).await?;
-        one.pod.wait_exit(CONTAINER).await?;
+
+    let signal = container.spec.as_ref().map(|spec| spec.stop_signal).filter(|signal| *signal != 0);
+    container.pod.signal(CONTAINER, signal.unwrap_or(libc::SIGTERM), false).await?;
+    if tokio::time::timeout(grace, container.pod.wait_exit(CONTAINER)).await.is_err() {
+        container.pod.signal(CONTAINER, libc::SIGKILL, true).await?;
+        container.pod.wait_exit(CONTAINER).await?;
     }
     Ok(())
 }
 
 /// Removes a container with its files, its network interface and the tag that pinned its image.
-pub async fn remove(host: &ContainerHost, one: &LocalContainer, force: bool) -> anyhow::Result<()> {
-    let name = one.name();
-    ensure!(force || !one.is_running(), "{name} is running: use `skiff container stop {name}` first, or `rm -f`");
-    restart::cancel(host, &one.pod)?;
-    network::detach(host, one).await?;
-    one.pod.delete().await?;
+pub async fn remove(host: &ContainerHost, container: &LocalContainer, force: bool) -> anyhow::Result<()> {
+    let name = container.name();
+    ensure!(force || !container.is_running(), "{name} is running: use `skiff container stop {name}` first, or `rm -f`");
+
+    restart::cancel(host, &container.pod)?;
+    network::detach(host, container).await?;
+    container.pod.delete().await?;
+
     let images = host.runtime.images();
     let pin = image_name(name);
     if images.resolve(&pin).is_some() {
@@ -41,10 +45,10 @@ pub async fn remove(host: &ContainerHost, one: &LocalContainer, force: bool) -> 
 /// Removes exited `--rm` containers, which no daemon waits for, and returns the rest.
 pub async fn prune_and_list(host: &ContainerHost) -> anyhow::Result<Vec<LocalContainer>> {
     let mut left = Vec::new();
-    for one in host.all().await? {
-        match one.label(REMOVE).is_empty() || one.is_running() || one.is_starting() {
-            true => left.push(one),
-            false => remove(host, &one, false).await?,
+    for container in host.all().await? {
+        match container.label(REMOVE).is_empty() || container.is_running() || container.is_starting() {
+            true => left.push(container),
+            false => remove(host, &container, false).await?,
         }
     }
     Ok(left)

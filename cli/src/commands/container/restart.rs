@@ -71,24 +71,30 @@ pub fn cancel(host: &ContainerHost, pod: &Pod) -> anyhow::Result<()> {
 }
 
 /// Restarts a container until its policy ends, or it is stopped or removed.
-pub async fn supervise(host: &ContainerHost, one: LocalContainer, policy: Policy) -> anyhow::Result<()> {
-    let (pod, spec) = (&one.pod, one.spec.as_ref().context("the container never started")?);
-    let published = one.label(PORTS).split_terminator(", ").map(str::parse).collect::<Result<Vec<_>, _>>()?;
+pub async fn supervise(host: &ContainerHost, container: LocalContainer, policy: Policy) -> anyhow::Result<()> {
+    let pod = &container.pod;
+    let spec = container.spec.as_ref().context("the container never started")?;
+    let published = container.label(PORTS).split_terminator(", ").map(str::parse).collect::<Result<Vec<_>, _>>()?;
     let address = std::fs::read_to_string(pod.dir().join(ADDRESS_FILE)).ok().and_then(|text| text.parse().ok());
-    let (mut backoff, mut restarts) = (BACKOFF_MIN, 0);
+
+    let mut backoff = BACKOFF_MIN;
+    let mut restarts = 0;
     while let Ok(ended) = pod.wait_exit(CONTAINER).await
         && policy.applies(ended.exit_code, restarts)
     {
         if ended.finished_ms.saturating_sub(ended.started_ms) >= STABLE_MS {
             backoff = BACKOFF_MIN;
         }
+
         let mut states = pod.watch();
         let is_removed = tokio::time::timeout(backoff, states.wait_for(|state| state.gone)).await.is_ok();
         let _turn = host.lock()?;
         if is_removed || pod.state().gone || pod.dir().join(STOPPED_FILE).exists() {
             break;
         }
-        (backoff, restarts) = (BACKOFF_MAX.min(backoff * 2), restarts + 1);
+
+        backoff = BACKOFF_MAX.min(backoff * 2);
+        restarts += 1;
         reset(pod).await?;
         // A failed start leaves an exited container, which the next round handles.
         if let Ok(pid) = pod.start_container(ContainerSpec::clone(spec)).await

@@ -56,30 +56,34 @@ async fn run_container(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCod
     let host = open_host(data_dir, &args)?;
     let existing = remove::prune_and_list(&host).await?;
     let name = args.name.clone().unwrap_or_else(|| format!("c{:08x}", rand::random::<u32>()));
-    if existing.iter().any(|one| one.name() == name) {
+    if existing.iter().any(|container| container.name() == name) {
         bail!("there is a container {name} already: `skiff container rm {name}` first, or use another name");
     }
+
     let image = image(&host, &args).await?;
     let mut published = args.ports(&image.config)?;
     ensure!(published.is_empty() || args.network == "private", "-p requires --network private");
     ports::allocate(&mut published)?;
+
     let volumes = [&args.volume[..], &args.mount, &args.tmpfs].concat();
     let volumes = Volumes::new(volumes, &host.dir.join("volumes"), &host.runtime.pod_dir(&name))?;
     let spec =
         ContainerSpec { image: image.id.to_string(), mounts: volumes.mounts(), ..args.container(&image.config)? };
+
     host.runtime.images().tag(image.id.as_str(), &image_name(&name))?;
-    let one = LocalContainer { pod: create_pod(&host, &args, &name, &published, &volumes).await?, spec: None };
+    let container = LocalContainer { pod: create_pod(&host, &args, &name, &published, &volumes).await?, spec: None };
     let done = async {
         volumes.create(host.runtime.images(), &image)?;
         if let Some(path) = &args.cidfile {
             let written = std::fs::File::create_new(path).and_then(|mut file| file.write_all(name.as_bytes()));
             written.with_context(|| format!("--cidfile {}", path.display()))?;
         }
-        start(&host, &args, &one.pod, spec, &published).await
+        start(&host, &args, &container.pod, spec, &published).await
     };
+
     let done = done.await;
     if done.is_err() || (args.rm && !args.detach) {
-        remove::remove(&host, &one, true).await?;
+        remove::remove(&host, &container, true).await?;
     }
     done
 }
@@ -99,14 +103,17 @@ fn check(args: &RunArgs) -> anyhow::Result<()> {
 
 /// Resolves an image from the local store, then the cluster, then its registry.
 async fn image(host: &ContainerHost, args: &RunArgs) -> anyhow::Result<ImageRecord> {
-    let (images, name) = (host.runtime.images(), args.image());
+    let images = host.runtime.images();
+    let name = args.image();
     if let Some(image) = images.resolve(name).filter(|_| args.pull != "always") {
         return Ok(image);
     }
     ensure!(args.pull != "never", "there is no image {name} on this machine, and --pull is never");
+
     if build::from_cluster(images, name, args.progress, build::checked_source(&args.cluster)?).await {
         return images.resolve(name).with_context(|| format!("the image {name} was removed"));
     }
+
     let credentials = Credentials::from_user_config(&push::read_docker_config(None)?, &ImageName::parse(name)?);
     let pull = PullStep::start(args.progress, name);
     Ok(images.pull_with_progress(name, credentials.as_ref(), &|progress| pull.update(progress)).await?)
@@ -127,6 +134,7 @@ async fn create_pod(
         (STOP_TIMEOUT, args.stop_timeout.map(|seconds| seconds.to_string()).unwrap_or_default()),
         (REMOVE, if args.rm { "yes".into() } else { String::new() }),
     ];
+
     let _turn = host.lock()?;
     let spec = PodSpec {
         id: name.to_owned(),
@@ -159,6 +167,7 @@ fn resolver(args: &RunArgs) -> String {
         Some("options") => !args.dns_option.is_empty(),
         _ => false,
     };
+
     let own = ResolvConf {
         nameservers: args.dns.iter().map(ToString::to_string).collect(),
         searches: args.dns_search.iter().filter(|domain| *domain != ".").cloned().collect(),
@@ -177,6 +186,7 @@ fn name_files(args: &RunArgs, pod: &Pod, address: Option<IpAddr>) -> anyhow::Res
         ("hosts", format!("127.0.0.1\tlocalhost\n::1\tlocalhost\n{}{own}", args.add_host.concat())),
         ("hostname", format!("{name}\n")),
     ];
+
     let mut mounts = Vec::new();
     for (file, text) in files {
         let source = pod.dir().join(format!("own-{file}"));
@@ -198,12 +208,15 @@ async fn start(
         _ => None,
     };
     spec.mounts = [name_files(args, pod, address)?, spec.mounts].concat();
-    (spec.id, spec.name) = (CONTAINER.into(), pod.spec().name.clone());
+    spec.id = CONTAINER.into();
+    spec.name = pod.spec().name.clone();
+
     let log = log(pod);
     if let Some(dir) = log.parent() {
         std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     }
     spec.log = Some(LogSpec::at(log));
+
     if args.detach {
         let pid = pod.start_container(spec).await?;
         ports::open(published, address, pid)?;
@@ -211,16 +224,19 @@ async fn start(
         restart::watch(host, pod, &args.restart)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut attached = pod.start_attached(spec).await?.io;
     ports::open(published, address, pod.container(CONTAINER).map_or(0, |state| state.pid))?;
     if args.interactive {
         let mut own = pod.attach(CONTAINER).await?.io;
-        (attached.stdin, attached.terminal) = (own.stdin.take(), own.terminal.take());
+        attached.stdin = own.stdin.take();
+        attached.terminal = own.terminal.take();
         // This attachment receives a copy of the output, which would block the container if unread.
         for mut copy in [own.stdout.take(), own.stderr.take()].into_iter().flatten() {
             tokio::spawn(async move { tokio::io::copy(&mut copy, &mut tokio::io::sink()).await });
         }
     }
+
     let passing = tokio::spawn(pass_signals(pod.clone()));
     streams::join(attached, args.interactive, args.tty).await?;
     let ended = pod.wait_exit(CONTAINER).await?;
@@ -234,6 +250,7 @@ async fn pass_signals(pod: Pod) {
     let (Ok(mut sigint), Ok(mut sigterm)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) else {
         return;
     };
+
     loop {
         let signal = tokio::select! {
             _ = sigint.recv() => libc::SIGINT,

@@ -62,6 +62,7 @@ pub async fn feed(mut to: impl AsyncWrite + Unpin) {
             && send.blocking_send(buffer[..count].to_vec()).is_ok()
         {}
     });
+
     while let Some(piece) = typed.recv().await {
         if to.write_all(&piece).await.is_err() {
             return;

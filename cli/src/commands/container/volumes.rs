@@ -32,6 +32,7 @@ impl Volume {
     fn new(kind: &str, source: &str, target: &str) -> anyhow::Result<Volume> {
         let clean = skiff_runtime::clean(Path::new(target));
         ensure!(target.starts_with('/') && clean != Path::new(""), "the target must be an absolute path below /");
+
         let mut mount = Mount { target: format!("/{}", clean.display()), default_devices: true, ..Mount::default() };
         let kind = match (kind, source) {
             ("volume", "") => Kind::Anonymous,
@@ -44,7 +45,8 @@ impl Volume {
                 Kind::Bind
             }
             ("tmpfs", "") => {
-                (mount.no_exec, mount.no_suid) = (true, true);
+                mount.no_exec = true;
+                mount.no_suid = true;
                 Kind::Tmpfs { size_bytes: 0, mode: 0o1777 }
             }
             _ => bail!("the type must be bind, volume, or tmpfs without a source"),
@@ -73,9 +75,12 @@ impl Volume {
     /// Parses `--mount type=TYPE,source=SOURCE,target=TARGET`. Unlike `-v`, it creates no host directory.
     pub fn of_mount_flag(text: &str) -> anyhow::Result<Volume> {
         let mut options: Vec<_> = text.split(',').map(pair).collect();
-        let mut take = |keys: &[&str]| options.extract_if(.., |(key, _)| keys.contains(key)).last().map(|one| one.1);
-        let (kind, source) = (take(&["type"]).unwrap_or("volume"), take(&["source", "src"]).unwrap_or_default());
+        let mut take =
+            |keys: &[&str]| options.extract_if(.., |(key, _)| keys.contains(key)).last().map(|(_, value)| value);
+        let kind = take(&["type"]).unwrap_or("volume");
+        let source = take(&["source", "src"]).unwrap_or_default();
         let target = take(&["target", "destination", "dst"]).context("target is not set")?;
+
         let volume = Volume::new(kind, source, target)?;
         ensure!(volume.kind != Kind::Bind || volume.mount.source.exists(), "the source {source} does not exist");
         volume.with(options.into_iter())
@@ -88,6 +93,7 @@ impl Volume {
                 "false" | "0" => Ok(false),
                 _ => bail!("{key}={value} is neither true nor false"),
             };
+
             match (if key == "bind-propagation" { value } else { key }, &mut self.kind) {
                 ("ro" | "readonly", _) => self.mount.read_only = is_on()?,
                 ("nocopy" | "volume-nocopy", _) => self.no_copy = is_on()?,
@@ -127,6 +133,7 @@ impl Volumes {
         {
             bail!("{} is the target of two mounts", pair[0].mount.target);
         }
+
         for (index, volume) in all.iter_mut().enumerate() {
             match &volume.kind {
                 Kind::Bind => {}

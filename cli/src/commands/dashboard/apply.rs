@@ -31,6 +31,7 @@ async fn apply(
         let documents = parse(&text).map_err(|problems| Failure::new(422, problems))?;
         let mut api = upstream.api();
         api.namespace = parameters.namespace.unwrap_or(api.namespace);
+
         let changes = changes(&api, &documents, None, parameters.dry_run).await?;
         let changes = changes.into_iter().map(render).collect::<anyhow::Result<Vec<_>>>()?;
         let mut warnings: Vec<_> = documents.iter().filter_map(|document| document.warning.as_ref()).collect();
@@ -43,7 +44,7 @@ async fn apply(
 /// Each line of an error starts with `input:LINE`.
 fn parse(text: &str) -> Result<Vec<Document>, String> {
     let parsed = parse_leniently("input", text);
-    let problems: Vec<_> = parsed.iter().filter_map(|one| one.as_ref().err().cloned()).collect();
+    let problems: Vec<_> = parsed.iter().filter_map(|document| document.as_ref().err().cloned()).collect();
     match (parsed.is_empty(), problems.is_empty()) {
         (true, _) => Err("the input has no objects".into()),
         (_, false) => Err(problems.join("\n")),

@@ -7,7 +7,8 @@ use skiff_dashboard::Failure;
 pub async fn detached<T: Send + 'static, F: Future<Output = Result<T, Failure>>>(
     work: impl FnOnce() -> F + Send + 'static,
 ) -> Result<T, Failure> {
-    let (runtime, (sender, result)) = (tokio::runtime::Handle::current(), tokio::sync::oneshot::channel());
+    let runtime = tokio::runtime::Handle::current();
+    let (sender, result) = tokio::sync::oneshot::channel();
     // Not `spawn_blocking`: the runtime would wait for a drill on Ctrl-C.
     std::thread::Builder::new().spawn(move || drop(sender.send(runtime.block_on(work()))))?;
     result.await?

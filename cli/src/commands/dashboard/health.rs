@@ -24,7 +24,8 @@ pub fn routes() -> Router<Upstream> {
 
 async fn doctor(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure> {
     detached(move || async move {
-        let (api, mut report) = (upstream.api(), DoctorReport::default());
+        let api = upstream.api();
+        let mut report = DoctorReport::default();
         check_tasks(&api, &mut report).await;
         let summary = cluster(&api, &node_names(&api).await?, &mut report).await;
         let DoctorReport { passed, faults, warnings, untested, .. } = report;
@@ -42,11 +43,13 @@ async fn certificates(State(upstream): State<Upstream>) -> Result<Json<Value>, F
         let left = |certificate| CertPair { certificate, key: String::new() }.seconds_left().context("cannot parse it");
         let mut all: Vec<_> = split_certificates(&api.ca).into_iter().map(|pem| entry("ca", "", left(pem))).collect();
         all.extend(api.certificate().map(|pem| entry("user", "", left(pem.to_owned()))));
+
         let members = limited(api.members()).await.unwrap_or_default();
         let servers = members
             .iter()
             .map(|member| async { entry("server", &member.name, limited(of_server(&api.ca, &member.api_addr)).await) });
         all.extend(futures_util::future::join_all(servers).await);
+
         let nodes = node_names(&api).await.unwrap_or_default();
         let nodes = nodes.iter().map(|node| async { entry("node", node, limited(of_node(&api, node)).await) });
         all.extend(futures_util::stream::iter(nodes).buffered(CONCURRENCY).collect::<Vec<_>>().await);

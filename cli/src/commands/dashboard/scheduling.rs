@@ -26,10 +26,13 @@ async fn evaluate(
     detached(move || async move {
         let api = upstream.api();
         let pod = api.get(&format!("/api/v1/namespaces/{}/pods/{}", encode(&namespace), encode(&name))).await?;
-        let nodes = explain::evaluate(&api, &Key::new(&namespace, &name), &pod).await?.into_iter().map(
-            |one| json!({"node": one.node, "loadPerMille": one.score.map(|score| score.load), "against": one.against}),
-        );
-        Ok(Json(nodes.collect::<Value>()))
+        let nodes = explain::evaluate(&api, &Key::new(&namespace, &name), &pod).await?;
+
+        let entries = nodes.into_iter().map(|evaluation| {
+            let load = evaluation.score.map(|score| score.load);
+            json!({"node": evaluation.node, "loadPerMille": load, "against": evaluation.against})
+        });
+        Ok(Json(entries.collect::<Value>()))
     })
     .await
 }
@@ -50,6 +53,7 @@ async fn measure(
         let (min, max) = drill::SECONDS.into_inner();
         return Err(Failure::new(400, format!("a drill lasts from {min} to {max} seconds")));
     }
+
     detached(move || async move {
         let api = upstream.api();
         let rows = drill::predict(&api, &node).await?;

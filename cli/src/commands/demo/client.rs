@@ -110,6 +110,7 @@ impl<'a> DemoClient<'a> {
                 }
                 Err(e) => format!("{e:#}"),
             };
+
             // The agents may not have connected yet to a server that has just started.
             if poller.has_expired() {
                 bail!("reading the log of {pod}: {problem}");

@@ -48,8 +48,8 @@ impl Guide {
     }
 
     /// Sends requests through an Ingress too, which the timeline plots.
-    pub async fn start_ingress_traffic(&self, world: &DemoClient<'_>) -> anyhow::Result<()> {
-        if self.0.is_some() { world.apply(include_str!("ingress.yaml")).await } else { Ok(()) }
+    pub async fn start_ingress_traffic(&self, demo: &DemoClient<'_>) -> anyhow::Result<()> {
+        if self.0.is_some() { demo.apply(include_str!("ingress.yaml")).await } else { Ok(()) }
     }
 
     /// Shows the last caption, and serves the dashboard until Ctrl-C.

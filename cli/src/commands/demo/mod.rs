@@ -63,11 +63,14 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         families: Default::default(),
         registries: Default::default(),
     };
+
     report::step("three servers and three agents, each a process in a separate network namespace");
     let cluster = LocalCluster::start(&shape).await?;
     let mut report = DemoReport::new(!args.no_time_limits);
     report.time("cluster of 3 servers and 3 agents ready", begun.elapsed(), None);
-    let (mut guide, mut is_interrupted) = (Guide::default(), false);
+
+    let mut guide = Guide::default();
+    let mut is_interrupted = false;
     let play = async {
         if args.dashboard {
             guide.open(cluster.api.clone(), &args.serve).await?;
@@ -87,6 +90,7 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
             Err(anyhow::anyhow!("interrupted"))
         }
     };
+
     let last_caption = match &played {
         Ok(()) => {
             "That was the demo. The Timeline page has the duration of every step. Ctrl-C in the terminal ends it."
@@ -104,6 +108,7 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     if !is_interrupted {
         guide.finish(last_caption).await;
     }
+
     if args.keep {
         outln!("\nexport KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
         outln!("skiff down --dir {}   # when you are done", cluster.dir.display());
@@ -113,6 +118,7 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         }
         cluster.host.shutdown()?;
     }
+
     report.print();
     Ok(if report.failed() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
@@ -130,29 +136,38 @@ fn save_logs(dir: &std::path::Path) {
 }
 
 async fn run_steps(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport) -> anyhow::Result<()> {
-    let world = DemoClient::new(cluster);
+    let demo = DemoClient::new(cluster);
     guide.announce("Deploying a web server. Its three pods spread over the three nodes.").await;
-    steps::deploy(&world, report).await?;
+    steps::deploy(&demo, report).await?;
+
     guide.announce("Clients start to send 300 requests a second, through the Service and an Ingress.").await;
-    guide.start_ingress_traffic(&world).await?;
-    steps::start_traffic(&world, report).await?;
+    guide.start_ingress_traffic(&demo).await?;
+    steps::start_traffic(&demo, report).await?;
+
     guide.announce("Scaling from three pods to six. Each gets traffic once it is ready.").await;
-    steps::scale(&world, report).await?;
+    steps::scale(&demo, report).await?;
+
     guide.announce("Rolling out version 2, one pod at a time. No request should fail.").await;
-    steps::roll_out(&world, report).await?;
+    steps::roll_out(&demo, report).await?;
+
     guide.announce("Killing the Raft leader. Another server takes over, and the pods keep serving.").await;
-    steps::kill_leader(&world, report).await?;
+    steps::kill_leader(&demo, report).await?;
+
     guide.announce("Running a Job of three pods, two at a time.").await;
-    steps::run_job(&world, report).await?;
+    steps::run_job(&demo, report).await?;
+
     guide
         .announce("Cutting off node a3. Its endpoints are withdrawn after a second, and spares start elsewhere.")
         .await;
-    let lost = steps::lose_node(&world, report).await?;
+    let lost = steps::lose_node(&demo, report).await?;
+
     // The next step's time counts from the loss of the node, so there is no pause.
     guide.caption("queue-0 must never run twice. Node a3 freezes it, and only then another node starts it.");
-    steps::fence(&world, report, &lost).await?;
+    steps::fence(&demo, report, &lost).await?;
+
     guide.announce("Node a3 returns. Its pods never stopped, so they get traffic again and the spares go.").await;
-    steps::restore_node(&world, report, &lost).await?;
+    steps::restore_node(&demo, report, &lost).await?;
+
     guide.announce("Killing a container. It restarts in place.").await;
-    steps::kill_container(&world, report).await
+    steps::kill_container(&demo, report).await
 }

@@ -24,32 +24,40 @@ fn distinct<'a>(nodes: impl Iterator<Item = &'a Value>) -> u64 {
     nodes.map(|n| n.as_str().unwrap_or_default()).collect::<std::collections::BTreeSet<_>>().len() as u64
 }
 
-pub async fn deploy(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+pub async fn deploy(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("an image built from this binary; a Deployment of 3 and a Service, applied through the API");
     let begun = Instant::now();
-    crate::workload::image::upload(world.api).await?;
+    crate::workload::image::upload(demo.api).await?;
     report.time("image built and uploaded to the cluster", begun.elapsed(), None);
-    world.apply(include_str!("../../../../manifests/demo/web.yaml")).await?;
-    world.apply(include_str!("../../../../manifests/demo/keeper.yaml")).await?;
-    world.apply(include_str!("../../../../manifests/demo/queue.yaml")).await?;
+
+    demo.apply(include_str!("../../../../manifests/demo/web.yaml")).await?;
+    demo.apply(include_str!("../../../../manifests/demo/keeper.yaml")).await?;
+    demo.apply(include_str!("../../../../manifests/demo/queue.yaml")).await?;
     let took =
-        world.until("3 pods of web are Ready", TIMEOUT, || async { Ok(world.ready_web().await?.len() == 3) }).await?;
+        demo.until("3 pods of web are Ready", TIMEOUT, || async { Ok(demo.ready_web().await?.len() == 3) }).await?;
     report.time("Deployment of 3 Ready (image fetched by every node)", took, None);
-    let pods = world.ready_web().await?;
-    report.exactly("nodes that the 3 pods are spread over", distinct(pods.iter().map(|p| &p["spec"]["nodeName"])), 3);
+
+    let pods = demo.ready_web().await?;
+    report.exactly(
+        "nodes that the 3 pods are spread over",
+        distinct(pods.iter().map(|pod| &pod["spec"]["nodeName"])),
+        3,
+    );
     Ok(())
 }
 
-pub async fn start_traffic(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+pub async fn start_traffic(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("two client pods send 200 requests a second to web.default.svc.cluster.local");
-    world.apply(include_str!("../../../../manifests/demo/clients.yaml")).await?;
+    demo.apply(include_str!("../../../../manifests/demo/clients.yaml")).await?;
     for client in CLIENTS {
-        world.until("the client is running", TIMEOUT, || async { Ok(is_ready(&world.pod(client).await?)) }).await?;
+        demo.until("the client is running", TIMEOUT, || async { Ok(is_ready(&demo.pod(client).await?)) }).await?;
     }
+
     let from = now_ms();
-    let is_served = || async { Ok(between(world, from, now_ms()).await?.ok > 200) };
-    world.until("the clients have 200 responses", TIMEOUT, is_served).await?;
-    let traffic = between(world, from, now_ms()).await?;
+    let is_served = || async { Ok(between(demo, from, now_ms()).await?.ok > 200) };
+    demo.until("the clients have 200 responses", TIMEOUT, is_served).await?;
+
+    let traffic = between(demo, from, now_ms()).await?;
     report.check(
         "requests by DNS name through the Service IP succeed",
         traffic.ok > 200,
@@ -67,64 +75,69 @@ fn failed(report: &mut DemoReport, what: &str, traffic: &super::traffic::Traffic
     }
 }
 
-pub async fn scale(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+pub async fn scale(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("scaling from 3 to 6 under traffic");
     let from = now_ms();
-    world.patch_deployment(json!({"spec": {"replicas": 6}})).await?;
-    let took = world.until("6 pods are Ready", TIMEOUT, || async { Ok(world.ready_web().await?.len() == 6) }).await?;
+    demo.patch_deployment(json!({"spec": {"replicas": 6}})).await?;
+    let took = demo.until("6 pods are Ready", TIMEOUT, || async { Ok(demo.ready_web().await?.len() == 6) }).await?;
     report.time("scaled to 6, all Ready", took, None);
     tokio::time::sleep(Duration::from_millis(1200)).await;
-    failed(report, "requests failed while scaling", &between(world, from, now_ms()).await?);
+    failed(report, "requests failed while scaling", &between(demo, from, now_ms()).await?);
     Ok(())
 }
 
-pub async fn roll_out(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+pub async fn roll_out(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("a rolling update to version 2 under traffic");
     let from = now_ms();
     let patch = json!({"spec": {"template": {"spec": {"containers": [{"name": "web", "env": [{"name": "VERSION", "value": "2"}]}]}}}});
-    world.patch_deployment(patch).await?;
+    demo.patch_deployment(patch).await?;
+
     let done = || async {
-        let d = world.deployment().await?;
-        let status = &d["status"];
+        let deployment = demo.deployment().await?;
+        let status = &deployment["status"];
         let all = |field: &str| status[field] == 6;
-        let observed = status["observedGeneration"] == d["metadata"]["generation"];
+        let observed = status["observedGeneration"] == deployment["metadata"]["generation"];
         Ok(observed && all("updatedReplicas") && all("availableReplicas") && all("replicas"))
     };
-    let took = world.until("all 6 pods run version 2", TIMEOUT, done).await?;
+    let took = demo.until("all 6 pods run version 2", TIMEOUT, done).await?;
     report.time("rolled out to 6 new pods", took, None);
-    world.until("the old pods are gone", TIMEOUT, || async { Ok(world.pods("app%3Dweb").await?.len() == 6) }).await?;
+
+    demo.until("the old pods are gone", TIMEOUT, || async { Ok(demo.pods("app%3Dweb").await?.len() == 6) }).await?;
     tokio::time::sleep(Duration::from_millis(1200)).await;
-    let traffic = between(world, from, now_ms()).await?;
+    let traffic = between(demo, from, now_ms()).await?;
     failed(report, "requests failed during the rollout", &traffic);
     let responds = traffic.by.keys().any(|k| k.ends_with("/2"));
     report.check("version 2 responds", responds, if responds { "yes" } else { "no" });
     Ok(())
 }
 
-pub async fn kill_leader(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+pub async fn kill_leader(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("kill -9 of the Raft leader during continuous writes");
-    let leader = world.cluster.leader().await?;
+    let leader = demo.cluster.leader().await?;
     let from = now_ms();
-    let writer = Writer::start(world.cluster, "write");
+    let writer = Writer::start(demo.cluster, "write");
     tokio::time::sleep(Duration::from_millis(1000)).await;
+
     let killed = Instant::now();
-    world.cluster.host.kill(&leader, Signal::SIGKILL)?;
+    demo.cluster.host.kill(&leader, Signal::SIGKILL)?;
     let next = writer.next_after(killed, TIMEOUT).await?;
     report.time(
         &format!("leader {leader} killed, next acknowledged write"),
         next - killed,
         Some(Duration::from_secs(3)),
     );
+
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let acknowledged = writer.finish().await?;
-    let list = world.api.get("/api/v1/namespaces/default/configmaps").await?;
+    let list = demo.api.get("/api/v1/namespaces/default/configmaps").await?;
     let there: std::collections::BTreeSet<_> = items(&list).filter_map(|o| o["metadata"]["name"].as_str()).collect();
     let lost = acknowledged.iter().filter(|w| !there.contains(w.name.as_str())).count();
     report.count("writes acknowledged around the kill", acknowledged.len() as u64);
     report.exactly("acknowledged writes lost", lost as u64, 0);
-    failed(report, "requests failed around the kill", &between(world, from, now_ms()).await?);
-    world.cluster.host.restart(&leader)?;
-    world.until("another server leads", TIMEOUT, || async { Ok(world.cluster.leader().await? != leader) }).await?;
+    failed(report, "requests failed around the kill", &between(demo, from, now_ms()).await?);
+
+    demo.cluster.host.restart(&leader)?;
+    demo.until("another server leads", TIMEOUT, || async { Ok(demo.cluster.leader().await? != leader) }).await?;
     Ok(())
 }
 
@@ -133,12 +146,12 @@ fn on_lost_node(pod: &Value) -> bool {
 }
 
 /// Runs a Job to completion.
-pub async fn run_job(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+pub async fn run_job(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("a Job of three pods, two at a time");
-    world.apply(include_str!("../../../../manifests/demo/job.yaml")).await?;
-    let job = || world.api.get("/apis/batch/v1/namespaces/default/jobs/once");
+    demo.apply(include_str!("../../../../manifests/demo/job.yaml")).await?;
+    let job = || demo.api.get("/apis/batch/v1/namespaces/default/jobs/once");
     let ended = || async { Ok(job().await?["status"]["completionTime"].is_string()) };
-    let took = world.until("the Job is complete", TIMEOUT, ended).await?;
+    let took = demo.until("the Job is complete", TIMEOUT, ended).await?;
     report.time("the Job is complete", took, None);
     let status = job().await?["status"].clone();
     report.exactly("Job pods that succeeded", status["succeeded"].as_u64().unwrap_or(0), 3);
@@ -152,89 +165,98 @@ pub struct LostNode {
     processes: Vec<(String, Vec<i32>)>,
 }
 
-pub async fn lose_node(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<LostNode> {
+pub async fn lose_node(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<LostNode> {
     step("kill -9 of a node's agent and a cut of its link");
-    let host = &world.cluster.host;
+    let host = &demo.cluster.host;
     for pod in ["keeper", QUEUE] {
         let runs_there = || async {
-            let pod = world.pod(pod).await?;
+            let pod = demo.pod(pod).await?;
             Ok(is_ready(&pod) && on_lost_node(&pod))
         };
-        world.until("the node's pods are running", TIMEOUT, runs_there).await?;
+        demo.until("the node's pods are running", TIMEOUT, runs_there).await?;
     }
+
     let is_leased = || async {
-        let pod = world.pod(QUEUE).await?;
+        let pod = demo.pod(QUEUE).await?;
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         Ok(conditions.any(|condition| condition["type"] == LEASED && condition["status"] == "True"))
     };
-    world.until("the StatefulSet's pod has a lease", TIMEOUT, is_leased).await?;
-    let web = world.ready_web().await?;
-    let web: Vec<_> = web.iter().filter(|p| on_lost_node(p)).filter_map(|p| p["metadata"]["name"].as_str()).collect();
+    demo.until("the StatefulSet's pod has a lease", TIMEOUT, is_leased).await?;
+
+    let web = demo.ready_web().await?;
+    let web: Vec<_> =
+        web.iter().filter(|pod| on_lost_node(pod)).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
     report.check("pods of web ran on the node", !web.is_empty(), web.len().to_string());
-    let processes =
-        web.into_iter().chain(["keeper"]).map(|name| (name.to_owned(), processes_of(world, name))).collect();
-    let (from, lost) = (now_ms(), Instant::now());
+    let processes = web.into_iter().chain(["keeper"]).map(|name| (name.to_owned(), processes_of(demo, name))).collect();
+
+    let from = now_ms();
+    let lost = Instant::now();
     host.kill(LOST_NODE, Signal::SIGKILL)?;
     host.cut(LOST_NODE, Direction::Both)?;
+
     let withdrawn = AtomicU64::new(0);
     let gone = || async {
-        let (nodes, revision) = world.endpoint_nodes().await?;
+        let (nodes, revision) = demo.endpoint_nodes().await?;
         withdrawn.store(revision, Ordering::Relaxed);
         Ok(!nodes.iter().any(|n| n == LOST_NODE))
     };
-    world.until("its endpoints are withdrawn", TIMEOUT, gone).await?;
+    demo.until("its endpoints are withdrawn", TIMEOUT, gone).await?;
     report.time("node lost, its endpoints withdrawn", lost.elapsed(), Some(Duration::from_secs(2)));
+
     let withdrawn = withdrawn.into_inner();
-    let applied = || async { world.all_have_applied(withdrawn, LOST_NODE).await };
-    world.until("the other nodes have applied the change", TIMEOUT, applied).await?;
+    let applied = || async { demo.all_have_applied(withdrawn, LOST_NODE).await };
+    demo.until("the other nodes have applied the change", TIMEOUT, applied).await?;
     let applied_ms = now_ms();
     report.time("node lost, the other nodes' rules updated", lost.elapsed(), Some(Duration::from_secs(2)));
-    let replaced_elsewhere = || async { Ok(world.ready_web().await?.iter().filter(|p| !on_lost_node(p)).count() == 6) };
-    world.until("replacement pods are Ready", TIMEOUT, replaced_elsewhere).await?;
+
+    let replaced_elsewhere =
+        || async { Ok(demo.ready_web().await?.iter().filter(|pod| !on_lost_node(pod)).count() == 6) };
+    demo.until("replacement pods are Ready", TIMEOUT, replaced_elsewhere).await?;
     report.time("node lost, replacement pods Ready", lost.elapsed(), Some(Duration::from_secs(3)));
+
     tokio::time::sleep(Duration::from_millis(REQUEST_TIMEOUT_MS + 1500)).await;
-    let before = between(world, from, applied_ms).await?;
+    let before = between(demo, from, applied_ms).await?;
     report.count("requests failed until the endpoints were withdrawn", before.failed);
-    let after = between(world, applied_ms + 1, now_ms()).await?;
+    let after = between(demo, applied_ms + 1, now_ms()).await?;
     failed(report, "requests failed once they were withdrawn", &after);
     Ok(LostNode { at: lost, processes })
 }
 
 /// Waits until the StatefulSet's pod serves from another node, checking continuously that it never runs twice. All
 /// nodes' processes are visible on this host.
-pub async fn fence(world: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNode) -> anyhow::Result<()> {
+pub async fn fence(demo: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNode) -> anyhow::Result<()> {
     step("a fenced StatefulSet: the lost node freezes its pod, then another node starts it");
     let twice = AtomicBool::new(false);
     let moved = || async {
-        twice.fetch_or(
-            processes_of(world, QUEUE).into_iter().filter(|pid| !is_frozen(*pid)).count() > 1,
-            Ordering::Relaxed,
-        );
-        let pod = world.pod(QUEUE).await?;
+        let running = processes_of(demo, QUEUE).into_iter().filter(|pid| !is_frozen(*pid)).count();
+        twice.fetch_or(running > 1, Ordering::Relaxed);
+        let pod = demo.pod(QUEUE).await?;
         Ok(is_ready(&pod) && !on_lost_node(&pod))
     };
-    world.until("the StatefulSet's pod serves elsewhere", TIMEOUT, moved).await?;
+    demo.until("the StatefulSet's pod serves elsewhere", TIMEOUT, moved).await?;
     report.time("node lost, the StatefulSet's pod serves elsewhere", lost.at.elapsed(), Some(Duration::from_secs(8)));
+
     let never = !twice.into_inner();
     report.check("it never ran twice", never, if never { "yes" } else { "no" });
     Ok(())
 }
 
-pub async fn restore_node(world: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNode) -> anyhow::Result<()> {
-    let host = &world.cluster.host;
+pub async fn restore_node(demo: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNode) -> anyhow::Result<()> {
+    let host = &demo.cluster.host;
     step("the node recovers");
     let back = Instant::now();
     host.heal(LOST_NODE)?;
     host.restart(LOST_NODE)?;
+
     let settled = || async {
-        let pods = world.pods("app%3Dweb").await?;
-        let is_moved_pod_gone = processes_of(world, QUEUE).len() == 1;
-        Ok(pods.len() == 6 && pods.iter().all(is_ready) && is_ready(&world.pod("keeper").await?) && is_moved_pod_gone)
+        let pods = demo.pods("app%3Dweb").await?;
+        let is_moved_pod_gone = processes_of(demo, QUEUE).len() == 1;
+        Ok(pods.len() == 6 && pods.iter().all(is_ready) && is_ready(&demo.pod("keeper").await?) && is_moved_pod_gone)
     };
-    world.until("the replacement pods and the frozen pod are gone", TIMEOUT, settled).await?;
+    demo.until("the replacement pods and the frozen pod are gone", TIMEOUT, settled).await?;
     report.time("node back, replacement pods removed, frozen pod killed", back.elapsed(), None);
-    let kept =
-        lost.processes.iter().filter(|(name, before)| !before.is_empty() && processes_of(world, name) == *before);
+
+    let kept = lost.processes.iter().filter(|(name, before)| !before.is_empty() && processes_of(demo, name) == *before);
     report.exactly("its other pods that were not restarted", kept.count() as u64, lost.processes.len() as u64);
     Ok(())
 }
@@ -246,8 +268,8 @@ fn is_frozen(pid: i32) -> bool {
 }
 
 /// Returns the host PIDs of the containers of this cluster's pods with this name.
-fn processes_of(world: &DemoClient<'_>, pod: &str) -> Vec<i32> {
-    let cgroup = world.cluster.host.cgroup("");
+fn processes_of(demo: &DemoClient<'_>, pod: &str) -> Vec<i32> {
+    let cgroup = demo.cluster.host.cgroup("");
     let needle = format!("POD_NAME={pod}\0");
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()));
@@ -261,23 +283,26 @@ fn processes_of(world: &DemoClient<'_>, pod: &str) -> Vec<i32> {
     pids.filter(is_its).filter(is_ours).collect()
 }
 
-pub async fn kill_container(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+pub async fn kill_container(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("kill -9 of a container's process");
-    let pods = world.ready_web().await?;
-    let name = pods.first().and_then(|p| p["metadata"]["name"].as_str()).unwrap_or_default().to_owned();
-    let pid = processes_of(world, &name)
+    let pods = demo.ready_web().await?;
+    let name = pods.first().and_then(|pod| pod["metadata"]["name"].as_str()).unwrap_or_default().to_owned();
+    let pid = processes_of(demo, &name)
         .first()
         .copied()
         .ok_or_else(|| anyhow::anyhow!("no process of the pod {name} is visible"))?;
+
     let killed = Instant::now();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL)?;
+
     let again = || async {
-        let pod = world.pod(&name).await?;
+        let pod = demo.pod(&name).await?;
         Ok(is_ready(&pod) && pod["status"]["containerStatuses"][0]["restartCount"] == 1)
     };
-    world.until("the container runs again", TIMEOUT, again).await?;
+    demo.until("the container runs again", TIMEOUT, again).await?;
+
     report.time("container killed, restarted in place and Ready", killed.elapsed(), None);
-    let pod = world.pod(&name).await?;
+    let pod = demo.pod(&name).await?;
     report.exactly("its restart count", pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap_or(0), 1);
     Ok(())
 }

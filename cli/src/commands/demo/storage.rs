@@ -22,8 +22,8 @@ const POD: &str = "db-0";
 const COMMITS_MIN: usize = 40;
 
 pub async fn run(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport) -> anyhow::Result<()> {
-    let mut world = DemoClient::new(cluster);
-    world.pause = Duration::from_millis(100);
+    let mut demo = DemoClient::new(cluster);
+    demo.pause = Duration::from_millis(100);
 
     guide.announce("Starting Ceph on the three nodes. The first run builds its image, which takes minutes.").await;
     step("images of PostgreSQL and Ceph, built from Debian's packages; `skiff storage enable`");
@@ -33,43 +33,43 @@ pub async fn run(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport)
 
     guide.announce("PostgreSQL starts on node a3, with a replicated volume. Two clients log each commit.").await;
     step("PostgreSQL on a replicated volume, and two clients that log each commit");
-    world.apply(include_str!("../../../../manifests/demo/storage/database.yaml")).await?;
-    world.until("the clients commit", TIMEOUT, || async { Ok(commits(&world).await?.len() >= COMMITS_MIN) }).await?;
-    ensure!(world.pod(POD).await?["spec"]["nodeName"] == NODE, "the database does not run on {NODE}");
+    demo.apply(include_str!("../../../../manifests/demo/storage/database.yaml")).await?;
+    demo.until("the clients commit", TIMEOUT, || async { Ok(commits(&demo).await?.len() >= COMMITS_MIN) }).await?;
+    ensure!(demo.pod(POD).await?["spec"]["nodeName"] == NODE, "the database does not run on {NODE}");
 
     guide
         .announce("Pulling the plug on a3. The volume is fenced and attached elsewhere, and PostgreSQL recovers.")
         .await;
-    fail_over(&world, report).await?;
+    fail_over(&demo, report).await?;
 
     guide.announce("Node a3 returns, and Ceph brings its copy up to date.").await;
     step("the node returns");
     cluster.host.heal(NODE)?;
     cluster.host.restart(NODE)?;
-    let is_healthy = || async { Ok(storage::status(world.api).await?.health == Health::Healthy) };
+    let is_healthy = || async { Ok(storage::status(demo.api).await?.health == Health::Healthy) };
     report.time(
         "node back, all data has three copies",
-        world.until("storage is healthy", TIMEOUT, is_healthy).await?,
+        demo.until("storage is healthy", TIMEOUT, is_healthy).await?,
         None,
     );
     Ok(())
 }
 
-async fn fail_over(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+async fn fail_over(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
     step("a power cut of the database's node: its link is cut, and all its processes are killed");
-    let cluster = world.cluster;
+    let cluster = demo.cluster;
     let cut = Instant::now();
     power_off(cluster)?;
 
-    let has_moved = || async { world.pod(POD).await.map(|pod| is_ready(&pod) && pod["spec"]["nodeName"] != NODE) };
-    world.until("the database runs elsewhere", TIMEOUT, has_moved).await?;
+    let has_moved = || async { demo.pod(POD).await.map(|pod| is_ready(&pod) && pod["spec"]["nodeName"] != NODE) };
+    demo.until("the database runs elsewhere", TIMEOUT, has_moved).await?;
     report.time("power cut, the database is Ready on another node", cut.elapsed(), None);
 
-    let before = commits(world).await?.len();
-    world.until("the clients commit again", TIMEOUT, || async { Ok(commits(world).await?.len() > before) }).await?;
+    let before = commits(demo).await?.len();
+    demo.until("the clients commit again", TIMEOUT, || async { Ok(commits(demo).await?.len() > before) }).await?;
     report.time("power cut, the next commit", cut.elapsed(), None);
 
-    let acknowledged = commits(world).await?;
+    let acknowledged = commits(demo).await?;
     let stored = skiff(cluster, &["exec", POD, "--", "psql", "-Atc", "select id from commits"], "").await?;
     report.count("commits acknowledged", acknowledged.len() as u64);
     report.exactly(
@@ -98,10 +98,10 @@ fn power_off(cluster: &LocalCluster) -> anyhow::Result<()> {
 }
 
 /// The IDs of the rows that the clients have logged as committed.
-async fn commits(world: &DemoClient<'_>) -> anyhow::Result<Vec<String>> {
+async fn commits(demo: &DemoClient<'_>) -> anyhow::Result<Vec<String>> {
     let mut ids = Vec::new();
-    for pod in world.pods("app%3Dclient").await? {
-        let log = world.log(meta::name(&pod)).await?;
+    for pod in demo.pods("app%3Dclient").await? {
+        let log = demo.log(meta::name(&pod)).await?;
         ids.extend(log.lines().filter_map(|line| line.strip_prefix("committed ")).map(String::from));
     }
     Ok(ids)

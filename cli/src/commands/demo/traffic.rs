@@ -36,12 +36,13 @@ impl Traffic {
 
 /// Sums the requests between two Unix times in milliseconds. A failure counts at its start time, so a timeout that
 /// started before a recovery is not attributed to the time after it.
-pub async fn between(world: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
+pub async fn between(demo: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
     let mut sum = Traffic::default();
     for client in CLIENTS {
-        for line in world.log(client).await?.lines() {
+        for line in demo.log(client).await?.lines() {
             let Ok(line) = skiff_json::from_str::<Value>(line) else { continue };
             let within = |at: u64| (from_ms..=to_ms).contains(&at);
+
             let failed = line["failed_begun_ms"].as_array().into_iter().flatten().filter_map(Value::as_u64);
             let failed: Vec<_> = failed.filter(|begun| within(*begun)).map(|begun| begun - from_ms).collect();
             sum.failed += failed.len() as u64;
@@ -51,6 +52,7 @@ pub async fn between(world: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow
             if !failed.is_empty() {
                 add(&mut sum.errors, &line["errors"]);
             }
+
             if within(line["at_ms"].as_u64().unwrap_or(0)) {
                 sum.ok += line["ok"].as_u64().unwrap_or(0);
                 sum.slowest_ms = sum.slowest_ms.max(line["slowest_ms"].as_u64().unwrap_or(0));

@@ -28,7 +28,11 @@ impl Writer {
     pub fn start(cluster: &LocalCluster, prefix: &str) -> Writer {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged: Arc<Mutex<Vec<_>>> = Arc::default();
-        let (api, stopped, list, prefix) = (cluster.api.clone(), stop.clone(), acknowledged.clone(), prefix.to_owned());
+
+        let api = cluster.api.clone();
+        let stopped = stop.clone();
+        let list = acknowledged.clone();
+        let prefix = prefix.to_owned();
         let task = tokio::spawn(async move {
             let mut number = 0;
             while !stopped.load(Ordering::Relaxed) {
@@ -39,6 +43,7 @@ impl Writer {
                     "apiVersion": "v1", "kind": "ConfigMap",
                     "metadata": {"name": name, "labels": {"writer": prefix}}, "data": {"n": name},
                 });
+
                 let write = api.post("/api/v1/namespaces/default/configmaps", &object);
                 match tokio::time::timeout(Duration::from_secs(5), write).await {
                     Ok(Ok(_)) => list.lock().push(AckedWrite { name, begun, acknowledged: Instant::now() }),

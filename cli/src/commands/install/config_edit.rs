@@ -10,13 +10,16 @@ pub fn merge(file: &[u8], given: &Keys) -> anyhow::Result<String> {
     let (text, mut expected) = config_file::parse(file)?;
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let mut lines: Vec<String> = if text.is_empty() { HEADER } else { text }.lines().map(String::from).collect();
+
     let is_new = |(key, value): &(&String, &Value)| !expected.get(*key).is_some_and(|has| is_same(has, value));
     let changes: Keys = given.iter().filter(is_new).map(|(key, value)| (key.clone(), value.clone())).collect();
     if changes.is_empty() && !file.is_empty() {
         return Ok(String::from_utf8(file.to_vec())?);
     }
+
     changes.iter().for_each(|(key, value)| set(&mut lines, key, value));
     expected.extend(changes);
+
     let has_expected = |text: &String| {
         config_file::parse(text.as_bytes()).is_ok_and(|(_, keys)| {
             keys.len() == expected.len()
@@ -32,8 +35,8 @@ pub fn merge(file: &[u8], given: &Keys) -> anyhow::Result<String> {
 }
 
 /// Whether two values stand for the same flag, as `a` and `[a]` do.
-pub fn is_same(one: &Value, other: &Value) -> bool {
-    texts(one).join(",") == texts(other).join(",")
+pub fn is_same(first: &Value, second: &Value) -> bool {
+    texts(first).join(",") == texts(second).join(",")
 }
 
 /// Replaces the lines of a key, or appends it. Replaced lines that have a comment are commented out.

@@ -73,6 +73,7 @@ impl Data {
         let recorded: Option<Vec<Cgroup>> = recorded.and_then(|text| skiff_json::from_slice(&text).ok());
         let default =
             || Cgroup::base().map(|base| base.child(self.cgroup.trim_start_matches('/'))).into_iter().collect();
+
         for tree in recorded.unwrap_or_else(default) {
             let children = tree.dirs.iter().flat_map(|(_, dir)| entries(dir));
             let names: BTreeSet<_> =
@@ -108,7 +109,8 @@ impl Data {
 
     /// Unmounts the pods' volumes. Their data is not touched.
     pub fn unmount(&self) -> anyhow::Result<()> {
-        let (dir, volume_dirs) = (self.kubelet_dir(), self.volume_dirs());
+        let dir = self.kubelet_dir();
+        let volume_dirs = self.volume_dirs();
         // Unmounting one mount may propagate to others, or uncover them.
         loop {
             let all = mounts::read()?;
@@ -117,10 +119,12 @@ impl Data {
                 is_volume || mount.point == dir && mount.is_self_bind(&all) && !is_used_by_kubelet(&dir)
             };
             let Some(mount) = all.iter().rev().find(is_ours) else { break };
+
             // A lazy unmount does not wait for an NFS server that is gone.
             umount2(&mount.point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
                 .with_context(|| format!("unmounting {}", mount.point.display()))?;
         }
+
         let remover = Remover::new(&[])?;
         volume_dirs.iter().for_each(|dir| remover.prune(dir));
         remove_if_empty(&dir);
@@ -133,10 +137,12 @@ impl Data {
         // The format file marks a directory as Skiff's, so it stays as long as anything else does.
         let mut keep: Vec<_> = parts.iter().map(|part| self.dir.join(part).join(data_format::FILE)).collect();
         keep.push(self.backup_dir.clone());
+
         if let Some(storage) = self.storage() {
             Remover::new(&[])?.remove(&storage.run)?;
             keep.extend((!purge && storage.has_daemons()).then(|| self.dir.join("agent/storage")));
         }
+
         if !purge {
             keep.extend(USER_DIRS.map(|dir| self.dir.join(dir)).into_iter().filter(|dir| !entries(dir).is_empty()));
         } else if self.purges_backups()? {
@@ -146,6 +152,7 @@ impl Data {
             remove_if_empty(&repositories);
             remove_if_empty(&self.backup_dir);
         }
+
         let remover = Remover::new(&keep)?;
         if parts.contains(&"agent") || !self.dir.exists() {
             let logs = self.dir.join("logs");
@@ -153,6 +160,7 @@ impl Data {
             entries(&logs).iter().filter(|dir| is_pod_log(dir)).try_for_each(|dir| remover.remove(dir))?;
             remove_if_empty(&logs);
         }
+
         for dir in parts.iter().map(|part| self.dir.join(part)) {
             // The directory itself may be a disk of its own, or a link to one.
             entries(&dir).iter().try_for_each(|entry| remover.remove(entry))?;
@@ -161,6 +169,7 @@ impl Data {
             }
             remove_if_empty(&dir);
         }
+
         if self.backup_dir.starts_with(&self.dir) {
             remove_if_empty(&self.backup_dir);
         }
@@ -175,6 +184,7 @@ impl Data {
         if self.cgroup.trim_start_matches('/') != "skiff" {
             return Ok(());
         }
+
         let [pods, containers] = ["/var/log/pods", "/var/log/containers"].map(Path::new);
         let links = entries(containers);
         for own in entries(&self.dir.join("logs")) {

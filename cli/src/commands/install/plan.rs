@@ -40,14 +40,16 @@ impl Plan {
     pub fn new(role: Role, given: Keys) -> anyhow::Result<Plan> {
         check_other_role(role)?;
         check_env_file(role, &given)?;
+
         let before = read(DEFAULT_PATH.as_ref())?;
         let file = before.as_deref().unwrap_or_default();
         let installed = Settings::with_file(role, file).context(DEFAULT_PATH)?;
         let config = config_edit::merge(file, &spelled_as_in(&installed, given))?.into_bytes();
         let settings = Settings::with_file(role, &config)?;
+
         let unit = Unit::read(role.unit())?;
-        check_data(&installed, &settings, before.is_some() || unit.is_in_use())?;
         let was_installed = before.is_some() || unit.is_in_use();
+        check_data(&installed, &settings, was_installed)?;
         if let Some(problem) = data_location::problem(&settings, was_installed)? {
             bail!("nothing was installed: {problem}");
         }
@@ -58,13 +60,16 @@ impl Plan {
         let mut files = unit_changes(is_package)?;
         files.extend(data_changes(&settings, was_installed)?);
         let reloads = unit.needs_reload || !files.is_empty();
+
         let is_changed = before.as_ref() != Some(&config);
         if is_changed || std::fs::metadata(DEFAULT_PATH).is_ok_and(|file| file.mode() & 0o777 != 0o600) {
             files.push(FileChange { path: DEFAULT_PATH.into(), before, after: Some(config.clone()), mode: 0o600 });
         }
+
         let has_new_unit = unit.needs_reload || files.iter().any(|file| file.path.ends_with(role.unit()));
         let restarts = is_changed || has_new_unit || is_outdated(&unit, role);
-        let (mut enable, mut start) = (Vec::new(), Vec::new());
+        let mut enable = Vec::new();
+        let mut start = Vec::new();
         enable.extend((reloads || !unit.is_enabled).then_some(role.unit()));
         start.extend(restarts.then_some(role.unit()));
         if settings.runs_pods() {
@@ -72,6 +77,7 @@ impl Plan {
             enable.extend((reloads || !shutdown.is_enabled).then_some(SHUTDOWN_UNIT));
             start.extend((!shutdown.is_active).then_some(SHUTDOWN_UNIT));
         }
+
         let copies_binary = !is_package && !is_same_file(RUNNING_BINARY.as_ref(), BINARY.as_ref());
         Ok(Plan { settings, config, unit, copies_binary, files, enable, start })
     }
@@ -125,10 +131,12 @@ fn spelled_as_in(installed: &Settings, given: Keys) -> Keys {
 
 /// Rejects settings that would abandon the machine's identity in its cluster.
 fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> anyhow::Result<()> {
-    let (old, new) = (installed.data_dir(), wanted.data_dir());
+    let old = installed.data_dir();
+    let new = wanted.data_dir();
     if let Some(notice) = crate::machine_name::duplicate_notice(&new) {
         bail!(notice);
     }
+
     if is_installed && Role::of_data(&old).is_some() {
         ensure!(
             old == new || old.canonicalize().ok() == new.canonicalize().ok(),
@@ -140,6 +148,7 @@ fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> an
         let is_renamed = wanted.given_name().is_some_and(|given| given != name) && old.join("agent/node.crt").exists();
         ensure!(!is_renamed, "this machine has joined as {name}; to rename it, run `skiff uninstall` first");
     }
+
     match Role::of_data(&new) {
         // Only the node's part remains of a server whose data is missing or was set aside.
         Some(Role::Agent) if is_installed && crate::missing_data::location_file("server").exists() => Ok(()),
@@ -169,10 +178,12 @@ fn unit_changes(is_package: bool) -> anyhow::Result<Vec<FileChange>> {
     let mut changes = Vec::new();
     for (name, text) in UNITS {
         let path = Path::new(UNIT_DIR).join(name);
-        let (before, after) = (read(&path)?, (!is_package).then(|| text.as_bytes().to_vec()));
+        let before = read(&path)?;
+        let after = (!is_package).then(|| text.as_bytes().to_vec());
         if before == after {
             continue;
         }
+
         ensure!(!path.is_symlink() || before != Some(Vec::new()), "{name} is masked; run `systemctl unmask {name}`");
         if let Some(old) = before.as_ref().filter(|old| *old != text.as_bytes()) {
             ensure!(
@@ -223,16 +234,20 @@ fn is_outdated(unit: &Unit, role: Role) -> bool {
 }
 
 /// Whether two files have the same content.
-fn is_same_file(one: &Path, other: &Path) -> bool {
+fn is_same_file(first: &Path, second: &Path) -> bool {
     let compare = || -> std::io::Result<bool> {
-        let (a, b) = (one.metadata()?, other.metadata()?);
+        let a = first.metadata()?;
+        let b = second.metadata()?;
         if a.len() != b.len() || (a.dev(), a.ino()) == (b.dev(), b.ino()) {
             return Ok(a.len() == b.len());
         }
+
         let open = |path| std::fs::File::open(path).map(|file| std::io::BufReader::with_capacity(1 << 20, file));
-        let (mut a, mut b) = (open(one)?, open(other)?);
+        let mut a = open(first)?;
+        let mut b = open(second)?;
         loop {
-            let (left, right) = (a.fill_buf()?, b.fill_buf()?);
+            let left = a.fill_buf()?;
+            let right = b.fill_buf()?;
             let count = left.len().min(right.len());
             if count == 0 || left[..count] != right[..count] {
                 return Ok(left.is_empty() && right.is_empty());
@@ -253,6 +268,7 @@ pub fn given_keys(role: Role, matches: &clap::ArgMatches) -> anyhow::Result<Keys
         let flags = role.flags_of(&file, matches).with_context(|| path.display().to_string())?;
         keys.extend(config_file::keys(&role.command(), &role.parse_partial(&flags)?)?);
     }
+
     // AWS variables that happen to be set are the user's own, unless this command names a bucket.
     if !keys.contains_key("backup-s3") {
         let is_inherited = |key: &str| matches.value_source(&key.replace('-', "_")) == Some(ValueSource::EnvVariable);

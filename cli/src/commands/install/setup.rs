@@ -95,10 +95,12 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
         "systemd is not running; have this machine's init system run `skiff {}`",
         role.name()
     );
+
     let matches = root.subcommand().and_then(|(_, install)| install.subcommand_matches(role.name())).unwrap_or(root);
     let _turn = systemd::lock()?;
     let plan = Plan::new(role, plan::given_keys(role, matches)?)?;
     let changes = plan.describe();
+
     if !options.skip_preflight && !changes.is_empty() {
         let _step = options.progress.step("checking this machine");
         check_host(&plan.settings)?;
@@ -108,6 +110,7 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
         print_plan(&plan, &changes);
         return Ok(ExitCode::SUCCESS);
     }
+
     let since = SystemTime::now();
     let started = apply(&plan, options.progress).and_then(|()| Unit::read(role.unit()));
     let outcome = match started {
@@ -121,7 +124,9 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
         let next = next.map_or_else(|error| format!("Undoing the installation failed too: {error:#}"), String::from);
         bail!("{error:#}{log}\n{next} `journalctl -u skiff-{}` shows the full log.", role.name());
     }
-    let (name, seconds) = (plan.settings.name(), begun.elapsed().as_secs_f64());
+
+    let name = plan.settings.name();
+    let seconds = begun.elapsed().as_secs_f64();
     let unchanged = if changes.is_empty() { "; nothing was changed" } else { "" };
     outln!("the {} {name} is ready ({seconds:.2} s){unchanged}", role.name());
     if role == Role::Server {
@@ -135,7 +140,9 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
 
 fn check_host(settings: &Settings) -> anyhow::Result<()> {
     let port = |key| settings.get(key)?.rsplit(':').next()?.parse().ok();
-    let (data_dir, runs_pods) = (settings.data_dir(), settings.runs_pods());
+    let data_dir = settings.data_dir();
+    let runs_pods = settings.runs_pods();
+
     // A machine learns the ranges when it joins. A node that has run may have routes of CNI plugins in them.
     let is_new_server = settings.role == Role::Server && Role::of_data(&data_dir).is_none();
     let is_known = |key: &str| settings.keys.contains_key(key) || !settings.keys.contains_key("join");
@@ -143,6 +150,7 @@ fn check_host(settings: &Settings) -> anyhow::Result<()> {
         Some(list) => skiff_network::Cidr::list(&list).with_context(|| format!("--{key}")),
         None => Ok(Vec::new()),
     };
+
     let uses_vxlan = runs_pods && settings.get("overlay").is_some_and(|mode| mode == "auto" || mode == "vxlan");
     let ports = [
         port("listen"),
@@ -150,6 +158,7 @@ fn check_host(settings: &Settings) -> anyhow::Result<()> {
         runs_pods.then(|| port("layer-port").unwrap_or(preflight::LAYER_PORT)),
         uses_vxlan.then_some(preflight::VXLAN_PORT),
     ];
+
     let options =
         preflight::Options { data_dir, cluster_cidr: ranges("cluster-cidr")?, service_cidr: ranges("service-cidr")? };
     let mut report = DoctorReport::default();
@@ -180,11 +189,13 @@ fn apply(plan: &Plan, progress: ProgressArgs) -> anyhow::Result<()> {
             |file: &mut File| io::copy(&mut File::open(RUNNING_BINARY)?, file).map(|size| step.bytes().inc(size));
         replace(BINARY.as_ref(), 0o755, copy)?;
     }
+
     for FileChange { path, after, mode, .. } in &plan.files {
         let _step =
             progress.step(format!("{} {}", if after.is_some() { "writing" } else { "removing" }, path.display()));
         set_file(path, after.as_deref(), *mode)?;
     }
+
     if !plan.enable.is_empty() {
         // This also reloads the units, and replaces links to a unit file in another directory.
         systemctl(&[&["reenable"], &plan.enable[..]].concat())?;
@@ -208,9 +219,11 @@ async fn undo(plan: &Plan) -> anyhow::Result<&'static str> {
         }
         return Ok("The service is disabled; fix the cause and run this command again, or run `skiff uninstall`.");
     }
+
     if plan.files.is_empty() {
         return Ok("The service keeps trying.");
     }
+
     // The binary stays, because it may have migrated the data.
     plan.files.iter().try_for_each(|file| set_file(&file.path, file.before.as_deref(), file.mode))?;
     systemctl(&["reenable", unit])?;
@@ -229,7 +242,8 @@ fn set_file(path: &Path, content: Option<&[u8]>, mode: u32) -> anyhow::Result<()
 
 /// Replaces a file atomically and durably.
 fn replace(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> anyhow::Result<()> {
-    let (dir, unfinished) = (path.parent().unwrap_or(path), systemd::unfinished(path));
+    let dir = path.parent().unwrap_or(path);
+    let unfinished = systemd::unfinished(path);
     let attempt = || {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
@@ -261,10 +275,12 @@ async fn wait(settings: &Settings, unit: &Unit, options: &Options) -> anyhow::Re
     // Earlier lines may be those of the previous process.
     let since = SystemTime::now();
     let step = options.progress.step("waiting until this machine is ready");
+
     loop {
         let outcome = health::check(settings).await;
         ensure!(unit.started().is_some(), "{name} exited");
         let Err(reason) = outcome else { return Ok(()) };
+
         if log_read.elapsed() > LOG_INTERVAL {
             step.set_message(format!("waiting until this machine is ready: {reason:#}"));
             ensure!(!systemd::log_since(name, since).contains(AGENT_EXITED), "the agent of {name} exited");

@@ -45,6 +45,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     let _turn = systemd::lock()?;
     let all = installed(args.data_dir.as_deref())?;
     let data: Vec<_> = all.iter().map(Data::of).collect();
+
     outln!("This stops the pods on this machine, and removes Skiff's services, settings, images and logs.");
     let mut leaving = Vec::new();
     for (settings, data) in all.iter().zip(&data) {
@@ -65,6 +66,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
         // Pods that do not terminate in time are killed below.
         let _ = skiff_daemon::process::self_command().args(["node-shutdown", "--data-dir"]).arg(&data.dir).output();
     }
+
     for settings in leaving {
         step.set_message("leaving the cluster");
         match membership::leave(settings).await {
@@ -72,9 +74,11 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
             left => left?,
         }
     }
+
     step.set_message("stopping the services");
     stop_units()?;
     data.iter().try_for_each(ensure_stopped)?;
+
     step.set_message("removing cgroups, mounts and the pod network");
     for data in &data {
         data.kill_pods()?;
@@ -85,11 +89,13 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     }
     let ranges: Vec<_> = data.iter().flat_map(Data::ranges).collect();
     skiff_network::remove_node(&ranges, &container::network_ranges()).context("removing the pod network")?;
+
     step.set_message("removing files");
     data.iter().try_for_each(|data| data.remove(args.purge))?;
     let has_local_cluster = skiff_local::registry::all(&cluster::registry()).iter().any(|record| record.is_alive());
     remove_files(has_local_cluster)?;
     drop(step);
+
     report(&data, has_local_cluster);
     Ok(ExitCode::SUCCESS)
 }
@@ -106,6 +112,7 @@ fn installed(data_dir: Option<&Path>) -> anyhow::Result<Vec<Settings>> {
         let is_present = Unit::read(role.unit())?.is_in_use() || Role::of_data(&settings.data_dir()) == Some(role);
         all.push((is_present || role.env_file().exists(), settings));
     }
+
     if all.iter().any(|(is_present, _)| *is_present) {
         all.retain(|(is_present, _)| *is_present);
     }
@@ -137,8 +144,11 @@ fn consequences(
     departure: Option<&Departure>,
     purge: bool,
 ) -> anyhow::Result<Vec<String>> {
-    let (mut lines, name, backups) = (Vec::new(), settings.name(), data.backups());
+    let mut lines = Vec::new();
+    let name = settings.name();
+    let backups = data.backups();
     let keeps_backups = !purge || !data.purges_backups()?;
+
     if crate::machine_name::duplicate_notice(&data.dir).is_some() {
         lines.push(format!("Another machine runs as {name}, and stays in the cluster."));
     } else if let Some(departure) = departure {
@@ -164,6 +174,7 @@ fn consequences(
             lines
                 .push(format!("The cluster keeps the Node; afterwards, run `kubectl delete node {name}` on a server."));
         }
+
         let newest = backups.iter().flat_map(|file| file.metadata()?.modified()).max().filter(|_| keeps_backups);
         let state = match newest.and_then(|time| time.elapsed().ok()) {
             Some(age) => format!(
@@ -180,6 +191,7 @@ fn consequences(
     } else if data.dir.join("agent/node.crt").exists() {
         lines.push(format!("The cluster keeps the Node; afterwards, run `kubectl delete node {name}` on a server."));
     }
+
     let volume_dir = data.dir.join("agent/volumes");
     let stored = [
         ("volumes", data.volumes().len(), &volume_dir, !purge),
@@ -201,6 +213,7 @@ fn stop_units() -> anyhow::Result<()> {
         if unit.is_enabled {
             systemctl(&["disable", "--no-reload", name])?;
         }
+
         if unit.is_active && name == SHUTDOWN_UNIT {
             let drop_in = Path::new("/run/systemd/system").join(format!("{name}.d"));
             std::fs::create_dir_all(&drop_in)?;
@@ -212,8 +225,10 @@ fn stop_units() -> anyhow::Result<()> {
         } else if unit.is_active {
             systemctl(&["stop", name])?;
         }
+
         // Pods that Skiff 0.1 started are in the unit's cgroup. Both commands fail if there is nothing to do.
-        let _ = (systemctl(&["kill", "--signal=KILL", name]), systemctl(&["reset-failed", name]));
+        let _ = systemctl(&["kill", "--signal=KILL", name]);
+        let _ = systemctl(&["reset-failed", name]);
     }
     Ok(())
 }
@@ -251,11 +266,13 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
         files.extend(["/run/skiff-user-ranges", BINARY].map(PathBuf::from));
         remove_if_empty("/run/skiff-storage".as_ref());
     }
+
     let remover = Remover::new(&[])?;
     for file in files {
         remover.remove(&systemd::unfinished(&file))?;
         remover.remove(&file)?;
     }
+
     Role::ALL.map(drop_in_path).iter().filter_map(|file| file.parent()).for_each(remove_if_empty);
     ["/etc/skiff", "/run/skiff"].iter().for_each(|dir| remove_if_empty(dir.as_ref()));
     if systemd::is_booted() {

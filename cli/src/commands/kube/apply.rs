@@ -85,27 +85,33 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let mut discovery = Discovery::load(&api).await?;
     let ready = prepare(&documents, &mut discovery, &api, options.cluster.namespace.as_deref())?;
+
     if options.dry_run == "client" {
-        let lines = ready.iter().map(|one| format!("{}/{} read (dry run)\n", one.resource.qualified(), one.name));
+        let lines = ready
+            .iter()
+            .map(|resolved| format!("{}/{} read (dry run)\n", resolved.resource.qualified(), resolved.name));
         return print_text(&lines.collect::<String>()).map(|()| ExitCode::SUCCESS);
     }
+
     let is_dry_run = options.dry_run == "server";
     if ready.len() > 1 || is_dry_run {
         dry_run_all(&api, &options, &ready).await?;
     }
     if is_dry_run {
-        let lines = ready.iter().map(|one| format!("{} serverside-applied (server dry run)\n", one.target().label));
+        let lines =
+            ready.iter().map(|resolved| format!("{} serverside-applied (server dry run)\n", resolved.target().label));
         return print_text(&lines.collect::<String>()).map(|()| ExitCode::SUCCESS);
     }
 
     let write_all = async {
-        for one in &ready {
-            let outcome = write(&api, &options, one).await?;
-            print_text(&format!("{} {outcome}\n", one.target().label))?;
+        for resolved in &ready {
+            let outcome = write(&api, &options, resolved).await?;
+            print_text(&format!("{} {outcome}\n", resolved.target().label))?;
         }
         Ok(())
     };
-    let planned = ready.iter().map(|one| Planned { target: one.target(), document: &one.document.value });
+    let planned =
+        ready.iter().map(|resolved| Planned { target: resolved.target(), document: &resolved.document.value });
     options.waiting.deploy(&api, planned.collect(), write_all).await?;
     Ok(ExitCode::SUCCESS)
 }
@@ -135,28 +141,31 @@ pub(crate) async fn changes(
     let options = Options { field_manager: FIELD_MANAGER.into(), ..Options::default() };
     let mut discovery = Discovery::load(api).await?;
     let ready = prepare(documents, &mut discovery, api, namespace)?;
+
     let mut changes = Vec::new();
-    for (one, result) in ready.iter().zip(dry_run_all(api, &options, &ready).await?) {
-        let before = read(api, one).await?;
+    for (resolved, result) in ready.iter().zip(dry_run_all(api, &options, &ready).await?) {
+        let before = read(api, resolved).await?;
         let result = match result {
             // The namespace or CRD exists already. The object may still need the new version of that CRD.
-            None if before.is_some() => match patch(api, &options, one, before.as_ref(), "All").await {
-                Err(_) if one.has_definition => None,
+            None if before.is_some() => match patch(api, &options, resolved, before.as_ref(), "All").await {
+                Err(_) if resolved.has_definition => None,
                 result => Some(result?),
             },
             result => result,
         };
+
         let is_validated = result.is_some();
-        let after = result.unwrap_or_else(|| one.document.value.clone());
+        let after = result.unwrap_or_else(|| resolved.document.value.clone());
         let outcome = if is_dry_run {
-            outcome(&options, one, before.as_ref(), &after)
+            outcome(&options, resolved, before.as_ref(), &after)
         } else {
             let applied = changes.len();
             let partial = |error| anyhow!("{error:#}\n{applied} of {} objects were applied", ready.len());
-            write(api, &options, one).await.map_err(partial)?
+            write(api, &options, resolved).await.map_err(partial)?
         };
-        let name = format!("{}/{}", one.resource.qualified(), one.name);
-        let namespace = one.resource.namespaced.then(|| one.namespace.clone());
+
+        let name = format!("{}/{}", resolved.resource.qualified(), resolved.name);
+        let namespace = resolved.resource.namespaced.then(|| resolved.namespace.clone());
         changes.push(Change { name, namespace, outcome, before, after, is_validated });
     }
     Ok(changes)
@@ -170,21 +179,25 @@ fn prepare<'d>(
     api: &Api,
     requested: Option<&str>,
 ) -> anyhow::Result<Vec<ResolvedDocument<'d>>> {
-    let definitions = documents.iter().map(|one| &one.value).filter(|one| one["kind"] == "CustomResourceDefinition");
+    let definitions =
+        documents.iter().map(|document| &document.value).filter(|object| object["kind"] == "CustomResourceDefinition");
     definitions.clone().for_each(|definition| discovery.add_definition(definition));
     let discovery = &*discovery;
-    let (mut ready, mut errors) = (Vec::new(), Vec::new());
+
+    let mut ready = Vec::new();
+    let mut errors = Vec::new();
     for document in documents {
         match prepare_one(document, discovery, &api.namespace, requested) {
-            Ok(one) => ready.push(one),
+            Ok(resolved) => ready.push(resolved),
             Err((field, error)) => errors.push(format!("{}: {error:#}", document.location(field))),
         }
     }
-    for one in &mut ready {
-        let name = format!("{}.{}", one.resource.plural, one.resource.group);
-        one.has_definition = definitions.clone().any(|definition| definition["metadata"]["name"] == name);
+
+    for resolved in &mut ready {
+        let name = format!("{}.{}", resolved.resource.plural, resolved.resource.group);
+        resolved.has_definition = definitions.clone().any(|definition| definition["metadata"]["name"] == name);
     }
-    ready.sort_by_key(|one| one.has_definition);
+    ready.sort_by_key(|resolved| resolved.has_definition);
     if errors.is_empty() { Ok(ready) } else { bail!("{}", errors.join("\n")) }
 }
 
@@ -205,6 +218,7 @@ fn prepare_one<'d>(
         // YAML 1.1, which Kubernetes uses, parses y, yes, no, on and off as booleans.
         other => return Err(("metadata.name", anyhow!("metadata.name is {other}, not a string; put it in quotes"))),
     };
+
     let own = object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
     if let (Some(own), Some(requested)) = (own, requested)
         && own != requested
@@ -213,6 +227,7 @@ fn prepare_one<'d>(
         let error = anyhow!("metadata.namespace is {own:?}, but --namespace is {requested:?}; omit one of them");
         return Err(("metadata.namespace", error));
     }
+
     Ok(ResolvedDocument {
         document,
         resource,
@@ -229,20 +244,27 @@ async fn dry_run_all(
     options: &Options,
     ready: &[ResolvedDocument<'_>],
 ) -> anyhow::Result<Vec<Option<Value>>> {
-    let new_namespaces: Vec<&str> =
-        ready.iter().filter(|r| r.resource.kind == "Namespace").map(|r| r.name.as_str()).collect();
+    let new_namespaces: Vec<&str> = ready
+        .iter()
+        .filter(|resolved| resolved.resource.kind == "Namespace")
+        .map(|resolved| resolved.name.as_str())
+        .collect();
     let admits_pods = |kind: &str| ["ServiceAccount", "PriorityClass", "RuntimeClass"].contains(&kind);
-    let skips_pods = ready.iter().any(|one| admits_pods(&one.resource.kind));
-    let (mut results, mut errors) = (vec![None; ready.len()], Vec::new());
-    for (one, result) in ready.iter().zip(&mut results) {
-        let in_new_namespace = one.resource.namespaced && new_namespaces.contains(&one.namespace.as_str());
-        if in_new_namespace || one.has_definition || (skips_pods && one.resource.kind == "Pod") {
+    let skips_pods = ready.iter().any(|resolved| admits_pods(&resolved.resource.kind));
+
+    let mut results = vec![None; ready.len()];
+    let mut errors = Vec::new();
+    for (resolved, result) in ready.iter().zip(&mut results) {
+        let in_new_namespace = resolved.resource.namespaced && new_namespaces.contains(&resolved.namespace.as_str());
+        if in_new_namespace || resolved.has_definition || (skips_pods && resolved.resource.kind == "Pod") {
             continue;
         }
-        let has_version = ["uid", "resourceVersion"].iter().any(|key| !one.document.value["metadata"][key].is_null());
-        let needs_live = has_version || edits::needs_live_object(&one.document.value);
-        let live = if needs_live { read(api, one).await? } else { None };
-        match patch(api, options, one, live.as_ref(), "All").await {
+
+        let has_version =
+            ["uid", "resourceVersion"].iter().any(|key| !resolved.document.value["metadata"][key].is_null());
+        let needs_live = has_version || edits::needs_live_object(&resolved.document.value);
+        let live = if needs_live { read(api, resolved).await? } else { None };
+        match patch(api, options, resolved, live.as_ref(), "All").await {
             Ok(object) => *result = Some(object),
             Err(error) => errors.push(format!("{error:#}")),
         }
@@ -268,7 +290,7 @@ fn without_server_fields(mut object: Value, live: Option<&Value>) -> Value {
 async fn patch(
     api: &Api,
     options: &Options,
-    one: &ResolvedDocument<'_>,
+    resolved: &ResolvedDocument<'_>,
     live: Option<&Value>,
     dry_run: &str,
 ) -> anyhow::Result<Value> {
@@ -280,25 +302,27 @@ async fn patch(
         ("force", flag(force)),
         ("dryRun", dry_run),
     ];
-    let path = format!("{}{}", one.resource.path(Some(&one.namespace), &one.name), query(&pairs));
-    let object = edits::normalize(without_server_fields(one.document.value.clone(), live));
+    let path = format!("{}{}", resolved.resource.path(Some(&resolved.namespace), &resolved.name), query(&pairs));
+
+    let object = edits::normalize(without_server_fields(resolved.document.value.clone(), live));
     let adopted = live.filter(|_| force).and_then(|live| edits::adopt(&object, live, &options.field_manager));
 
     let send = || async {
         match &adopted {
-            Some(adopted) if dry_run.is_empty() => adopt_and_apply(api, one, &path, adopted, object.clone()).await,
-            Some(adopted) => preview(api, options, one, adopted, &object).await,
+            Some(adopted) if dry_run.is_empty() => adopt_and_apply(api, resolved, &path, adopted, object.clone()).await,
+            Some(adopted) => preview(api, options, resolved, adopted, &object).await,
             None => api.patch(&path, APPLY, &object).await,
         }
     };
     let poller = Poller::new(Duration::from_millis(100), DEFINITION_TIMEOUT);
-    let response = poller.retry(send, |error| one.has_definition && is_missing(error)).await;
+    let response = poller.retry(send, |error| resolved.has_definition && is_missing(error)).await;
+
     response.map_err(|error| match error.downcast_ref::<ApiError>() {
         Some(api_error) => {
-            let name = format!("{}/{}", one.resource.qualified(), one.name);
+            let name = format!("{}/{}", resolved.resource.qualified(), resolved.name);
             let lines = field_errors(&api_error.status)
                 .into_iter()
-                .map(|(field, message)| format!("{}: {name}: {message}", one.document.location(&field)));
+                .map(|(field, message)| format!("{}: {name}: {message}", resolved.document.location(&field)));
             anyhow!("{}", lines.collect::<Vec<_>>().join("\n"))
         }
         None => error,
@@ -308,7 +332,7 @@ async fn patch(
 /// Stores the field owners of `adopted`, so that the apply removes the fields that the document rules out.
 async fn adopt_and_apply(
     api: &Api,
-    one: &ResolvedDocument<'_>,
+    resolved: &ResolvedDocument<'_>,
     apply_path: &str,
     adopted: &Value,
     mut object: Value,
@@ -320,7 +344,7 @@ async fn adopt_and_apply(
         owners["metadata"]["resourceVersion"] = version;
     }
 
-    api.patch(&one.target().path, "application/merge-patch+json", &owners).await?;
+    api.patch(&resolved.target().path, "application/merge-patch+json", &owners).await?;
     api.patch(apply_path, APPLY, &object).await
 }
 
@@ -328,11 +352,11 @@ async fn adopt_and_apply(
 async fn preview(
     api: &Api,
     options: &Options,
-    one: &ResolvedDocument<'_>,
+    resolved: &ResolvedDocument<'_>,
     adopted: &Value,
     object: &Value,
 ) -> anyhow::Result<Value> {
-    let kind = one.builtin_kind().context("the kind is not built in")?;
+    let kind = resolved.builtin_kind().context("the kind is not built in")?;
     let schema = kind.schema().context("the kind has no schema")?;
     let now = jiff::Timestamp::now();
     let mut merged =
@@ -340,22 +364,22 @@ async fn preview(
             .map_err(|status| ApiError { code: status.code(), status: status.to_value() })?;
 
     skiff_types::meta::unset(&mut merged, "resourceVersion");
-    api.put(&format!("{}?dryRun=All&fieldValidation=Strict", one.target().path), &merged).await
+    api.put(&format!("{}?dryRun=All&fieldValidation=Strict", resolved.target().path), &merged).await
 }
 
-async fn read(api: &Api, one: &ResolvedDocument<'_>) -> anyhow::Result<Option<Value>> {
-    one.target().read(api).await
+async fn read(api: &Api, resolved: &ResolvedDocument<'_>) -> anyhow::Result<Option<Value>> {
+    resolved.target().read(api).await
 }
 
 /// Applies one object and returns the outcome.
-async fn write(api: &Api, options: &Options, one: &ResolvedDocument<'_>) -> anyhow::Result<&'static str> {
-    let before = read(api, one).await?;
-    let after = patch(api, options, one, before.as_ref(), "").await?;
-    Ok(outcome(options, one, before.as_ref(), &after))
+async fn write(api: &Api, options: &Options, resolved: &ResolvedDocument<'_>) -> anyhow::Result<&'static str> {
+    let before = read(api, resolved).await?;
+    let after = patch(api, options, resolved, before.as_ref(), "").await?;
+    Ok(outcome(options, resolved, before.as_ref(), &after))
 }
 
-fn outcome(options: &Options, one: &ResolvedDocument<'_>, before: Option<&Value>, after: &Value) -> &'static str {
-    let document = without_server_fields(one.document.value.clone(), None);
+fn outcome(options: &Options, resolved: &ResolvedDocument<'_>, before: Option<&Value>, after: &Value) -> &'static str {
+    let document = without_server_fields(resolved.document.value.clone(), None);
     let part = |object: &Value| applied(object, &document, &options.field_manager);
     match before {
         None => "created",
@@ -367,7 +391,8 @@ fn outcome(options: &Options, one: &ResolvedDocument<'_>, before: Option<&Value>
 /// Extracts the parts of an object that applying `document` can change. Comparing resourceVersion would not work,
 /// because controllers write status and annotations concurrently.
 fn applied(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
-    let (has, wanted) = (&object["metadata"], &document["metadata"]);
+    let has = &object["metadata"];
+    let wanted = &document["metadata"];
     let content = object.as_object().into_iter().flatten();
     let content = content.filter(|(key, _)| *key != "metadata" && (*key != "status" || document.get(key).is_some()));
     let named = wanted.as_object().into_iter().flatten().flat_map(|(key, value)| match value.as_object() {

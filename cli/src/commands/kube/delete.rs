@@ -68,8 +68,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         [] => Vec::new(),
         paths => documents::read_all(paths, options.recursive)?,
     };
+
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
+
     let mut targets = Vec::new();
     for document in &files {
         let resource = discovery.of_object(&document.value).with_context(|| document.location("kind"))?;
@@ -85,37 +87,42 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             }
         }
     }
-    let mut missing = false;
+
+    let mut has_missing = false;
     let mut gone = Vec::new();
-    for one in &targets {
-        match delete(&api, &options, one).await {
+    for target in &targets {
+        match delete(&api, &options, target).await {
             Ok(uid) => {
-                let where_ =
-                    if one.resource.namespaced { format!(" from {} namespace", one.namespace) } else { String::new() };
+                let place = if target.resource.namespaced {
+                    format!(" from {} namespace", target.namespace)
+                } else {
+                    String::new()
+                };
                 let how = if options.force { "force deleted" } else { "deleted" };
-                print_text(&format!("{} {:?} {how}{where_}\n", one.resource.qualified(), one.name))?;
-                gone.push((one, uid));
+                print_text(&format!("{} {:?} {how}{place}\n", target.resource.qualified(), target.name))?;
+                gone.push((target, uid));
             }
             Err(error) if is_missing(&error) => {
                 if !options.ignore_not_found {
                     eprintln!("{}", format_error(&error));
-                    missing = true;
+                    has_missing = true;
                 }
             }
             Err(error) => return Err(error),
         }
     }
+
     if options.wait {
         let waiting = async {
-            for (one, uid) in &gone {
-                wait_until_gone(&api, one, uid).await?;
+            for (target, uid) in &gone {
+                wait_until_gone(&api, target, uid).await?;
             }
             anyhow::Ok(())
         };
         let limit = Duration::from_secs(options.timeout.unwrap_or(u64::from(u32::MAX)));
         tokio::time::timeout(limit, waiting).await.context("timed out waiting until the objects are gone")??;
     }
-    Ok(if missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if has_missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// The objects of a kind that the labels select.
@@ -123,19 +130,20 @@ async fn selected<'d>(api: &Api, options: &Options, resource: &'d Resource) -> a
     if options.selector.is_empty() && !options.all {
         bail!("specify which {}: names, -l SELECTOR, or --all", resource.plural);
     }
+
     let path = format!("{}{}", resource.path(Some(&api.namespace), ""), query(&[("labelSelector", &options.selector)]));
     let list = api.get(&path).await?;
     let items = list["items"].as_array().into_iter().flatten();
-    let one = |item: &Value| DeleteTarget {
+    let target = |item: &Value| DeleteTarget {
         resource,
         namespace: api.namespace.clone(),
         name: item["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
     };
-    Ok(items.map(one).collect())
+    Ok(items.map(target).collect())
 }
 
 /// Deletes an object and returns its UID.
-async fn delete(api: &Api, options: &Options, one: &DeleteTarget<'_>) -> anyhow::Result<String> {
+async fn delete(api: &Api, options: &Options, target: &DeleteTarget<'_>) -> anyhow::Result<String> {
     let policy = match options.cascade.as_str() {
         "foreground" => "Foreground",
         "orphan" => "Orphan",
@@ -146,16 +154,17 @@ async fn delete(api: &Api, options: &Options, one: &DeleteTarget<'_>) -> anyhow:
     if let Some(seconds) = grace {
         body["gracePeriodSeconds"] = seconds.into();
     }
-    let response = api.delete(&one.resource.path(Some(&one.namespace), &one.name), &body).await?;
+
+    let response = api.delete(&target.resource.path(Some(&target.namespace), &target.name), &body).await?;
     // The response is the object while it terminates, or a Status once it is gone.
     let uid = response["metadata"]["uid"].as_str().or_else(|| response["details"]["uid"].as_str());
     Ok(uid.unwrap_or_default().to_owned())
 }
 
 /// Watches the name until the object with this UID is gone.
-async fn wait_until_gone(api: &Api, one: &DeleteTarget<'_>, uid: &str) -> anyhow::Result<()> {
-    let (path, collection) =
-        (one.resource.path(Some(&one.namespace), &one.name), one.resource.path(Some(&one.namespace), ""));
+async fn wait_until_gone(api: &Api, target: &DeleteTarget<'_>, uid: &str) -> anyhow::Result<()> {
+    let path = target.resource.path(Some(&target.namespace), &target.name);
+    let collection = target.resource.path(Some(&target.namespace), "");
     loop {
         let object = match api.get(&path).await {
             Err(error) if is_missing(&error) => return Ok(()),
@@ -164,8 +173,9 @@ async fn wait_until_gone(api: &Api, one: &DeleteTarget<'_>, uid: &str) -> anyhow
         if object["metadata"]["uid"] != uid {
             return Ok(());
         }
+
         let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-        let fields = format!("metadata.name={}", one.name);
+        let fields = format!("metadata.name={}", target.name);
         let pairs = [("watch", "true"), ("fieldSelector", fields.as_str()), ("resourceVersion", version)];
         let mut lines =
             LineReader::new(api.stream(&format!("{collection}{}", query(&pairs)), "application/json").await?);

@@ -33,6 +33,7 @@ pub struct Options {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
+
     let mut texts = Vec::new();
     for (resource, name) in resolve(&discovery, &options.resources)? {
         if options.all_namespaces && resource.namespaced && name.is_some() {
@@ -45,11 +46,13 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             texts.push(text(&api, resource, &api.get(&path).await?).await?);
             continue;
         }
+
         let list = api.get(&format!("{path}{}", query(&[("labelSelector", &options.selector)]))).await?;
         for item in list["items"].as_array().into_iter().flatten() {
             texts.push(text(&api, resource, item).await?);
         }
     }
+
     if texts.is_empty() {
         bail!("no resources found in {} namespace", if options.all_namespaces { "any" } else { &api.namespace });
     }
@@ -100,11 +103,12 @@ async fn events_of(api: &Api, object: &Value) -> anyhow::Result<Vec<Value>> {
     let fields = format!("involvedObject.name={name}");
     let path = format!("/api/v1/namespaces/{namespace}/events{}", query(&[("fieldSelector", &fields)]));
     let mut events = items(api.get(&path).await?);
+
     // A node's events may carry its name in place of its uid.
-    events.retain(|e| {
-        let about = &e["involvedObject"];
+    events.retain(|event| {
+        let about = &event["involvedObject"];
         about["uid"] == metadata["uid"] || about["uid"] == metadata["name"]
     });
-    events.sort_by_key(|e| e["lastTimestamp"].as_str().unwrap_or_default().to_owned());
+    events.sort_by_key(|event| event["lastTimestamp"].as_str().unwrap_or_default().to_owned());
     Ok(events)
 }

@@ -20,6 +20,7 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
             }
         }
     };
+
     for path in paths.iter().flat_map(|path| split_list(path)) {
         if path.as_os_str() == "-" {
             let mut bytes = Vec::new();
@@ -32,11 +33,13 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
             take(&file.display().to_string(), &text);
         }
     }
+
     let mut warnings: Vec<_> = documents.iter().filter_map(|document| document.warning.as_ref()).collect();
     warnings.dedup();
     // Scripts that were written for kubectl expect no output about repeated keys.
     warnings.retain(|warning| std::io::stderr().is_terminal() || !warning.ends_with(manifest::REPEATED_KEY));
     warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
+
     if !problems.is_empty() {
         bail!("{}", problems.join("\n"));
     }
@@ -63,9 +66,11 @@ fn files(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
     if !std::fs::metadata(path).with_context(about)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
+
     let mut entries: Vec<PathBuf> =
         std::fs::read_dir(path).with_context(about)?.map(|e| e.map(|e| e.path())).collect::<Result<_, _>>()?;
     entries.sort();
+
     let mut found = Vec::new();
     for entry in entries {
         let is_ours = entry.extension().is_some_and(|e| e == "yaml" || e == "yml" || e == "json");

@@ -57,6 +57,7 @@ fn message(channel: u8, data: &[u8]) -> Message {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let pod = names::pod(&api, &options.pod).await?;
+
     let mut query = query(&[
         ("container", options.container.as_str()),
         ("stdin", flag(options.stdin)),
@@ -68,6 +69,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         let _ = write!(query, "&command={}", encode(word));
     }
     let path = format!("/api/v1/namespaces/{}/pods/{}/exec{query}", encode(&api.namespace), encode(&pod));
+
     let input = options.stdin.then(|| Box::new(std::io::stdin()) as Input);
     exit_code(&session(&api, &path, options.tty, input, &mut std::io::stdout()).await?)
 }
@@ -85,6 +87,7 @@ pub async fn session(
     let socket = api.websocket(path, PROTOCOL).await?;
     let _raw = if tty && input.is_some() { RawMode::enter()? } else { None };
     let (mut sink, mut stream) = socket.split();
+
     let (send, mut outgoing) = mpsc::channel(8);
     if let Some(input) = input {
         let send = send.clone();
@@ -95,6 +98,7 @@ pub async fn session(
     }
     // Hold a sender so that the channel stays open without input.
     let _send = send;
+
     // Output is read meanwhile, or a program that echoes its input would block. The reader reports a lost connection.
     let _sending = AbortOnDropHandle::new(tokio::spawn(async move {
         while let Some(message) = outgoing.recv().await
@@ -122,9 +126,14 @@ pub fn exit_code(status: &Value) -> anyhow::Result<ExitCode> {
     if status["status"] == "Success" {
         return Ok(ExitCode::SUCCESS);
     }
+
     let causes = status["details"]["causes"].as_array();
-    let code = causes.into_iter().flatten().find(|c| c["reason"] == "ExitCode").and_then(|c| c["message"].as_str());
-    match code.and_then(|c| c.parse::<i32>().ok()) {
+    let code = causes
+        .into_iter()
+        .flatten()
+        .find(|cause| cause["reason"] == "ExitCode")
+        .and_then(|cause| cause["message"].as_str());
+    match code.and_then(|text| text.parse::<i32>().ok()) {
         Some(code) => {
             eprintln!("command terminated with exit code {code}");
             Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))

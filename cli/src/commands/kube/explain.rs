@@ -30,6 +30,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if resource.plural != "pods" {
         bail!("only pods are placed on nodes, {} are not: skiff explain pod NAME", resource.plural);
     }
+
     let key = Key::new(&api.namespace, &name);
     let pod = api.get(&resource.path(Some(&api.namespace), &name)).await?;
     let outlooks = evaluate(&api, &key, &pod).await?;

@@ -58,8 +58,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let discovery = Discovery::load(&api).await?;
     let all = resolve(&discovery, &options.resources)?;
     if options.watch || options.watch_only {
-        let [one] = all.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
-        return watch(&api, &options, one).await;
+        let [wanted] = all.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
+        return watch(&api, &options, wanted).await;
     }
     match &options.output {
         OutputFormat::TablePrinter { .. } => tables(&api, &options, &all).await,
@@ -109,23 +109,27 @@ fn next(page: &Value) -> String {
 
 async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
     // `gap` is set when a blank line must separate the next row from the previous table.
-    let (mut printed, mut missing, mut gap) = (false, false, false);
+    let mut printed = false;
+    let mut missing = false;
+    let mut gap = false;
     let many_kinds = all.iter().any(|(r, _)| *r != all[0].0);
     let mut current: Option<(&Resource, TablePrinter)> = None;
-    for one in all {
+
+    for wanted @ (resource, name) in all {
         // Individually named objects of one resource share a table.
         let mut table = match current.take() {
-            Some((resource, table)) if resource == one.0 => table,
+            Some((previous, table)) if previous == *resource => table,
             _ => {
                 gap = printed;
-                options.table(one.0, many_kinds)
+                options.table(resource, many_kinds)
             }
         };
+
         let mut from = String::new();
         loop {
-            let page = match options.page(api, one, TABLE, &from).await {
+            let page = match options.page(api, wanted, TABLE, &from).await {
                 Ok(page) => page,
-                Err(error) if one.1.is_some() && is_missing(&error) => {
+                Err(error) if name.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
                         eprintln!("{}", format_error(&error));
                         missing = true;
@@ -134,8 +138,10 @@ async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow
                 }
                 Err(error) => return Err(error),
             };
+
             if page["rows"].as_array().is_some_and(|rows| !rows.is_empty()) {
-                print_text(if std::mem::take(&mut gap) { "\n" } else { "" })?;
+                print_text(if gap { "\n" } else { "" })?;
+                gap = false;
                 print_text(&table.text(&page))?;
                 printed = true;
             }
@@ -144,8 +150,9 @@ async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow
                 break;
             }
         }
-        current = Some((one.0, table));
+        current = Some((*resource, table));
     }
+
     if !printed && !missing && !options.ignore_not_found {
         let namespaced = all.iter().any(|(r, _)| r.namespaced) && !options.all_namespaces;
         match namespaced {
@@ -159,11 +166,11 @@ async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow
 async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
     let mut found = Vec::new();
     let mut missing = false;
-    for one in all {
+    for wanted @ (resource, name) in all {
         let mut from = String::new();
         loop {
-            let page = match options.page(api, one, "application/json", &from).await {
-                Err(error) if one.1.is_some() && is_missing(&error) => {
+            let page = match options.page(api, wanted, "application/json", &from).await {
+                Err(error) if name.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
                         eprintln!("{}", format_error(&error));
                         missing = true;
@@ -172,16 +179,18 @@ async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyho
                 }
                 page => page?,
             };
+
             from = next(&page);
-            let (api_version, kind) = (one.0.api_version(), one.0.kind.clone());
+            let api_version = resource.api_version();
+            let kind = resource.kind.clone();
             match page {
-                page if one.1.is_some() => found.push((one.0, page)),
+                page if name.is_some() => found.push((*resource, page)),
                 mut page => {
                     for mut item in page["items"].as_array_mut().map(std::mem::take).unwrap_or_default() {
                         // List items have no apiVersion or kind.
                         item["apiVersion"] = api_version.clone().into();
                         item["kind"] = kind.clone().into();
-                        found.push((one.0, item));
+                        found.push((*resource, item));
                     }
                 }
             }
@@ -190,6 +199,7 @@ async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyho
             }
         }
     }
+
     if options.output == OutputFormat::Name {
         let name = |(r, o): &(&Resource, Value)| {
             format!("{}/{}\n", r.qualified(), o["metadata"]["name"].as_str().unwrap_or_default())
@@ -216,6 +226,7 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
     let path = resource.path(options.namespace(api), "");
     let selectors = [("labelSelector", options.selector.as_str()), ("fieldSelector", fields)];
     let list = api.get_as(&format!("{path}{}", query(&selectors)), accept).await?;
+
     let mut table = options.table(resource, false);
     if !options.watch_only {
         match accept {
@@ -227,6 +238,7 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
             }
         }
     }
+
     let mut version = list["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
     loop {
         let pairs = [
@@ -245,11 +257,13 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
                 let code = object["code"].as_u64().unwrap_or(500) as u16;
                 bail!(ApiError { code, status: object.clone() });
             }
+
             let row = &object["rows"][0]["object"];
             let metadata = if accept == TABLE && row.is_object() { &row["metadata"] } else { &object["metadata"] };
             if let Some(seen) = metadata["resourceVersion"].as_str() {
                 version = seen.to_owned();
             }
+
             if event["type"] == "BOOKMARK" {
                 continue;
             }
@@ -270,6 +284,7 @@ fn show(options: &Options, resource: &Resource, item: &Value) -> anyhow::Result<
             item["metadata"]["name"].as_str().unwrap_or_default()
         ));
     }
+
     let item = if options.show_managed_fields { item.clone() } else { output::without_managed_fields(item.clone()) };
     let text = output::object(&options.output, &item);
     match options.output {

@@ -14,6 +14,7 @@ pub fn resolve<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result
     let Some(first) = words.first() else {
         bail!("you must specify a resource; for example: pods, deployment/web, or svc web");
     };
+
     if words.iter().any(|w| w.contains('/')) {
         let resolve_one = |word: &String| {
             let (kind, name) =
@@ -24,6 +25,7 @@ pub fn resolve<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result
         };
         return words.iter().map(resolve_one).collect();
     }
+
     let mut kinds = Vec::new();
     for word in first.split(',').filter(|w| !w.is_empty()) {
         kinds.extend(discovery.kinds(word)?);
@@ -73,14 +75,15 @@ pub fn selector_of(object: &Value) -> Option<String> {
     let selector = &object["spec"]["selector"];
     let expressions = selector["matchExpressions"].as_array();
     let labels = selector["matchLabels"].as_object().or_else(|| selector.as_object().filter(|_| expressions.is_none()));
+
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut pairs: Vec<String> = labels.into_iter().flatten().map(|(k, v)| format!("{k}={}", text(v))).collect();
-    pairs.extend(expressions.into_iter().flatten().map(|one| {
-        let values: Vec<_> = one["values"].as_array().into_iter().flatten().map(text).collect();
-        match text(&one["operator"]).to_lowercase().as_str() {
-            "exists" => text(&one["key"]),
-            "doesnotexist" => format!("!{}", text(&one["key"])),
-            operator => format!("{} {operator} ({})", text(&one["key"]), values.join(",")),
+    pairs.extend(expressions.into_iter().flatten().map(|expression| {
+        let values: Vec<_> = expression["values"].as_array().into_iter().flatten().map(text).collect();
+        match text(&expression["operator"]).to_lowercase().as_str() {
+            "exists" => text(&expression["key"]),
+            "doesnotexist" => format!("!{}", text(&expression["key"])),
+            operator => format!("{} {operator} ({})", text(&expression["key"]), values.join(",")),
         }
     }));
     (!pairs.is_empty()).then(|| pairs.join(","))

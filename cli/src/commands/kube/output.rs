@@ -97,6 +97,7 @@ impl TablePrinter {
                 lines.push(self.head.clone());
             }
         }
+
         lines.extend(table["rows"].as_array().into_iter().flatten().map(|row| self.cells(row)));
 
         let layout = Table::without_header().columns(self.widths.iter().copied().map(Column::AtLeast)).rows(lines);

@@ -91,11 +91,13 @@ impl Target {
     async fn find(options: &Options) -> anyhow::Result<Target> {
         let timeout = skiff_types::duration::parse_or_seconds(&options.pod_running_timeout);
         let poller = Poller::new(Duration::from_millis(250), timeout.context("--pod-running-timeout")?);
+
         let api = options.cluster.api()?;
         let (kind, name) = options.pod.split_once('/').unwrap_or(("pods", &options.pod));
         let discovery = Discovery::load(&api).await?;
         let resource = discovery.find(kind)?;
         let object = api.get(&resource.path(Some(&api.namespace), name)).await?;
+
         let pod = match resource.kind.as_str() {
             "Pod" => object.clone(),
             _ => {
@@ -107,13 +109,16 @@ impl Target {
         let name = pod["metadata"]["name"].as_str().with_context(|| format!("{} has no pods", options.pod))?;
         let phase = pod["status"]["phase"].as_str().unwrap_or("Pending");
         ensure!(phase == "Running", "the pod {name} is {phase}, not Running; see `skiff explain pod {name}`");
+
         let service = (resource.kind == "Service").then_some(&object);
         let ports = options.ports.iter().map(|text| ports(text, service, &pod)).collect::<anyhow::Result<_>>()?;
         Ok(Target { api, pod: name.to_owned(), ports })
     }
 
     async fn open(&self, index: usize) -> anyhow::Result<Socket> {
-        let (namespace, pod, port) = (encode(&self.api.namespace), encode(&self.pod), self.ports[index].1);
+        let namespace = encode(&self.api.namespace);
+        let pod = encode(&self.pod);
+        let port = self.ports[index].1;
         let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/portforward?ports={port}");
         self.api.websocket(&path, "v4.channel.k8s.io").await
     }
@@ -132,6 +137,7 @@ fn ports(text: &str, service: Option<&Value>, pod: &Value) -> anyhow::Result<(u1
         let port = name.parse().ok().filter(|port| *port > 0).or_else(named);
         port.with_context(|| format!("{text}: {name:?} is neither a port from 1 to 65535 nor a TCP port of the pod"))
     };
+
     let (own, target) = match service {
         None => of_pod(remote).map(|port| (port, port))?,
         Some(service) => {
@@ -144,6 +150,7 @@ fn ports(text: &str, service: Option<&Value>, pod: &Value) -> anyhow::Result<(u1
             (own, named.or(number(&port["targetPort"])).unwrap_or(own))
         }
     };
+
     let local = match local {
         None => own,
         Some("") => 0,
@@ -160,7 +167,9 @@ impl Forwarder {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
-            let (forwarder, port) = (self.clone(), listener.local_addr().map_or(0, |address| address.port()));
+
+            let forwarder = self.clone();
+            let port = listener.local_addr().map_or(0, |address| address.port());
             outln!("Handling connection for {port}");
             tokio::spawn(async move {
                 if let Err(error) = async { relay(client, forwarder.open(index).await?).await }.await {
@@ -187,8 +196,10 @@ impl Forwarder {
 /// Copies both directions independently, until the pod closes the connection.
 async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
     client.set_nodelay(true)?;
-    let ((mut from_client, mut to_client), (mut sink, mut stream)) = (client.split(), socket.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut sink, mut stream) = socket.split();
     let activity = Notify::new();
+
     let up = async {
         let mut buffer = vec![0; 32 << 10];
         while let Ok(count @ 1..) = from_client.read(&mut buffer[1..]).await
@@ -198,6 +209,7 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
         let _ = sink.send(Message::Binary(Bytes::from_static(&[CLOSE, 0]))).await;
         while tokio::time::timeout(LINGER, activity.notified()).await.is_ok() {}
     };
+
     let down = async {
         let mut has_started = [false; 2];
         while let Some(message) = stream.next().await {
@@ -206,9 +218,12 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
                 Message::Close(_) => break,
                 _ => continue,
             };
-            let is_first = !std::mem::replace(&mut has_started[usize::from(data[0])], true);
+
+            let channel = usize::from(data[0]);
+            let is_first = !has_started[channel];
+            has_started[channel] = true;
             let payload = data.get(if is_first { 3 } else { 1 }..).unwrap_or_default();
-            if data[0] == 1 && !payload.is_empty() {
+            if channel == 1 && !payload.is_empty() {
                 bail!("{}", String::from_utf8_lossy(payload));
             }
             if to_client.write_all(payload).await.is_err() {
@@ -218,6 +233,7 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
         }
         Ok(())
     };
+
     tokio::select! { () = up => Ok(()), outcome = down => outcome }
 }
 

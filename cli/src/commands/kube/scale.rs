@@ -28,6 +28,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let discovery = Discovery::load(&api).await?;
     let (resource, name) = names::resolve_one(&discovery, &options.resource)?;
     let path = format!("{}/scale", resource.path(Some(&api.namespace), &name));
+
     let mut body = json!({"spec": {"replicas": options.replicas}});
     if let Some(expected) = options.current_replicas {
         let scale = api.get(&path).await?;
@@ -42,6 +43,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         // The resourceVersion makes the server reject the patch after a concurrent change.
         body["metadata"] = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});
     }
+
     api.patch(&path, "application/merge-patch+json", &body).await?;
     print_text(&format!("{}/{name} scaled\n", resource.qualified()))?;
     Ok(ExitCode::SUCCESS)

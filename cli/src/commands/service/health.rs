@@ -87,6 +87,7 @@ pub async fn check(settings: &Settings) -> anyhow::Result<()> {
         in_time(apis[0].get("/api/v1/namespaces/default")).await.context("the API does not serve yet")?;
         settings_problems(&apis[0]).await.context("the server has not confirmed its settings yet")?;
     }
+
     if settings.runs_pods() {
         // The Node may be Ready from before a restart.
         ensure!(skiff_node::pods::shutdown::is_agent_running(&settings.data_dir()), "the agent is not running yet");
@@ -95,6 +96,7 @@ pub async fn check(settings: &Settings) -> anyhow::Result<()> {
         let is_this_machine = node["status"]["nodeInfo"]["bootID"] == skiff_runtime::boot_id().trim();
         ensure!(is_this_machine, "the Node's status is from an earlier boot or another machine");
     }
+
     if settings.role == Role::Server {
         let name = settings.name();
         let members = in_time(apis[0].members()).await?;

@@ -19,12 +19,14 @@ pub fn find(data_dir: Option<&Path>) -> anyhow::Result<Option<(Settings, Unit)>>
             ensure!(!unit.is_in_use() && data_dir.is_none(), "reading the status needs root: run it with sudo");
             continue;
         }
+
         let mut settings = Settings::load(role)?;
         let installed = settings.data_dir();
         data_dir.into_iter().try_for_each(|dir| settings.set_data_dir(dir))?;
         if settings.data_dir() != installed {
             unit = Unit::default();
         }
+
         if unit.is_in_use() || Role::of_data(&settings.data_dir()) == Some(role) {
             found.push((settings, unit));
         }

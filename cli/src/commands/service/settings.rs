@@ -127,11 +127,16 @@ fn env_flags(text: &str, role: Role) -> Vec<String> {
 
 /// Splits at white space outside quotes, as systemd does with `$OPTIONS`.
 fn split_words(text: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     for c in text.chars() {
         match quote {
             None if c.is_whitespace() => words.extend(word.take()),
-            None if c == '"' || c == '\'' => (quote, word) = (Some(c), Some(word.unwrap_or_default())),
+            None if c == '"' || c == '\'' => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
             Some(open) if c == open => quote = None,
             _ => word.get_or_insert_default().push(c),
         }

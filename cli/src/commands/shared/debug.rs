@@ -74,7 +74,8 @@ impl std::fmt::Display for FailingTask {
 pub fn failing_tasks(machines: &[MachineReport]) -> Vec<FailingTask> {
     let mut failing = Vec::new();
     for machine in machines {
-        let tasks = machine.processes.iter().flat_map(|one| observed::FailingTask::among(&one.process, &one.tasks));
+        let tasks =
+            machine.processes.iter().flat_map(|report| observed::FailingTask::among(&report.process, &report.tasks));
         failing.extend(tasks.map(|task| FailingTask {
             machine: machine.name.clone(),
             persistent: task.is_persistent(),

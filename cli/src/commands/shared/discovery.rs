@@ -133,15 +133,19 @@ impl Discovery {
 
     /// The kind of a document.
     pub fn of_object(&self, object: &Value) -> anyhow::Result<&Resource> {
-        let (version, kind) = (text(&object["apiVersion"]), text(&object["kind"]));
+        let version = text(&object["apiVersion"]);
+        let kind = text(&object["kind"]);
         if version.is_empty() || kind.is_empty() {
             let missing = if version.is_empty() { "apiVersion" } else { "kind" };
             bail!("{missing} is not set");
         }
-        let found = self.resources.iter().find(|r| r.kind == kind && r.api_version() == version);
+
+        let found = self.resources.iter().find(|resource| resource.kind == kind && resource.api_version() == version);
         found.ok_or_else(|| {
-            let other = self.resources.iter().find(|r| r.kind.eq_ignore_ascii_case(&kind));
-            let hint = other.map(|r| format!(" (did you mean kind {:?} in version {:?}?)", r.kind, r.api_version()));
+            let other = self.resources.iter().find(|resource| resource.kind.eq_ignore_ascii_case(&kind));
+            let hint = other.map(|resource| {
+                format!(" (did you mean kind {:?} in version {:?}?)", resource.kind, resource.api_version())
+            });
             anyhow!("no matches for kind {kind:?} in version {version:?}{}", hint.unwrap_or_default())
         })
     }

@@ -40,8 +40,9 @@ impl FailOnArgs {
             Severity::Unknown => Some(FailOn::Unknown),
             Severity::Notice => None,
         };
-        let is_met =
-            |report: &Report| !report.has_quorum || report.problems.iter().any(|one| level(one) >= self.fail_on);
+        let is_met = |report: &Report| {
+            !report.has_quorum || report.problems.iter().any(|problem| level(problem) >= self.fail_on)
+        };
         self.fail_on.is_some() && report.is_none_or(is_met)
     }
 }

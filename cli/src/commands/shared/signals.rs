@@ -4,7 +4,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Completes on SIGINT or SIGTERM.
 pub fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
-    let (mut sigint, mut sigterm) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut sigint = signal(SignalKind::interrupt())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
     Ok(async move {
         tokio::select! {
             _ = sigint.recv() => {}

@@ -92,6 +92,7 @@ pub fn move_leading_flags(mut arguments: Vec<OsString>) -> Vec<OsString> {
     {
         end += if word.contains('=') { 1 } else { 2 };
     }
+
     if end < arguments.len() {
         let dashes = arguments.iter().skip(end).position(|word| word == "--").map_or(arguments.len(), |at| end + at);
         // The last arguments of `run` belong to the container.

@@ -53,6 +53,7 @@ pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
         name: node.name,
         log: node.log,
     };
+
     let published = Folder::find(&cluster.dir)?.map(|folder| folder.manifest.published).unwrap_or_default();
     let mut status = LocalStatus {
         processes: cluster.host.status()?.nodes.into_iter().map(process).collect(),

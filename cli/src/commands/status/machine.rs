@@ -77,10 +77,12 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
         problems: Vec::new(),
         health: Health::default(),
     };
+
     if let Some(notice) = crate::machine_name::duplicate_notice(&status.data_dir) {
         status.problems.push(notice);
         return Ok(Some(status));
     }
+
     match data_location::problem(&settings, data_location::is_installed(&status.data_dir)) {
         Ok(problem) => status.problems.extend(problem),
         Err(error) => status.problems.push(format!("{error:#}")),
@@ -88,6 +90,7 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
     if settings.runs_pods() {
         status.problems.extend(skiff_node::diagnostics::data_faults(&status.data_dir.join("agent")));
     }
+
     let service = format!("skiff-{}", settings.role.name());
     if unit.is_in_use() && unit.pid.is_none() {
         status.problems.push(format!("the service is not running: see `journalctl -u {service}`"));
@@ -147,6 +150,7 @@ impl MachineStatus {
         if self.version.is_none() && self.role == Role::Server {
             self.version = in_time(api.get("/version")).await?["gitVersion"].as_str().map(String::from);
         }
+
         if self.role == Role::Server {
             match in_time(backup::health(&api)).await {
                 Ok(backup) => self.backup = backup,
@@ -155,12 +159,14 @@ impl MachineStatus {
             self.problems.extend(self.backup.as_ref().and_then(|backup| backup.problem.clone()));
             self.problems.extend(health::settings_problems(&api).await?);
         }
+
         if settings.runs_pods() {
             let pods = in_time(api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name))).await?;
             let is_finished =
                 |pod: &skiff_json::Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
             let pods: Vec<_> = items(&pods).filter(|pod| !is_finished(pod)).collect();
             self.pods = Some(Pods { total: pods.len(), ready: pods.iter().filter(|pod| is_ready(pod)).count() });
+
             let node = health::node(&[api], &self.name).await?;
             self.node_ready = Some(is_ready(&node));
             health::check_node(&node)?;
@@ -172,6 +178,7 @@ impl MachineStatus {
         let members = in_time(api.members()).await.map_err(|error| error.context("this server does not respond"))?;
         self.leader = members.iter().find(|member| member.role == "leader").map(|member| member.name.clone());
         self.quorum = Some(self.leader.is_some());
+
         for member in members {
             let up = member.status != "down";
             self.problems.extend((!up).then(|| format!("the server {} is down", member.name)));
@@ -191,7 +198,9 @@ impl MachineStatus {
         let path = format!("/api/v1/nodes/{}", self.name);
         let query = async |api: &Api| tokio::join!(in_time(api.open_connection()), in_time(api.get(&path)));
         let responses = futures_util::future::join_all(apis.iter().map(query)).await;
-        let (mut serving, mut rejection) = (None, None);
+
+        let mut serving = None;
+        let mut rejection = None;
         for (api, (connection, node)) in apis.into_iter().zip(responses) {
             self.servers.push(Server { name: None, address: api.host().into(), role: None, up: connection.is_ok() });
             match node {
@@ -202,6 +211,7 @@ impl MachineStatus {
                 Err(_) => {}
             }
         }
+
         if let Some(error) = rejection.filter(|_| serving.is_none()) {
             return Err(error.context("the cluster rejects this node; if it was deleted, install it with a new token"));
         }

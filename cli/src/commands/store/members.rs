@@ -33,6 +33,7 @@ pub async fn run(args: MembersArgs) -> anyhow::Result<()> {
     if args.vote.is_empty() {
         return show(&args, channel, members).await;
     }
+
     let ids = args.vote.iter().map(|name| find(&members, name)).collect::<Result<_, _>>()?;
     let mut client = MembersClient::new(channel.clone());
     client.set_voters(Voters { ids }).await.map_err(|e| args.member.failed("changing the members at", &e))?;
@@ -48,13 +49,13 @@ async fn list(args: &MembersArgs, channel: Channel) -> anyhow::Result<Vec<pb::Me
 
 /// Finds a member by name or hexadecimal ID.
 fn find(members: &[pb::Member], text: &str) -> anyhow::Result<u64> {
-    let is = |m: &&pb::Member| m.name == text || format!("{:x}", m.id) == text;
-    let mut found = members.iter().filter(is);
+    let is_named = |member: &&pb::Member| member.name == text || format!("{:x}", member.id) == text;
+    let mut found = members.iter().filter(is_named);
     match (found.next(), found.next()) {
         (Some(member), None) => Ok(member.id),
         (Some(_), Some(_)) => bail!("more than one member is called {text:?}: use its id"),
         (None, _) => {
-            let names: Vec<_> = members.iter().map(|m| format!("{} ({:x})", m.name, m.id)).collect();
+            let names: Vec<_> = members.iter().map(|member| format!("{} ({:x})", member.name, member.id)).collect();
             bail!("no member is called {text:?}; there are {}", names.join(", "))
         }
     }
@@ -66,17 +67,23 @@ async fn show(args: &MembersArgs, channel: Channel, members: Vec<pb::Member>) ->
 
     let mut rows = Vec::new();
     let mut entries = Vec::new();
-    for m in members {
-        let role = match m.is_learner {
+    for member in members {
+        let role = match member.is_learner {
             true => "learner",
-            false if m.id == status.leader => "leader",
+            false if member.id == status.leader => "leader",
             false => "voter",
         };
         let first = |urls: &[String]| urls.first().cloned().unwrap_or_else(|| "-".into());
-        let id = format!("{:x}", m.id);
-        rows.push([id.clone(), m.name.clone(), role.to_owned(), first(&m.peer_urls), first(&m.client_urls)]);
+        let id = format!("{:x}", member.id);
+        rows.push([
+            id.clone(),
+            member.name.clone(),
+            role.to_owned(),
+            first(&member.peer_urls),
+            first(&member.client_urls),
+        ]);
         entries.push(
-            json!({"id": id, "name": m.name, "role": role, "peerUrls": m.peer_urls, "clientUrls": m.client_urls}),
+            json!({"id": id, "name": member.name, "role": role, "peerUrls": member.peer_urls, "clientUrls": member.client_urls}),
         );
     }
 

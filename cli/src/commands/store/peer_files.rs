@@ -29,18 +29,20 @@ impl PeerFiles {
         let mut logged = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let taken = self.read().and_then(|now| {
+            let reloaded = self.read().and_then(|now| {
                 if now == current {
                     return Ok(None);
                 }
                 tls.replace(&now)?;
                 Ok(Some(now))
             });
-            match taken {
+
+            match reloaded {
                 Ok(None) => logged = None,
                 Ok(Some(now)) => {
                     tracing::info!("reloaded the peer certificate from {}", self.certificate.display());
-                    (current, logged) = (now, None);
+                    current = now;
+                    logged = None;
                 }
                 Err(e) => {
                     let problem = format!("{e:#}");

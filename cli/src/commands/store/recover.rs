@@ -49,6 +49,7 @@ pub fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     data_format::check(&args.dir)?;
     let peer_addr = args.advertise_peer.as_deref().map(super::address).transpose()?;
     let plan = skiff_store::recover(&args.dir, peer_addr.as_deref(), false)?;
+
     print_report(&plan.report);
     println!();
     println!("This will");
@@ -66,6 +67,7 @@ pub fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     println!(
         "If another member has a higher term or a longer log, recover from that one instead: compare with `skiff store verify`."
     );
+
     args.confirm.ask()?;
     let done = skiff_store::recover(&args.dir, peer_addr.as_deref(), true)?;
     println!("done; backup of the old directory: {}", done.backup.display());

@@ -151,6 +151,7 @@ impl ServeArgs {
                 "this member's peer address {peer_addr} is not in --initial-cluster; set --advertise-peer to the one that is"
             );
         }
+
         Ok(Config {
             name: self.name.clone(),
             peer_addr,
@@ -171,11 +172,14 @@ impl ServeArgs {
 
 /// Runs the member until it receives a stop signal.
 pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
-    let (peer_tls, client_tls) = (args.peer_tls()?, args.client_tls()?);
+    let peer_tls = args.peer_tls()?;
+    let client_tls = args.client_tls()?;
     let peer_listener = listen(&args.listen_peer, "peers", args.insecure || peer_tls.is_some())?;
     let client_listener = listen(&args.listen_client, "clients", args.insecure || client_tls.is_some())?;
-    let (peer_bound, client_bound) = (peer_listener.local_addr()?, client_listener.local_addr()?);
+    let peer_bound = peer_listener.local_addr()?;
+    let client_bound = client_listener.local_addr()?;
     let client_url = args.client_url(client_bound, client_tls.is_some())?;
+
     let dir = args.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.skiff-store", args.name)));
     let member = args.member(peer_bound)?;
     crate::data_dir::open(&dir)?;
@@ -190,6 +194,7 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let Some((tls, files, read)) = peer_tls {
         tokio::spawn(files.watch_for_changes(tls, read));
     }
+
     let settings = EtcdSettings {
         request_bytes_max: args.max_request_bytes,
         txn_ops_max: args.max_txn_ops,
@@ -202,6 +207,7 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
         peers = %peer_bound,
         "serving the etcd v3 API at {client_url}"
     );
+
     let mut failure = store.failure();
     let serving = skiff_etcd::serve(client_listener, EtcdApi::new(store.clone(), settings), client_tls);
     let result = tokio::select! {
@@ -218,7 +224,8 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
 
 async fn stop_signal() -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

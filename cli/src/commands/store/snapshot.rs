@@ -57,13 +57,13 @@ pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     match command {
         SnapshotCommand::Save(args) => save(args).await,
         SnapshotCommand::Status { file } => {
-            let s = skiff_store::snapshot_status(&file)?;
-            println!("hash       {:08x}", s.hash);
-            println!("revision   {} (compacted to {})", s.revision, s.compacted);
-            println!("keys       {}", s.keys);
-            println!("leases     {}", s.leases);
-            println!("size       {} bytes", s.size_bytes);
-            for member in s.members {
+            let status = skiff_store::snapshot_status(&file)?;
+            println!("hash       {:08x}", status.hash);
+            println!("revision   {} (compacted to {})", status.revision, status.compacted);
+            println!("keys       {}", status.keys);
+            println!("leases     {}", status.leases);
+            println!("size       {} bytes", status.size_bytes);
+            for member in status.members {
                 println!("member     {:x} {} {}", member.id, member.name, member.peer_addr);
             }
             Ok(())
@@ -79,6 +79,7 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     };
     let own = initial.iter().find(|p| p.name == args.name);
     let own = own.with_context(|| format!("no member of the initial cluster is called {:?}; set --name", args.name))?;
+
     let options = RestoreOptions {
         data_dir: args.data_dir.clone(),
         peer_addr: own.addr.clone(),
@@ -88,6 +89,7 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     };
     skiff_runtime::data_format::check(&args.data_dir)?;
     let id = skiff_store::restore(&args.file, &options)?;
+
     println!(
         "restored as member {id:x}; start it: skiff store serve --name {} --data-dir {} --listen-peer {}",
         args.name,
@@ -102,18 +104,23 @@ async fn save(args: SaveArgs) -> anyhow::Result<()> {
     let failed = |e: &tonic::Status| args.member.failed("taking a snapshot from", e);
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(64 << 20);
     let mut stream = client.snapshot(pb::SnapshotRequest {}).await.map_err(|e| failed(&e))?.into_inner();
+
     let unfinished = PartialFile::beside(&args.file);
     let path = &unfinished.0;
     let mut file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
-    let (mut size, mut left) = (0, u64::MAX);
+    let mut size = 0;
+    let mut remaining = u64::MAX;
     while let Some(chunk) = stream.message().await.map_err(|e| failed(&e))? {
         file.write_all(&chunk.blob).with_context(|| format!("writing {}", path.display()))?;
-        (size, left) = (size + chunk.blob.len(), chunk.remaining_bytes);
+        size += chunk.blob.len();
+        remaining = chunk.remaining_bytes;
     }
-    ensure!(left == 0, "the snapshot stream ended {left} bytes early; try again");
+    ensure!(remaining == 0, "the snapshot stream ended {remaining} bytes early; try again");
+
     file.sync_all().with_context(|| format!("writing {}", path.display()))?;
     let status = skiff_store::snapshot_status(path)?;
     std::fs::rename(path, &args.file).with_context(|| format!("renaming the snapshot to {}", args.file.display()))?;
+
     println!(
         "saved {} at revision {}, {size} bytes, to {}",
         skiff_types::plural::count(status.keys, "key"),

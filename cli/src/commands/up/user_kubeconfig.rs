@@ -52,21 +52,24 @@ fn insert(config: &mut Value, name: &str, own: &Value, select: bool) -> Option<S
     let select = select || existing.is_none();
     // The user may have set a namespace in the context.
     let context = existing.unwrap_or(json!({"cluster": name, "user": name}));
+
     let contents = [&own["clusters"][0]["cluster"], &own["users"][0]["user"], &context];
     for ((list, field), content) in LISTS.into_iter().zip(contents) {
-        let (mut entries, entry) =
-            (config[list].as_array().cloned().unwrap_or_default(), json!({"name": name, field: content}));
+        let mut entries = config[list].as_array().cloned().unwrap_or_default();
+        let entry = json!({"name": name, field: content});
         match entries.iter().position(|entry| entry["name"] == name) {
             Some(index) => entries[index] = entry,
             None => entries.push(entry),
         }
         config[list] = entries.into();
     }
+
     let previous = config["current-context"].as_str().unwrap_or_default().to_owned();
-    (select && previous != name).then(|| {
-        config["current-context"] = name.into();
-        previous
-    })
+    if !select || previous == name {
+        return None;
+    }
+    config["current-context"] = name.into();
+    Some(previous)
 }
 
 fn delete(config: &mut Value, name: &str, previous: &str) {
@@ -105,10 +108,12 @@ fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) -> T +
     as_owner(file, || {
         let path = file.path.canonicalize().unwrap_or(file.path.clone());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(&path))?;
+
         let lock = path.with_added_extension("lock");
         let new = File::options().write(true).create_new(true).mode(0o600).open(&lock);
         let mut new =
             new.with_context(|| format!("creating {}; if it exists and no kubectl runs, delete it", lock.display()))?;
+
         let write = || {
             let before = read(&path)?;
             let mut config = before.clone();
@@ -116,6 +121,7 @@ fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) -> T +
             if config == before {
                 return anyhow::Ok((result, false));
             }
+
             let text = serde_yaml::to_string(&config)?;
             ensure!(parse(&text)? == config, "it has a value that would change when it is written");
             new.write_all(text.as_bytes())?;
@@ -123,6 +129,7 @@ fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) -> T +
             fs::rename(&lock, &path)?;
             Ok((result, true))
         };
+
         let outcome = write();
         if !matches!(outcome, Ok((_, true))) {
             fs::remove_file(&lock)?;

@@ -26,6 +26,7 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
             return None;
         }
     };
+
     let route = format!("checkup/pods/{}", RandomState::new().hash_one(0) as u32);
     let created =
         each(nodes.iter().map(|node| call_node::<CreateResponse>(api, "PUT", node, &route, &Value::Null))).await;
@@ -36,6 +37,7 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
             Err(reason) => report.untested.push(format!("traffic from and to pods on {node}: {reason}")),
         }
     }
+
     let others: Vec<_> = (0..pods.len()).map(|index| others(&pods, index)).collect();
     let plan = |others: &Vec<(&str, IpAddr)>| {
         skiff_json::json!(Plan { name: name.clone(), service, pods: others.iter().map(|(_, ip)| *ip).collect() })
@@ -44,19 +46,26 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
     let runs =
         pods.iter().zip(&plans).map(|((node, _), plan)| call_node::<CheckResults>(api, "POST", node, &route, plan));
     let outcomes = each(runs).await;
+
     // A probe pod that is not deleted expires.
     each(pods.iter().map(|(node, _)| call_node::<Value>(api, "DELETE", node, &route, &Value::Null))).await;
-    let (faults, mut tested, mut paths) = (report.faults.len(), 0, 0);
+
+    let earlier_faults = report.faults.len();
+    let mut tested = 0;
+    let mut paths = 0;
     for (((node, _), others), outcomes) in pods.iter().zip(&others).zip(outcomes) {
         match flatten(outcomes) {
             Ok(outcomes) => {
-                (tested, paths) = (tested + 1, paths + others.len());
+                tested += 1;
+                paths += others.len();
                 report.faults.extend(describe(node, others, outcomes));
             }
             Err(reason) => report.untested.push(format!("traffic from pods on {node}: {reason}")),
         }
     }
-    (tested > 0 && report.faults.len() == faults).then(|| {
+
+    let has_passed = tested > 0 && report.faults.len() == earlier_faults;
+    has_passed.then(|| {
         format!(
             "from a pod on each of {}: cluster DNS, the Service kubernetes, {} to pods on other nodes",
             skiff_types::plural::count(tested, "node"),

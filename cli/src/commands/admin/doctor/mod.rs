@@ -79,6 +79,7 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
     if options.preflight {
         return Ok(None);
     }
+
     let api = match options.cluster.api() {
         Ok(api) => api,
         Err(error) if options.cluster.is_named() => return Err(error),
@@ -114,7 +115,9 @@ pub(crate) async fn node_names(api: &Api) -> anyhow::Result<Vec<String>> {
 pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> String {
     let checkups: Vec<_> = nodes.iter().map(|node| checkup(api, node)).collect();
     let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(CONCURRENCY).collect().await;
-    let (mut paths, mut reachable) = (0, Vec::new());
+
+    let mut paths = 0;
+    let mut reachable = Vec::new();
     for (node, checkup) in nodes.iter().zip(checkups) {
         match checkup {
             Ok((tried, faults)) => {
@@ -127,22 +130,26 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
             )),
         }
     }
+
     if nodes.is_empty() {
         report.untested.push("the network: the cluster has no nodes".into());
     }
     if let Some(summary) = from_pods::run(api, &reachable, report).await {
         report.passed.push(summary);
     }
+
     match debug::within(API_TIMEOUT, virtual_ip::settled(api)).await {
         Ok(addresses) => virtual_ip::check(addresses, report),
         Err(error) => report.untested.push(format!("the virtual IP: {error:#}")),
     }
+
     match debug::within(API_TIMEOUT, crate::commands::backup::health(api)).await {
         Ok(Some(BackupHealth { problem: Some(problem), .. })) => report.faults.push(problem),
         Ok(Some(_)) => {}
         Ok(None) => report.untested.push("backups: that needs the role cluster-admin and an upgraded server".into()),
         Err(error) => report.untested.push(format!("backups: {error:#}")),
     }
+
     check_storage(api, report).await;
     format!(
         "{}, {} between them tested with ICMP, TCP, UDP and large packets",
@@ -205,11 +212,9 @@ fn lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64) -> Vec<String> {
         "its clock and this machine's are {} s apart, so tokens and certificates may be rejected: run NTP on both",
         apart_ms / 1000
     );
-    let own = checkup
-        .faults
-        .iter()
-        .chain((apart_ms > CLOCK_SKEW_MAX_MS).then_some(&clock))
-        .map(|fault| format!("{node}: {fault}"));
+
+    let faults = checkup.faults.iter().chain((apart_ms > CLOCK_SKEW_MAX_MS).then_some(&clock));
+    let own = faults.map(|fault| format!("{node}: {fault}"));
     let paths = checkup
         .passages
         .iter()

@@ -55,21 +55,26 @@ pub fn check(options: &Options, needs: &Needs, report: &mut DoctorReport) {
         false => report.faults.extend(faults.into_iter().map(|fault| format!("this host: {fault}"))),
     };
     let failure = |outcome: anyhow::Result<()>| outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
+
     if needs.runs_pods {
         check("cgroup controllers, disk space and inodes", skiff_node::diagnostics::host_faults(dir));
     }
+
     if is_root {
         check("running as root", Vec::new());
+
         let pairs = options
             .cluster_cidr
             .iter()
             .flat_map(|pods| options.service_cidr.iter().map(move |services| (*pods, *services)));
         let conflict = pairs.into_iter().try_for_each(|(pods, services)| skiff_network::check_ranges(pods, services));
         check("the pod and Service ranges conflict with no route", failure(conflict));
+
         if needs.runs_pods {
             check(&format!("overlayfs on {}", dir.display()), failure(overlay(dir)));
             check("network namespaces, veth, nftables and VXLAN", failure(skiff_network::preflight::kernel_support()));
         }
+
         let ports = PORTS.into_iter().zip(needs.ports);
         let faults = ports.filter_map(|((protocol, _, advice), port)| taken((protocol, port?, advice)));
         check("no other program uses the ports 6443, 2380, 6445 and 4789/udp", faults.collect());
@@ -83,10 +88,12 @@ pub fn check(options: &Options, needs: &Needs, report: &mut DoctorReport) {
 fn overlay(dir: &Path) -> anyhow::Result<()> {
     let scratch = dir.join(format!(".skiff-doctor-{}", std::process::id()));
     fs::create_dir(&scratch).with_context(|| format!("cannot write to {}", dir.display()))?;
+
     let attempt = || {
         ["lower", "upper", "work", "merged"].iter().try_for_each(|name| fs::create_dir(scratch.join(name)))?;
         unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+
         // Unsharing the namespace also gave this thread a private working directory.
         std::env::set_current_dir(&scratch)?;
         let layers = "lowerdir=lower,upperdir=upper,workdir=work";
@@ -98,6 +105,7 @@ fn overlay(dir: &Path) -> anyhow::Result<()> {
         })?;
         anyhow::Ok(umount("merged")?)
     };
+
     let outcome = std::thread::scope(|scope| scope.spawn(attempt).join());
     fs::remove_dir_all(&scratch)?;
     outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

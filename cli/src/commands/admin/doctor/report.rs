@@ -54,6 +54,7 @@ impl DoctorReport {
             (0, untested) => format!("no faults found, not tested: {untested}"),
             (faults, _) => format!("faults: {faults}"),
         };
+
         let lines = (self.passed.iter().map(|line| format!("ok: {line}")))
             .chain(self.faults.iter().cloned())
             .chain(critical.iter().map(|line| format!("critical: {line}")))

@@ -50,11 +50,13 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let parts: Vec<&str> = options.resource.iter().flat_map(|word| word.split('/')).collect();
     let [kind, node] = parts[..] else { bail!("specify a node: skiff drill node NAME") };
     ensure!(["node", "nodes", "no"].contains(&kind), "a drill is for a node, not for {kind}: skiff drill node NAME");
+
     let rows = predict(&api, node).await?;
     if options.dry_run {
         print_text(&text(node, &rows, None))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let measured = measure(&api, node, &rows, options.seconds).await?;
     print_text(&text(node, &rows, Some(&measured)))?;
     print_text(&format!("\nNode {node} was disconnected for {} s and is Ready again.\n", options.seconds))?;
@@ -76,6 +78,7 @@ pub(crate) async fn measure(
 ) -> anyhow::Result<Vec<Option<Duration>>> {
     let path = format!("/api/v1/nodes/{node}");
     ensure!(is_ready(&api.get(&path).await?), "node {node} is not Ready: cannot run a drill");
+
     let before = serving(api, rows, node).await?;
     api.post(&format!("{path}/proxy/drill?seconds={seconds}"), &Value::Null)
         .await

@@ -199,6 +199,6 @@ fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, delay: Duration) -> Pod
 /// Returns this pod's time from creation to Ready.
 fn start_s(pod: &Pod) -> i64 {
     let ready = pod.ready.as_ref().and_then(|ready| ready.since);
-    let took = ready.zip(pod.created).map(|(ready, made)| ready.duration_since(made).as_secs());
+    let took = ready.zip(pod.created).map(|(ready, created)| ready.duration_since(created).as_secs());
     took.unwrap_or(START_S).clamp(START_S, START_MAX_S)
 }

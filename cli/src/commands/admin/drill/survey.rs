@@ -147,7 +147,7 @@ impl Facts {
         let node = self.cluster.view.nodes.get(&Key::new("", machine));
         let node_ips = node.and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
         let servers = self.members.iter().filter(|member| member.name == machine);
-        let mut own: BTreeSet<IpAddr> = node_ips.flat_map(|one| one.address.parse()).collect();
+        let mut own: BTreeSet<IpAddr> = node_ips.flat_map(|entry| entry.address.parse()).collect();
         own.extend(servers.flat_map(|member| member.api_addr.parse()).map(|address: SocketAddr| address.ip()));
 
         let mut risks = Vec::new();
@@ -173,8 +173,8 @@ impl Facts {
 
     fn storage_risk(&self, machine: &str) -> Option<Risk> {
         let status = self.storage.as_ref()?;
-        let own = status.machines.iter().find(|one| one.node == machine && one.state != MachineState::Down)?;
-        let monitors = status.machines.iter().filter(|one| one.monitor == Some(true)).count();
+        let own = status.machines.iter().find(|other| other.node == machine && other.state != MachineState::Down)?;
+        let monitors = status.machines.iter().filter(|other| other.monitor == Some(true)).count();
 
         (status.copies < 3 || own.monitor == Some(true) && monitors < 3).then(|| {
             risk(
@@ -189,7 +189,8 @@ impl Facts {
         let view = &self.cluster.view;
         let enable = if self.storage.is_some() { "" } else { "`skiff storage enable`, then " };
 
-        let local = view.persistent_volumes.values().filter(|one| only_node(one).is_some_and(|at| names.contains(&at)));
+        let local =
+            view.persistent_volumes.values().filter(|volume| only_node(volume).is_some_and(|at| names.contains(&at)));
         let risks = local.filter_map(|volume| {
             let claim = claim_of(volume).filter(|claim| view.volume_of(claim) == Some(volume))?;
             let fix = match LocalVolume::of(volume) {

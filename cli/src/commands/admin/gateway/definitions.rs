@@ -78,8 +78,10 @@ fn listeners() -> Value {
         ("certificateRefs", certificates),
         ("options", any()),
     ]);
+
     let kinds = list(8, object(&[("group", or(name(), GROUP)), ("kind!", name())]));
     let allowed = object(&[("namespaces", namespaces("All Selector Same", "Same")), ("kinds", kinds)]);
+
     let listener = object(&[
         ("name!", host(false)),
         ("hostname", host(true)),
@@ -102,8 +104,10 @@ fn gateway() -> Value {
         "x-kubernetes-list-map-keys",
         ["port"],
     );
+
     let backend = object(&[("clientCertificateRef", reference("", "Secret", &[]))]);
     let tls = object(&[("backend", backend), ("frontend", object(&[("default!", clients), ("perPort", by_port)]))]);
+
     object(&[
         ("gatewayClassName!", name()),
         ("listeners!", listeners()),
@@ -156,6 +160,7 @@ fn filters(is_http: bool) -> Value {
     let mut fields =
         vec![("type!", name()), ("requestHeaderModifier", edits.clone()), ("responseHeaderModifier", edits)];
     fields.extend([("requestMirror", mirror()), ("extensionRef", any())]);
+
     if is_http {
         let how = one_of("ReplaceFullPath ReplacePrefixMatch");
         let path = object(&[("type!", how), ("replaceFullPath", text(1024)), ("replacePrefixMatch", text(1024))]);
@@ -201,6 +206,7 @@ fn http_rules() -> Value {
         ("headers", values()),
         ("queryParams", values()),
     ]);
+
     let time = with(name(), "pattern", "^([0-9]{1,5}(h|m|s|ms)){1,4}$");
     let more = [
         ("matches", or(list(64, when), json!([{"path": root}]))),
@@ -233,6 +239,7 @@ fn definition(
     let columns = columns.iter().map(|(name, path)| json!({"name": name, "type": "string", "jsonPath": path}));
     let columns: Vec<_> =
         columns.chain([json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})]).collect();
+
     let schema = json!({"openAPIV3Schema": object(&[("spec!", spec), ("status", any())])});
     let versions = ["v1"].iter().chain(older).map(|version| {
         json!({"name": version, "served": true, "storage": *version == "v1", "schema": schema,
@@ -256,14 +263,19 @@ pub fn all() -> [Value; 10] {
         json!([{"rule": "self == oldSelf", "message": "it cannot be changed"}]),
     );
     let class = object(&[("controllerName!", fixed), ("description", text(64)), ("parametersRef", any())]);
+
     let side = |last| with(list(16, object(&[("group!", name()), ("kind!", name()), (last, name())])), "minItems", 1);
     let grant = object(&[("from!", side("namespace!")), ("to!", side("name"))]);
+
     let of_class =
         [("Controller", ".spec.controllerName"), ("Accepted", r#".status.conditions[?(@.type=="Accepted")].status"#)];
     let programmed = ("Programmed", r#".status.conditions[?(@.type=="Programmed")].status"#);
     let of_gateway = [("Class", ".spec.gatewayClassName"), ("Address", ".status.addresses[*].value"), programmed];
+
     let set = object(&[("parentRef!", reference(GROUP, "Gateway", &[])), ("listeners!", listeners())]);
-    let (hosts, beta) = ([("Hostnames", ".spec.hostnames")], ["v1beta1"]);
+    let hosts = [("Hostnames", ".spec.hostnames")];
+    let beta = ["v1beta1"];
+
     [
         definition(("GatewayClass", "gatewayclasses", &["gc"]), &beta, class, &of_class),
         definition(("Gateway", "gateways", &["gtw"]), &beta, gateway(), &of_gateway),

@@ -37,9 +37,11 @@ enum Verb {
 }
 
 pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow::Result<ExitCode> {
-    let (api, mut paths) = (cluster.api()?, vec![format!("/apis/{GROUP}/v1/gatewayclasses")]);
+    let api = cluster.api()?;
+    let mut paths = vec![format!("/apis/{GROUP}/v1/gatewayclasses")];
     for definition in definitions::all() {
-        let (name, plural) = (meta::name(&definition), meta::str_at(&definition, &["spec", "names", "plural"]));
+        let name = meta::name(&definition);
+        let plural = meta::str_at(&definition, &["spec", "names", "plural"]);
         match create(&api, CRDS, &definition).await {
             Ok(is_new) => paths.extend(is_new.then(|| format!("/apis/{GROUP}/v1/{plural}"))),
             Err(error) if rejecting_policy(&error) == Some(UPSTREAM_POLICY) && !REQUIRED.contains(&plural) => {
@@ -68,12 +70,14 @@ pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow
 /// Creates an object. Returns false if it already existed.
 async fn create(api: &Api, path: &str, object: &Value) -> anyhow::Result<bool> {
     let name = format!("{}/{}", meta::kind(object).to_lowercase(), meta::name(object));
+
     // Admission runs before the check for a conflict, so a policy could reject the creation of an existing object.
     let is_new = api.get(&format!("{path}/{}", meta::name(object))).await.is_err()
         && match api.post(path, object).await {
             Err(error) if error.downcast_ref::<ApiError>().is_some_and(|api_error| api_error.code == 409) => false,
             other => other.map(|_| true).with_context(|| format!("creating {name}"))?,
         };
+
     print_text(&format!("{name} {}\n", if is_new { "created" } else { "already exists, unchanged" }))?;
     Ok(is_new)
 }

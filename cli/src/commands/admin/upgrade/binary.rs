@@ -19,7 +19,8 @@ pub fn read_all(paths: &[PathBuf], checksums: &[String]) -> anyhow::Result<Vec<B
     for path in paths {
         let binary = read(path, checksums).with_context(|| format!("cannot use {}", path.display()))?;
         if let Some(other) = all.iter().find(|other| other.architecture == binary.architecture) {
-            let (first, second) = (other.path.display(), path.display());
+            let first = other.path.display();
+            let second = path.display();
             bail!("{first} and {second} are both for {}; give one file per architecture", binary.architecture);
         }
         all.push(binary);
@@ -31,6 +32,7 @@ fn read(path: &Path, checksums: &[String]) -> anyhow::Result<Binary> {
     let content = Bytes::from(std::fs::read(path)?);
     let architecture = architecture(&content)?;
     let sha256 = Digest::of(&content).hex().to_owned();
+
     let list = path.with_file_name("SHA256SUMS");
     if !checksums.is_empty() {
         let is_expected = checksums.iter().any(|checksum| checksum.trim().eq_ignore_ascii_case(&sha256));
@@ -44,6 +46,7 @@ fn read(path: &Path, checksums: &[String]) -> anyhow::Result<Binary> {
             None => eprintln!("warning: {} does not list {name}, so its checksum is not verified", list.display()),
         }
     }
+
     Ok(Binary { path: path.to_owned(), architecture, sha256, content })
 }
 
@@ -59,6 +62,7 @@ fn is_listed(list: &str, name: &str, sha256: &str) -> Option<bool> {
 /// Returns the architecture of a complete, 64-bit, little-endian ELF file. The offsets are those of elf(5).
 fn architecture(file: &[u8]) -> anyhow::Result<&'static str> {
     ensure!(file.starts_with(b"\x7fELF"), "it is not a Linux executable; unpack an archive or a package first");
+
     let number = |at: usize, bytes: usize| {
         let field = file.get(at..at.checked_add(bytes)?)?;
         Some(field.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
@@ -70,12 +74,14 @@ fn architecture(file: &[u8]) -> anyhow::Result<&'static str> {
             Some(end.max(number(segment + 8, 8)?.checked_add(number(segment + 32, 8)?)?))
         })
     };
+
     ensure!(number(4, 2).is_none_or(|class| class == 0x0102), "it is not for a 64-bit, little-endian machine");
     ensure!(
         end().is_some_and(|end| end <= file.len()),
         "it is truncated after {} bytes; download it again",
         file.len()
     );
+
     match number(0x12, 2) {
         Some(62) => Ok("x86_64"),
         Some(183) => Ok("aarch64"),

@@ -97,13 +97,16 @@ impl Machine {
         if !matches!(copied.as_ref().map_err(|error| error.downcast_ref()), Err(Some(ApiError { code: 410, .. }))) {
             return parse(copied).map(drop);
         }
-        let (content, bytes) = (binary.content.clone(), step.bytes().clone());
+
+        let content = binary.content.clone();
+        let bytes = step.bytes().clone();
         bytes.set_length(content.len() as u64);
         let frames = (0..content.len()).step_by(CHUNK_BYTES).map(move |at| {
             let chunk = content.slice(at..content.len().min(at + CHUNK_BYTES));
             bytes.inc(chunk.len() as u64);
             Ok::<_, std::io::Error>(hyper::body::Frame::data(chunk))
         });
+
         let body = StreamBody::new(futures_util::stream::iter(frames));
         let response = self.api.upload(&self.path(&format!("stage/{}", binary.sha256)), body).await?;
         parse(response_value(response).await).map(drop)
@@ -115,7 +118,11 @@ impl Machine {
         if self.call("status").await?.sha256 != sha256 {
             // The restart can cut off the response, so the status decides.
             let response = self.call(&format!("try/{sha256}/{}", trial.timeout.as_secs())).await;
-            response.err().filter(anyhow::Error::is::<Rejected>).map_or(Ok(()), Err)?;
+            if let Err(error) = response
+                && error.is::<Rejected>()
+            {
+                return Err(error);
+            }
         }
 
         let poller = Poller::new(POLL_INTERVAL, trial.timeout + ROLLBACK_TIMEOUT);
@@ -132,16 +139,21 @@ impl Machine {
                 Ok(status) if status.sha256 != sha256 => {}
                 Ok(MachineStatus { problem: Some(current), .. }) => problem = current,
                 Ok(_) => {
-                    let since = *healthy_since.insert(since.unwrap_or_else(Instant::now));
+                    let since = since.unwrap_or_else(Instant::now);
+                    healthy_since = Some(since);
                     if since.elapsed() >= trial.min_ready {
                         match self.call(&format!("confirm/{sha256}")).await {
                             Ok(_) => return Ok(()),
-                            Err(error) => (problem, healthy_since) = (format!("{error:#}"), None),
+                            Err(error) => {
+                                problem = format!("{error:#}");
+                                healthy_since = None;
+                            }
                         }
                     }
                 }
                 Err(_) => problem = "it does not respond".into(),
             }
+
             step.set_message(match healthy_since {
                 Some(_) => format!("{self}: checking that it stays healthy for {} s", trial.min_ready.as_secs()),
                 None => format!("{self}: waiting, because {problem}"),

@@ -86,6 +86,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 async fn upgrade(options: Options) -> anyhow::Result<String> {
     ensure!(options.min_ready < options.timeout, "--timeout must be longer than --min-ready");
     let binaries = binary::read_all(&options.binary, &options.sha256)?;
+
     let api = options.cluster.api()?;
     let (entry, servers) = list_servers(&api).await?;
     if options.dry_run {
@@ -93,6 +94,7 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
         stored_objects::report(&api, &binaries, options.progress).await;
         return Ok(plan(&targets));
     }
+
     let lock = UpgradeLock::acquire(&api, options.progress).await?;
     let rollout = async {
         let targets = survey(&api, &servers, &binaries, &options).await?;
@@ -100,10 +102,12 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
             stored_objects::report(&api, &binaries, options.progress).await;
         }
 
-        let (timeout, min_ready) = (options.timeout.into(), options.min_ready.into());
-        let trial = Trial { timeout: Duration::from_secs(timeout), min_ready: Duration::from_secs(min_ready) };
+        let timeout = Duration::from_secs(options.timeout.into());
+        let min_ready = Duration::from_secs(options.min_ready.into());
+        let trial = Trial { timeout, min_ready };
         Rollout { targets, trial, lock: &lock, progress: options.progress }.run(&api, &entry).await
     };
+
     let result = tokio::select! {
         result = rollout => result,
         never = lock.renew_forever() => match never {},
@@ -138,6 +142,7 @@ async fn survey<'a>(
 ) -> anyhow::Result<Vec<Target<'a>>> {
     let _step = options.progress.step("checking the servers and nodes");
     let mut all = wait_healthy(servers.to_vec(), PREFLIGHT_TIMEOUT).await?;
+
     let nodes = api.get("/api/v1/nodes").await?;
     let mut names: Vec<&str> = meta::list_at(&nodes, &["items"]).iter().map(meta::name).collect();
     names.retain(|name| !all.iter().any(|(server, status)| server.name == *name && status.has_agent));
@@ -145,14 +150,17 @@ async fn survey<'a>(
         bail!("--skip {name}: there is no such node, or it is a server; `skiff member rm` removes a lost server");
     }
     names.retain(|name| !options.skip.iter().any(|skipped| skipped == name));
+
     let nodes = names.into_iter().map(|name| Machine { api: api.clone(), name: name.into(), is_server: false });
     let nodes = wait_healthy(nodes.collect(), PREFLIGHT_TIMEOUT).await;
     all.extend(nodes.map_err(|error| anyhow!("{error:#}; --skip NODE leaves a node out"))?);
     all.sort_by_key(|(machine, status)| order(machine, status));
+
     let target = |(machine, status): (Machine, MachineStatus)| {
         if let Some(blocker) = &status.blocker {
             bail!("{machine} cannot be upgraded: {blocker}");
         }
+
         let binary = binaries.iter().find(|binary| binary.architecture == status.architecture).with_context(|| {
             let given: Vec<_> = binaries.iter().map(|binary| binary.architecture).collect();
             format!(
@@ -161,6 +169,7 @@ async fn survey<'a>(
                 given.join(" or ")
             )
         })?;
+
         let is_foreign = status.is_on_trial && status.is_watched && status.sha256 != binary.sha256;
         ensure!(!is_foreign, "{machine} runs another binary on trial; resume that upgrade, or wait for its timeout");
         Ok(Target { machine, status, binary })
@@ -192,6 +201,7 @@ impl Rollout<'_> {
             self.clean().await;
             return Ok("every machine already runs this binary\n".into());
         }
+
         if let Err(error) = self.prepare(api, entry).await {
             // An interrupted upgrade still needs its files for a rollback.
             if self.targets.iter().all(|target| target.status.previous.is_none()) {
@@ -199,6 +209,7 @@ impl Rollout<'_> {
             }
             bail!("{error:#}; no binary was replaced");
         }
+
         let version = match self.replace().await {
             Ok(version) => version,
             Err(error) => match self.roll_back().await {
@@ -224,10 +235,13 @@ impl Rollout<'_> {
                 .await
                 .with_context(|| format!("sending {} to {machine}", binary.path.display()))?;
         }
+
         let step = self.progress.step("taking a backup");
         let backup = api.call("POST", skiff_server::backup::NOW, "", bytes::Bytes::new()).await;
         let backup = backup.context("taking a backup")?;
-        backup["warning"].as_str().inspect(|warning| eprintln!("warning: {warning}"));
+        if let Some(warning) = backup["warning"].as_str() {
+            eprintln!("warning: {warning}");
+        }
         step.set_message(format!(
             "backup: {} on {}",
             meta::str_at(&backup, &["path"]),
@@ -254,13 +268,17 @@ impl Rollout<'_> {
                     servers.iter().find(|(server, _)| target.machine.is_server && server.name == target.machine.name);
                 order(&target.machine, current.map_or(&target.status, |(_, status)| status))
             });
+
             let Target { machine, binary, .. } = pending.remove(0);
             self.lock.check().await?;
             machine.switch(&binary.sha256, self.trial, &step).await.with_context(|| format!("upgrading {machine}"))?;
             step.set_message(format!("{machine}: upgraded"));
         }
+
         let _step = self.progress.step("checking all machines");
-        Ok(self.wait_for(|_| true).await?.pop().map(|(_, status)| status.version).unwrap_or_default())
+        let mut machines = self.wait_for(|_| true).await?;
+        let last = machines.pop();
+        Ok(last.map(|(_, status)| status.version).unwrap_or_default())
     }
 
     /// Returns every upgraded machine to its previous binary, also those of an interrupted run.
@@ -279,8 +297,11 @@ impl Rollout<'_> {
                 step.set_message(format!("{machine}: rolled back"));
                 anyhow::Ok(())
             };
-            failures.extend(restore.await.err().map(|error| format!("{machine}: {error:#}")));
+            if let Err(error) = restore.await {
+                failures.push(format!("{machine}: {error:#}"));
+            }
         }
+
         ensure!(failures.is_empty(), "{}", failures.join("; "));
         self.clean().await;
         Ok(())

@@ -76,8 +76,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         let volume = volume_name(claim).filter(|name| !is_foreign(name));
         let local = stored.and_then(|stored| LocalVolume::of(stored));
         let replicated = stored.is_some_and(|stored| image_of(stored).is_some());
+
         let restoring = stored.filter(|stored| is_restoring(stored));
         let restoring = restoring.map(|_| "restoring; if `skiff backup restore` was interrupted, repeat it".into());
+
         let used = local.as_ref().and_then(|local| surveys.get(local.node)?.used.get(local.directory));
         let moving = moves
             .iter()

@@ -102,6 +102,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             "{key} is replicated, and follows its pod to any node; to keep it on one node, add --class local-path"
         ),
     };
+
     let moving = plan.submit(&api, options.dry_run).await?;
     print_text(&plan.to_string())?;
     if options.dry_run {
@@ -126,6 +127,7 @@ pub async fn follow(api: &Api, moving: &Move, bytes: Option<u64>, progress: Prog
         let reason = Move::of(&volume).map_or("the move was removed".into(), |stored| stored.error);
         bail!("{claims} stays on {}, with all its data: {reason}", moving.origin());
     }
+
     print_text(&format!("moved {claims} to {}\n", moving.destination()))?;
     if let Some(class) = moving.class {
         print_text(&format!(

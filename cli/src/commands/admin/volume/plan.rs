@@ -151,6 +151,7 @@ impl Planner<'_> {
                     .insert(node.clone(), survey.map(|survey| survey.spare).map_err(|error| format!("{error:#}")));
             }
         }
+
         let mut candidates = candidates.to_vec();
         candidates.sort_by_key(|node| std::cmp::Reverse(self.spare[node].as_ref().map_or(0, |spare| spare.bytes)));
 
@@ -180,6 +181,7 @@ impl Planner<'_> {
             .iter()
             .chain(&group.transient)
             .try_for_each(|volume| self.cluster.move_volume(&volume.name, to))?;
+
         for pod in &group.pods {
             let outlooks = self.cluster.outlooks(pod).unwrap_or_default();
             if let Some(outlook) = outlooks.iter().find(|outlook| outlook.node == to && outlook.score.is_none()) {

@@ -30,14 +30,15 @@ pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Resul
         ClaimAction::Restore(restore) => {
             let bound = bind(api, claim, &restore.volume.name).await?;
             if view.persistent_volumes.get(&Key::new("", &restore.volume.name)).is_none() {
+                let class = meta::str_at(&bound, &["spec", "storageClassName"]);
                 let mut volume = awaited_volume(view, &restore.node, &restore.volume);
                 volume["spec"]["claimRef"]["uid"] = json!(meta::uid(&bound));
                 if restore.is_replicated() {
                     make_replicated(&mut volume, &restore.volume.directory);
-                } else if meta::str_at(&bound, &["spec", "storageClassName"]) != restore.volume.class {
-                    volume["metadata"]["annotations"][FORMER_CLASS] =
-                        json!(meta::str_at(&bound, &["spec", "storageClassName"]));
+                } else if class != restore.volume.class {
+                    volume["metadata"]["annotations"][FORMER_CLASS] = json!(class);
                 }
+
                 api.post(VOLUMES, &volume)
                     .await
                     .with_context(|| format!("creating a volume for {}", restore.volume))?;

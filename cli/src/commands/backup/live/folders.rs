@@ -187,9 +187,9 @@ impl FolderPlan<'_> {
         loop {
             let response = call(api, folder, Action::Install(upload.id.clone())).await?;
             if response.writers.is_empty() {
-                response
-                    .set_aside
-                    .inspect(|aside| outln!("moved the former data of {folder} to {}", aside.escape_debug()));
+                if let Some(aside) = response.set_aside {
+                    outln!("moved the former data of {folder} to {}", aside.escape_debug());
+                }
                 return restart_readers(api, folder).await;
             }
 

@@ -56,6 +56,7 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     let api = args.cluster.api()?;
     let dir = TemporaryDir::create(&std::env::temp_dir())?;
     let backup = source.extract(&dir.0, |entry| entry == SNAPSHOT).await?;
+
     let (folder_names, claims): (Vec<_>, Vec<_>) = volumes.iter().cloned().partition(|name| is_folder_name(name));
     ensure!(
         folder_names.is_empty() || args.name.is_none() && args.to.is_none(),
@@ -82,7 +83,9 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
         to: args.to.as_deref(),
         replaces: !volumes.is_empty(),
     };
+
     let plan = planner.plan(&objects).await.context("nothing was changed")?;
+
     let folders = match volumes {
         [] if args.name.is_some() => Ok(Vec::new()),
         [] => folders::plan_namespace(&api, &view, &backup).await,

@@ -91,12 +91,14 @@ impl Page {
         if metadata["namespace"].is_string() {
             self.line(0, "Namespace", &format_value(&metadata["namespace"]));
         }
+
         self.pairs(0, "Labels", &metadata["labels"]);
         self.pairs(0, "Annotations", &metadata["annotations"]);
         self.line(0, "Created", &format_value(&metadata["creationTimestamp"]));
         if metadata["deletionTimestamp"].is_string() {
             self.line(0, "Terminating since", &format_value(&metadata["deletionTimestamp"]));
         }
+
         for owner in metadata["ownerReferences"].as_array().into_iter().flatten().filter(|o| o["controller"] == true) {
             self.line(
                 0,
@@ -143,8 +145,10 @@ impl Page {
     pub fn conditions(&mut self, conditions: &Value) {
         let Some(list) = conditions.as_array().filter(|l| !l.is_empty()) else { return };
         self.section(0, "Conditions");
-        let row = |c: &Value| {
-            ["type", "status", "reason", "message"].map(|f| c[f].as_str().unwrap_or_default().to_owned()).to_vec()
+        let row = |condition: &Value| {
+            ["type", "status", "reason", "message"]
+                .map(|f| condition[f].as_str().unwrap_or_default().to_owned())
+                .to_vec()
         };
         self.table(&["Type", "Status", "Reason", "Message"], &list.iter().map(row).collect::<Vec<_>>());
     }
@@ -153,18 +157,22 @@ impl Page {
         if events.is_empty() {
             return self.line(0, "Events", "<none>");
         }
+
         self.section(0, "Events");
-        let row = |e: &Value| {
-            let from =
-                if e["source"]["component"].is_string() { &e["source"]["component"] } else { &e["reportingComponent"] };
-            let count = e["count"].as_u64().unwrap_or(1).to_string();
+        let row = |event: &Value| {
+            let from = if event["source"]["component"].is_string() {
+                &event["source"]["component"]
+            } else {
+                &event["reportingComponent"]
+            };
+            let count = event["count"].as_u64().unwrap_or(1).to_string();
             vec![
-                format_value(&e["type"]),
-                format_value(&e["reason"]),
-                format_value(&e["lastTimestamp"]),
+                format_value(&event["type"]),
+                format_value(&event["reason"]),
+                format_value(&event["lastTimestamp"]),
                 count,
                 format_value(from),
-                format_value(&e["message"]),
+                format_value(&event["message"]),
             ]
         };
         let rows: Vec<Vec<String>> = events.iter().map(row).collect();

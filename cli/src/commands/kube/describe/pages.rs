@@ -36,6 +36,7 @@ fn container(page: &mut Page, spec: &Value, status: Option<&Value>) {
             &format!("{}/{}", format_value(&port["containerPort"]), port["protocol"].as_str().unwrap_or("TCP")),
         );
     }
+
     if let Some(status) = status {
         page.line(2, "Container ID", &format_value(&status["containerID"]));
         page.line(2, "State", &state(&status["state"]));
@@ -45,6 +46,7 @@ fn container(page: &mut Page, spec: &Value, status: Option<&Value>) {
         page.line(2, "Ready", &format_value(&status["ready"]));
         page.line(2, "Restart Count", &format_value(&status["restartCount"]));
     }
+
     for (name, field) in [("Limits", "limits"), ("Requests", "requests")] {
         if spec["resources"][field].is_object() {
             page.pairs(2, name, &spec["resources"][field]);
@@ -55,6 +57,7 @@ fn container(page: &mut Page, spec: &Value, status: Option<&Value>) {
             page.line(2, name, &spec[field].to_string());
         }
     }
+
     for env in list(&spec["env"]) {
         let value =
             if env["valueFrom"].is_object() { env["valueFrom"].to_string() } else { format_value(&env["value"]) };
@@ -80,8 +83,8 @@ fn containers(page: &mut Page, spec: &Value, status: &Value) {
             continue;
         }
         page.section(0, title);
-        for one in list(&spec[field]) {
-            container(page, one, list(&status[statuses]).find(|s| s["name"] == one["name"]));
+        for own in list(&spec[field]) {
+            container(page, own, list(&status[statuses]).find(|s| s["name"] == own["name"]));
         }
     }
 }
@@ -95,7 +98,8 @@ fn volumes(page: &mut Page, spec: &Value) {
 }
 
 pub fn pod(page: &mut Page, pod: &Value) {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     page.line(0, "Node", &format_value(&spec["nodeName"]));
     page.line(0, "Service Account", &format_value(&spec["serviceAccountName"]));
     page.line(0, "Status", &format_value(&status["phase"]));
@@ -106,9 +110,11 @@ pub fn pod(page: &mut Page, pod: &Value) {
     }
     page.line(0, "IP", &format_value(&status["podIP"]));
     page.line(0, "QoS Class", &format_value(&status["qosClass"]));
+
     containers(page, spec, status);
     page.conditions(&status["conditions"]);
     volumes(page, spec);
+
     page.pairs(0, "Node Selectors", &spec["nodeSelector"]);
     for toleration in list(&spec["tolerations"]) {
         let effect = toleration["effect"].as_str().unwrap_or_default();
@@ -117,7 +123,8 @@ pub fn pod(page: &mut Page, pod: &Value) {
 }
 
 pub fn node(page: &mut Page, node: &Value, pods: &[Value]) {
-    let (spec, status) = (&node["spec"], &node["status"]);
+    let spec = &node["spec"];
+    let status = &node["status"];
     for taint in list(&spec["taints"]) {
         let value = taint["value"].as_str().map(|v| format!("={v}")).unwrap_or_default();
         page.line(0, "Taint", &format!("{}{value}:{}", format_value(&taint["key"]), format_value(&taint["effect"])));
@@ -128,23 +135,27 @@ pub fn node(page: &mut Page, node: &Value, pods: &[Value]) {
     for address in list(&status["addresses"]) {
         page.line(0, &format_value(&address["type"]), &format_value(&address["address"]));
     }
+
     page.pairs(0, "Capacity", &status["capacity"]);
     page.pairs(0, "Allocatable", &status["allocatable"]);
     page.pairs(0, "System Info", &status["nodeInfo"]);
+
     page.section(0, &format!("Pods ({})", pods.len()));
-    let row = |p: &Value| {
+    let row = |pod: &Value| {
         vec![
-            format_value(&p["metadata"]["namespace"]),
-            format_value(&p["metadata"]["name"]),
-            format_value(&p["status"]["phase"]),
+            format_value(&pod["metadata"]["namespace"]),
+            format_value(&pod["metadata"]["name"]),
+            format_value(&pod["status"]["phase"]),
         ]
     };
     page.table(&["Namespace", "Name", "Status"], &pods.iter().map(row).collect::<Vec<_>>());
 }
 
 pub fn workload(page: &mut Page, object: &Value) {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     page.pairs(0, "Selector", &spec["selector"]["matchLabels"]);
+
     let count = |field: &str| status[field].as_u64().unwrap_or(0);
     let replicas = format!(
         "{} desired | {} total | {} updated | {} ready | {} available",
@@ -155,6 +166,7 @@ pub fn workload(page: &mut Page, object: &Value) {
         count("availableReplicas")
     );
     page.line(0, "Replicas", &replicas);
+
     if spec["strategy"]["type"].is_string() {
         page.line(0, "Strategy", &format_value(&spec["strategy"]["type"]));
         let rolling = &spec["strategy"]["rollingUpdate"];
@@ -167,6 +179,7 @@ pub fn workload(page: &mut Page, object: &Value) {
             page.line(0, "Rolling Update", &text);
         }
     }
+
     containers(page, &spec["template"]["spec"], &Value::Null);
     volumes(page, &spec["template"]["spec"]);
     page.conditions(&status["conditions"]);
@@ -177,6 +190,7 @@ pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
     page.pairs(0, "Selector", &spec["selector"]);
     page.line(0, "Type", &format_value(&spec["type"]));
     page.line(0, "IP", &format_value(&spec["clusterIP"]));
+
     for port in list(&spec["ports"]) {
         let name = port["name"].as_str().unwrap_or("<unset>");
         let mut text = format!(
@@ -190,6 +204,7 @@ pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
         }
         page.line(0, "Port", &text);
     }
+
     let ready = |e: &&Value| e["conditions"]["ready"] != false;
     let addresses: Vec<String> = slices
         .iter()

@@ -175,7 +175,8 @@ impl Waiter<'_> {
 
         let generation = meta::generation(&workload);
         let annotation = cause::ANNOTATION.get(&workload).unwrap_or_default();
-        let change = cause::between(annotation, *state.first_generation.get_or_insert(generation), generation);
+        let first_generation = *state.first_generation.get_or_insert(generation);
+        let change = cause::between(annotation, first_generation, generation);
         state.aborted = change.filter(|text| cause::is_rollback(text)).map(String::from);
         if state.aborted.is_some() {
             return Ok(());

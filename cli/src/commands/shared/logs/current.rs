@@ -98,6 +98,7 @@ async fn copy(api: &Api, pod: Source, container: String, wanted: Query, format: 
                 Ok(None) => return Ok(()),
                 Err(error) => break error,
             };
+
             let end = line.iter().position(|byte| *byte == b' ').unwrap_or_default();
             // The server appends a node's error without a time.
             let Ok(time) = String::from_utf8_lossy(&line[..end]).parse() else {

@@ -40,6 +40,7 @@ pub async fn print_merged(api: &Api, wanted: &Query, format: &Format<'_>) -> any
     let mut pods = 0;
     let mut denied = Vec::new();
     let mut is_caught_up = false;
+
     loop {
         let line = tokio::select! {
             line = lines.next() => line?,

@@ -52,10 +52,15 @@ impl ThreeMemberCluster {
                 Ok(pb::StatusResponse::decode(&response[..])?)
             };
             let all: Vec<_> = self.servers.iter().filter_map(|server| status(server).ok()).collect();
-            let leader = all.first().map_or(0, |s| s.leader);
-            let agree = all.iter().all(|s| s.leader == leader && s.raft_index == all[0].raft_index);
-            let at = all.iter().position(|s| s.header.as_ref().is_some_and(|h| h.member_id == leader));
-            if let (Some(at), true, 3) = (at, agree && leader != 0, all.len()) {
+
+            let leader = all.first().map_or(0, |status| status.leader);
+            let agree = all.iter().all(|status| status.leader == leader && status.raft_index == all[0].raft_index);
+            let at = all.iter().position(|status| status.header.as_ref().is_some_and(|h| h.member_id == leader));
+            if let Some(at) = at
+                && agree
+                && leader != 0
+                && all.len() == 3
+            {
                 return Ok(at);
             }
             ensure!(begin.elapsed() < WAIT_MAX, "the members do not agree after {} s", WAIT_MAX.as_secs());
@@ -91,6 +96,7 @@ impl ThreeMemberCluster {
                 Signal::SIGKILL => self.servers[leader].restart()?,
                 _ => self.servers[leader].signal(Signal::SIGCONT)?,
             }
+
             // Give the old leader time to settle as a follower before the next round.
             self.settle()?;
             std::thread::sleep(Duration::from_millis(1500));
@@ -103,11 +109,13 @@ impl ThreeMemberCluster {
         let stay = self.servers.iter().enumerate().filter(|(i, _)| *i != leader);
         let mut pools =
             stay.map(|(_, server)| ConnectionPool::new(&server.endpoint, 1)).collect::<anyhow::Result<Vec<_>>>()?;
+
         let begun = Instant::now();
         let mut signalled_at: Option<Instant> = None;
         // The send time of each put by tag, and each connection's outstanding put.
         let mut sent: Vec<Instant> = Vec::new();
         let mut last = vec![None::<usize>; pools.len()];
+
         loop {
             for (pool, last) in pools.iter_mut().zip(&mut last) {
                 if last.is_none_or(|tag| sent[tag].elapsed() > RETRY_AFTER) {
@@ -116,6 +124,7 @@ impl ThreeMemberCluster {
                     *last = Some(sent.len());
                     sent.push(Instant::now());
                 }
+
                 let mut done = Vec::new();
                 pool.poll_once(Duration::from_millis(1), &mut done, &mut |_, _| {})?;
                 for (_, call) in done {
@@ -129,6 +138,7 @@ impl ThreeMemberCluster {
                     }
                 }
             }
+
             // Some ordinary writes first.
             if signalled_at.is_none() && begun.elapsed() > Duration::from_millis(300) {
                 self.servers[leader].signal(signal)?;
@@ -144,7 +154,9 @@ impl ThreeMemberCluster {
 pub fn line(server: &str, what: &str, outages: &[f64]) -> anyhow::Result<String> {
     let last = outages.len().checked_sub(1).context("no outages")?;
     let at = |share: f64| outages[(last as f64 * share).round() as usize];
-    let (p50, p99, longest) = (at(0.5), at(0.99), at(1.0));
+    let p50 = at(0.5);
+    let p99 = at(0.99);
+    let longest = at(1.0);
     let rounds = outages.len();
     Ok(format!(
         "{server:8} leader {what}, {rounds} times: next write after p50 {p50:.0} ms, p99 {p99:.0} ms, longest {longest:.0} ms"

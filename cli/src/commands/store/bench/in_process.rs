@@ -14,12 +14,14 @@ pub async fn run(dir: &Path, tasks: usize, value_bytes: usize, time: Duration) -
     let limits = Limits { quota_bytes: 0, ..Default::default() };
     let store = Store::start(Config { dir: Some(dir.clone()), limits, ..Default::default() }).await?;
     store.barrier().await?;
+
     let meter = super::measure::CpuMeter::start_own();
     let begin = Instant::now();
     let value: bytes::Bytes = vec![b'v'; value_bytes].into();
     let clients: Vec<_> = (0..tasks as u64)
         .map(|i| {
-            let (store, value) = (store.clone(), value.clone());
+            let store = store.clone();
+            let value = value.clone();
             tokio::spawn(async move {
                 let mut numbers = super::load::XorShift::new(i);
                 let mut latencies = Vec::with_capacity(1 << 14);
@@ -33,12 +35,14 @@ pub async fn run(dir: &Path, tasks: usize, value_bytes: usize, time: Duration) -
             })
         })
         .collect();
+
     let mut latencies = Vec::new();
     for client in clients {
         latencies.extend(client.await??);
     }
     let took = begin.elapsed();
     let measured = meter.stop(format!("inside put c={tasks}"), latencies, took);
+
     store.stop().await;
     let _ = std::fs::remove_dir_all(&dir);
     Ok(measured)

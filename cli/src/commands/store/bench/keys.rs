@@ -18,22 +18,26 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 /// Delay between the first response and the memory reading.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
-pub fn run(make: &ServerKind, dir: &Path, keys: usize, value_bytes: usize) -> anyhow::Result<()> {
-    let member = members(make, 1, dir)?.pop().context("no member")?;
+pub fn run(kind: &ServerKind, dir: &Path, keys: usize, value_bytes: usize) -> anyhow::Result<()> {
+    let member = members(kind, 1, dir)?.pop().context("no member")?;
     let mut server = member.start()?;
     let name = server.name.clone();
+
     let (seconds, longest) = fill(&server, keys, value_bytes)?;
     println!(
         "{name:8} filled with {keys} keys of {value_bytes} bytes in {seconds:.1} s; the longest put took {longest:.1} ms"
     );
+
     let (resident, anonymous) = server.memory();
     let mib = |bytes: u64| bytes >> 20;
     println!("{name:8} resident memory: {} MiB, of which {} MiB anonymous", mib(resident), mib(anonymous));
+
     let quiet = longest_put(&server, value_bytes, Some(Duration::from_secs(3)))?;
     println!(
         "{name:8} one put after another, p50 {:.2} ms, p99 {:.2} ms, longest {:.2} ms",
         quiet.p50, quiet.p99, quiet.longest
     );
+
     let busy = longest_put(&server, value_bytes, None)?;
     println!(
         "{name:8} the same while a snapshot was taken ({:.1} s, {} MiB): p50 {:.2} ms, p99 {:.2} ms, longest {:.2} ms",
@@ -43,6 +47,7 @@ pub fn run(make: &ServerKind, dir: &Path, keys: usize, value_bytes: usize) -> an
         busy.p99,
         busy.longest
     );
+
     let begin = Instant::now();
     server.restart()?;
     server.wait_until_it_listens()?;
@@ -51,6 +56,7 @@ pub fn run(make: &ServerKind, dir: &Path, keys: usize, value_bytes: usize) -> an
         std::thread::sleep(Duration::from_millis(5));
     }
     println!("{name:8} killed and restarted: first linearizable get after {:.2} s", begin.elapsed().as_secs_f64());
+
     // Memory used for loading the data is released after the first response.
     std::thread::sleep(SETTLED_AFTER);
     let (resident, anonymous) = server.memory();
@@ -66,13 +72,17 @@ pub fn run(make: &ServerKind, dir: &Path, keys: usize, value_bytes: usize) -> an
 fn fill(server: &Server, keys: usize, value_bytes: usize) -> anyhow::Result<(f64, f64)> {
     let mut target = BenchTarget::new(&server.endpoint, 8, value_bytes)?;
     let mut put = RequestTemplate::put("many/", value_bytes, 0);
+
     let begin = Instant::now();
     let mut sent = vec![begin; FILLERS];
-    let (mut issued, mut completed, mut longest) = (0, 0, Duration::ZERO);
+    let mut issued = 0;
+    let mut completed = 0;
+    let mut longest = Duration::ZERO;
     while issued < keys.min(FILLERS) {
         put.call(&mut target.pool, issued % 8, issued, issued as u64);
         issued += 1;
     }
+
     let mut done = Vec::new();
     while completed < keys {
         target.pool.poll_once(Duration::from_secs(1), &mut done, &mut |_, _| {})?;
@@ -111,8 +121,12 @@ fn longest_put(server: &Server, value_bytes: usize, time: Option<Duration>) -> a
         let stream = connection.open(SNAPSHOT, STREAM);
         connection.send_message(stream, &pb::SnapshotRequest {}.encode_to_vec(), true);
     }
-    let (begin, mut latencies, mut snapshot_bytes) = (Instant::now(), Vec::new(), 0);
-    let (mut sent, mut done) = (begin, Vec::new());
+
+    let begin = Instant::now();
+    let mut latencies = Vec::new();
+    let mut snapshot_bytes = 0;
+    let mut sent = begin;
+    let mut done = Vec::new();
     put.call(&mut target.pool, 0, 0, 0);
     loop {
         let mut count = |_: usize, message: &[u8]| snapshot_bytes += message.len() as u64;
@@ -125,12 +139,14 @@ fn longest_put(server: &Server, value_bytes: usize, time: Option<Duration>) -> a
             }
             ensure!(call.response.is_some(), "the server rejected a put");
             latencies.push(sent.elapsed().as_secs_f64() * 1e3);
+
             if stream_ended && time.is_none_or(|time| begin.elapsed() >= time) {
                 latencies.sort_by(f64::total_cmp);
                 let at = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
                 let seconds = begin.elapsed().as_secs_f64();
                 return Ok(PutLatencies { p50: at(0.5), p99: at(0.99), longest: at(1.0), seconds, snapshot_bytes });
             }
+
             sent = Instant::now();
             put.call(&mut target.pool, 0, 0, latencies.len() as u64 % 10_000);
         }

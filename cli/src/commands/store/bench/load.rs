@@ -85,6 +85,7 @@ impl Workload {
         | Workload::Mixed(clients)
         | Workload::LeaseChurn(clients)
         | Workload::Watch(clients, _)) = self;
+
         let meter = CpuMeter::start(server);
         let begin = Instant::now();
         let mut clients: Vec<_> = (0..clients as u64)
@@ -92,11 +93,14 @@ impl Workload {
             .collect();
         let mut requests = Requests::new(self, target.value_bytes);
         let mut latencies = Vec::with_capacity(1 << 20);
+
         let connections = target.pool.connections.len();
         for (i, client) in clients.iter_mut().enumerate() {
             requests.send_next(client, &mut target.pool, i % connections, i);
         }
-        let (mut running, mut done) = (clients.len(), Vec::new());
+
+        let mut running = clients.len();
+        let mut done = Vec::new();
         while running > 0 {
             target.pool.poll_once(Duration::from_secs(1), &mut done, &mut |_, _| {})?;
             let now = Instant::now();
@@ -138,7 +142,8 @@ impl Requests {
             Workload::Get(_) | Workload::Mixed(_) => RequestTemplate::get(false),
             Workload::GetSerializable(_) => RequestTemplate::get(true),
             Workload::Range(_) => {
-                let (key, range_end) = ("range/".into(), "range0".into());
+                let key = "range/".into();
+                let range_end = "range0".into();
                 RequestTemplate::new(RANGE, &pb::RangeRequest { key, range_end, ..Default::default() })
             }
             Workload::Txn(_) => RequestTemplate::txn(value_bytes),

@@ -63,11 +63,13 @@ impl CpuMeter<'_> {
         let load_us = own_us() - self.load_us;
         let cpu = self.cpu_us.zip(self.pid.and_then(cpu_us)).map(|(from, to)| (to - from) as f64);
         let syncs = self.syncs.zip(self.server.and_then(Server::syncs)).map(|(from, to)| to - from);
+
         latencies.sort_unstable();
         let at = |share: f64| {
             let index = (latencies.len() as f64 * share) as usize;
             u64::from(latencies.get(index.min(latencies.len().saturating_sub(1))).copied().unwrap_or(0))
         };
+
         let count = operations.max(1) as f64;
         LoadResult {
             name,
@@ -88,7 +90,8 @@ impl LoadResult {
     pub fn line(&self, server: &str) -> String {
         let number = |n: Option<f64>| n.map_or("-".into(), |n| format!("{n:.1}"));
         let LoadResult { name, per_second, p50_us, p99_us, load_us, .. } = self;
-        let (cpu, syncs) = (number(self.cpu_us), number(self.per_sync));
+        let cpu = number(self.cpu_us);
+        let syncs = number(self.per_sync);
         format!("{server:8} {name:20} {per_second:>9.0} {p50_us:>10} {p99_us:>10} {cpu:>18} {load_us:>15.1} {syncs:>9}")
     }
 

@@ -128,13 +128,14 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<()> {
         }
         return Ok(());
     }
+
     tokio::task::spawn_blocking(move || match args.what {
         Benchmark::Loads | Benchmark::Inside => compare(&args, &dir),
         Benchmark::Keys => {
-            args.server_kinds().iter().try_for_each(|make| keys::run(make, &dir, args.keys, args.value_bytes()))
+            args.server_kinds().iter().try_for_each(|kind| keys::run(kind, &dir, args.keys, args.value_bytes()))
         }
         Benchmark::Members => trios(&args, &dir),
-        Benchmark::Failover => args.server_kinds().iter().try_for_each(|make| fail_over(make, &dir, args.rounds)),
+        Benchmark::Failover => args.server_kinds().iter().try_for_each(|kind| fail_over(kind, &dir, args.rounds)),
     })
     .await?
 }
@@ -144,12 +145,13 @@ fn compare(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
     match &args.endpoint {
         Some(endpoint) => servers.push(Server::running(endpoint, args.pid)),
         None => {
-            for make in args.server_kinds() {
-                let member = members(&make, 1, dir)?.pop().context("no member")?;
+            for kind in args.server_kinds() {
+                let member = members(&kind, 1, dir)?.pop().context("no member")?;
                 servers.push(member.start()?);
             }
         }
     }
+
     println!("{}", LoadResult::HEADER);
     for load in args.loads() {
         side_by_side(&servers, |server| {

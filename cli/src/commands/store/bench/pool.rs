@@ -34,6 +34,7 @@ impl ConnectionPool {
                 connection.flush()?;
             }
         }
+
         for connection in &self.connections {
             let output = if connection.has_output() { PollFlags::POLLOUT } else { PollFlags::empty() };
             fds.push(PollFd::new(connection.fd(), PollFlags::POLLIN | output));
@@ -43,6 +44,7 @@ impl ConnectionPool {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(e) => return Err(e).context("waiting for the server"),
         }
+
         let ready: Vec<_> =
             fds.iter().map(|fd| fd.revents().is_some_and(|e| e.intersects(!PollFlags::POLLOUT))).collect();
         let mut responses = Vec::new();
@@ -56,7 +58,8 @@ impl ConnectionPool {
     /// Makes one blocking call. No other call may be in flight.
     pub fn call_blocking(&mut self, path: &'static str, message: &[u8]) -> anyhow::Result<Vec<u8>> {
         self.connections[0].call(path, 0, message);
-        let (begun, mut done) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut done = Vec::new();
         while done.is_empty() {
             anyhow::ensure!(begun.elapsed() < CALL_TIMEOUT, "{path} did not respond in {} s", CALL_TIMEOUT.as_secs());
             self.poll_once(Duration::from_millis(100), &mut done, &mut |_, _| {})?;

@@ -89,7 +89,8 @@ impl Member {
             // etcd's defaults, except for the quota.
             ServerKind::Etcd(binary) => {
                 let mut command = Command::new(binary);
-                let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+                let client = format!("http://127.0.0.1:{client}");
+                let peer = format!("http://127.0.0.1:{peer}");
                 command.arg("--data-dir").arg(dir).args(["--quota-backend-bytes", "8589934592", "--name", name]);
                 command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
                 command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);

@@ -30,9 +30,12 @@ pub fn run(
     let create = pb::WatchRequest { request_union: Some(create) }.encode_to_vec();
     let connections = target.pool.connections.len();
     let streams: Vec<_> = target.pool.connections.iter_mut().map(|c| c.open(WATCH, 0)).collect();
-    let (mut seen, mut done) = (WatchCounts::default(), Vec::new());
+    let mut seen = WatchCounts::default();
+    let mut done = Vec::new();
+
     // Create watches in small batches, because the server's flow-control window is small.
-    let (mut requested, begun) = (0, Instant::now());
+    let mut requested = 0;
+    let begun = Instant::now();
     while seen.created < watchers {
         ensure!(
             begun.elapsed() < DELIVERY_TIMEOUT,
@@ -47,11 +50,16 @@ pub fn run(
         target.pool.poll_once(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
         ensure!(done.is_empty(), "the server closed a watch stream");
     }
+
     let put = pb::PutRequest { key: key.into(), value: vec![b'v'; target.value_bytes].into(), ..Default::default() };
     let put = put.encode_to_vec();
-    let (meter, begin) = (CpuMeter::start(server), Instant::now());
-    let (mut puts, mut waiting, mut latencies) = (0, VecDeque::new(), Vec::new());
+    let meter = CpuMeter::start(server);
+    let begin = Instant::now();
+    let mut puts = 0;
+    let mut waiting = VecDeque::new();
+    let mut latencies = Vec::new();
     let mut last = begin;
+
     loop {
         let now = Instant::now();
         while waiting.len() < in_flight && now < begin + time {
@@ -62,12 +70,14 @@ pub fn run(
         if waiting.is_empty() {
             break;
         }
+
         target.pool.poll_once(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
         for (connection, completed) in done.drain(..) {
             ensure!(completed.tag == 1, "the server closed a watch stream");
             let Some(response) = completed.response else { anyhow::bail!("the server rejected a put") };
             target.pool.connections[connection].recycle(response);
         }
+
         let now = Instant::now();
         // Completion is inferred from the total event count. One watch may be ahead of another, so latencies may be
         // slightly low; throughput is exact.
@@ -79,9 +89,11 @@ pub fn run(
         }
         ensure!(now - last < DELIVERY_TIMEOUT, "events did not arrive within {} s", DELIVERY_TIMEOUT.as_secs());
     }
+
     let took = begin.elapsed();
     ensure!(seen.events == puts * watchers, "{} events arrived of {} puts to {watchers} watchers", seen.events, puts);
     let measured = meter.stop_counted(name, latencies, seen.events, took);
+
     for (connection, stream) in target.pool.connections.iter_mut().zip(streams) {
         connection.cancel(stream);
     }

@@ -75,12 +75,14 @@ impl Connection {
         let stream = TcpStream::connect(addr).with_context(|| format!("connecting to {addr}"))?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
+
         let mut out = PREFACE.to_vec();
         frame(&mut out, 6, SETTINGS, 0, 0);
         // SETTINGS_INITIAL_WINDOW_SIZE
         out.extend_from_slice(&4u16.to_be_bytes());
         out.extend_from_slice(&WINDOW_MAX.to_be_bytes());
         window_update(&mut out, 0, WINDOW_MAX - INITIAL_WINDOW);
+
         Ok(Connection {
             stream,
             authority: addr.to_owned(),
@@ -125,11 +127,13 @@ impl Connection {
         let framed_len = message.len() + 5;
         self.window -= framed_len as i64;
         let flag = |ends: bool| if ends && last { END_STREAM } else { 0 };
+
         let first = message.len().min(FRAME_BYTES_MAX - 5);
         frame(&mut self.out, first + 5, DATA, flag(first == message.len()), stream);
         self.out.push(0);
         self.out.extend_from_slice(&(message.len() as u32).to_be_bytes());
         self.out.extend_from_slice(&message[..first]);
+
         let mut rest = &message[first..];
         while !rest.is_empty() {
             let (part, after) = rest.split_at(rest.len().min(FRAME_BYTES_MAX));
@@ -142,6 +146,7 @@ impl Connection {
     fn begin(&mut self, path: &'static str, tag: usize, streaming: bool) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
+
         let at = self.out.len();
         frame(&mut self.out, 0, HEADERS, END_HEADERS, stream);
         self.out.extend_from_slice(&[0x80 | POST, 0x80 | HTTP]);
@@ -151,6 +156,7 @@ impl Connection {
         self.field(0, "trailers");
         let len = (self.out.len() - at - FRAME_HEADER) as u32;
         self.out[at..at + 3].copy_from_slice(&len.to_be_bytes()[1..]);
+
         let body = self.spare.pop().unwrap_or_default();
         self.calls.insert(stream, Call { tag, body, streaming, received: 0 });
         stream
@@ -162,6 +168,7 @@ impl Connection {
             self.out.push(0x80 | (NEWEST + self.dynamic_table.len() - 1 - i) as u8);
             return;
         }
+
         self.dynamic_table.push((name, value));
         self.out.push(0x40 | name);
         let text = |out: &mut Vec<u8>, text: &str| {
@@ -202,6 +209,7 @@ impl Connection {
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
             Err(e) => return Err(e).context("reading from the server"),
         };
+
         let mut held = std::mem::take(&mut self.input);
         let used = if held.is_empty() {
             let used = self.frames(&scratch[..read], done, message)?;
@@ -213,6 +221,7 @@ impl Connection {
         };
         held.drain(..used);
         self.input = held;
+
         if self.received >= WINDOW_UPDATE_THRESHOLD {
             window_update(&mut self.out, 0, self.received);
             self.received = 0;
@@ -230,10 +239,12 @@ impl Connection {
         let mut at = 0;
         while let Some(head) = input.get(at..at + FRAME_HEADER) {
             let len = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-            let (kind, flags) = (head[3], head[4]);
+            let kind = head[3];
+            let flags = head[4];
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & WINDOW_MAX;
             let Some(payload) = input.get(at + FRAME_HEADER..at + FRAME_HEADER + len) else { break };
             at += FRAME_HEADER + len;
+
             match kind {
                 DATA => self.data(stream, flags, payload, message)?,
                 HEADERS if flags & END_STREAM != 0 => self.ended(stream, done),
@@ -273,11 +284,13 @@ impl Connection {
             call.body.extend_from_slice(payload);
             return Ok(());
         }
+
         call.received += payload.len() as u32;
         if call.received >= WINDOW_UPDATE_THRESHOLD {
             window_update(&mut self.out, stream, call.received);
             call.received = 0;
         }
+
         if call.body.is_empty() {
             let used = messages(payload, call.tag, message);
             call.body.extend_from_slice(&payload[used..]);
