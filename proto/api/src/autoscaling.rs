@@ -16,6 +16,7 @@ const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 pub fn to_v2(object: &mut Value) {
     let target = take(object, "spec", "targetCPUUtilizationPercentage");
     let current = take(object, "status", "currentCPUUtilizationPercentage");
+
     let mut metrics: Vec<Value> =
         read(object, METRICS).as_array().map(|l| l.iter().map(|m| source(m, true)).collect()).unwrap_or_default();
     if let Some(percent) = target {
@@ -27,24 +28,33 @@ pub fn to_v2(object: &mut Value) {
         metrics.push(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
     }
     set(object, "spec", "metrics", metrics.into());
-    let mut seen: Vec<Value> =
+
+    let mut current_metrics: Vec<Value> =
         read(object, CURRENT).as_array().map(|l| l.iter().map(|m| source(m, false)).collect()).unwrap_or_default();
     if let Some(percent) = current {
-        seen.insert(
+        current_metrics.insert(
             0,
             json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": percent}}}),
         );
     }
     if object.get("status").is_some_and(Value::is_object) {
-        set(object, "status", "currentMetrics", if seen.is_empty() { Value::Null } else { seen.into() });
+        set(
+            object,
+            "status",
+            "currentMetrics",
+            if current_metrics.is_empty() { Value::Null } else { current_metrics.into() },
+        );
     }
-    let (conditions, behavior) = (read(object, CONDITIONS), read(object, BEHAVIOR));
+
+    let conditions = read(object, CONDITIONS);
+    let behavior = read(object, BEHAVIOR);
     if conditions.is_array() {
         set(object, "status", "conditions", conditions);
     }
     if behavior.is_object() {
         set(object, "spec", "behavior", behavior);
     }
+
     for name in [METRICS, CURRENT, CONDITIONS, BEHAVIOR] {
         remove_annotation(object, name);
     }
@@ -111,15 +121,17 @@ fn names(field: &str, wanted: bool) -> [(&'static str, &'static str); 3] {
 }
 
 /// Converts a v2 metric to the flat annotation form.
-fn flat(metric: &Value, wanted: bool) -> Value {
+fn flat(metric: &Value, is_target: bool) -> Value {
     let field = field_of(metric);
     let Some(Value::Object(mut inner)) = metric.get(&field).cloned() else { return metric.clone() };
-    let mut values = inner.remove(if wanted { "target" } else { "current" }).unwrap_or_default();
-    for (v2_name, flat_name) in names(&field, wanted) {
+
+    let mut values = inner.remove(if is_target { "target" } else { "current" }).unwrap_or_default();
+    for (v2_name, flat_name) in names(&field, is_target) {
         if let Some(value) = values.get_mut(v2_name).map(Value::take).filter(|v| !v.is_null()) {
             inner.insert(flat_name.into(), value);
         }
     }
+
     if let Some(mut identifier) = inner.remove("metric") {
         inner.insert("metricName".into(), identifier["name"].take());
         if let Some(selector) = identifier.get_mut("selector").map(Value::take).filter(|s| !s.is_null()) {
@@ -129,23 +141,25 @@ fn flat(metric: &Value, wanted: bool) -> Value {
     if let Some(described) = inner.remove("describedObject") {
         inner.insert("target".into(), described);
     }
+
     json!({"type": metric["type"], field: inner})
 }
 
 /// Converts an annotation metric to v2.
-fn source(metric: &Value, wanted: bool) -> Value {
+fn source(metric: &Value, is_target: bool) -> Value {
     let field = field_of(metric);
     let Some(Value::Object(mut inner)) = metric.get(&field).cloned() else { return metric.clone() };
     if let Some(described) = inner.remove("target") {
         inner.insert("describedObject".into(), described);
     }
+
     let mut values = Map::new();
-    for (v2_name, flat_name) in names(&field, wanted) {
+    for (v2_name, flat_name) in names(&field, is_target) {
         if let Some(value) = inner.remove(flat_name) {
             values.insert(v2_name.into(), value);
         }
     }
-    if wanted {
+    if is_target {
         let kind = match (values.contains_key("averageUtilization"), values.contains_key("averageValue")) {
             (true, _) => "Utilization",
             (_, true) => "AverageValue",
@@ -153,6 +167,7 @@ fn source(metric: &Value, wanted: bool) -> Value {
         };
         values.insert("type".into(), kind.into());
     }
+
     if let Some(name) = inner.remove("metricName") {
         let mut identifier = json!({"name": name});
         if let Some(selector) = inner.remove("selector").or_else(|| inner.remove("metricSelector")) {
@@ -160,7 +175,8 @@ fn source(metric: &Value, wanted: bool) -> Value {
         }
         inner.insert("metric".into(), identifier);
     }
-    inner.insert(if wanted { "target" } else { "current" }.into(), values.into());
+
+    inner.insert(if is_target { "target" } else { "current" }.into(), values.into());
     json!({"type": metric["type"], field: inner})
 }
 

@@ -66,15 +66,16 @@ impl Schedule {
                 let Some(pause) = word.strip_prefix("every ") else {
                     return Err(format!("unrecognized descriptor: {text}").into());
                 };
-                return Ok(every(pause)
-                    .map(Schedule::Every)
-                    .ok_or_else(|| format!("failed to parse duration {text}"))?);
+                let period = every(pause).ok_or_else(|| format!("failed to parse duration {text}"))?;
+                return Ok(Schedule::Every(period));
             }
         };
+
         let fields: Vec<&str> = form.split_whitespace().collect();
         if fields.len() != FIELDS.len() {
             return Err(format!("expected exactly 5 fields, found {}: [{}]", fields.len(), fields.join(" ")).into());
         }
+
         let mut sets = [0; FIELDS.len()];
         let mut is_any = [false; FIELDS.len()];
         for ((field, form), (set, any)) in fields.iter().zip(FIELDS).zip(sets.iter_mut().zip(&mut is_any)) {
@@ -84,6 +85,7 @@ impl Schedule {
                 *any |= is_star;
             }
         }
+
         let [minutes, hours, days, months, weekdays] = sets;
         let [_, _, is_any_day, _, is_any_weekday] = is_any;
         Ok(Schedule::Times(Box::new(Times { minutes, hours, days, months, weekdays, is_any_day, is_any_weekday })))
@@ -104,16 +106,17 @@ impl Schedule {
     pub fn last(&self, from: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         if let Schedule::Every(pause) = self {
             let first = self.next(from, zone).filter(|first| *first <= until)?;
-            let more = until.duration_since(first).as_secs() / pause.as_secs().max(1);
-            return first.checked_add(SignedDuration::from_secs(more * pause.as_secs())).ok();
+            let periods = until.duration_since(first).as_secs() / pause.as_secs().max(1);
+            return first.checked_add(SignedDuration::from_secs(periods * pause.as_secs())).ok();
         }
+
         // Search backwards with a doubling window, then step forward to the last match.
-        let mut back = SignedDuration::from_mins(1);
+        let mut window = SignedDuration::from_mins(1);
         loop {
-            let start = until.checked_sub(back).unwrap_or(from).max(from);
+            let start = until.checked_sub(window).unwrap_or(from).max(from);
             let mut found = self.next(start, zone).filter(|next| *next <= until);
             if found.is_none() && start > from {
-                back = back.saturating_mul(2);
+                window = window.saturating_mul(2);
                 continue;
             }
             while let Some(next) = found.and_then(|found| self.next(found, zone)).filter(|next| *next <= until) {
@@ -126,7 +129,7 @@ impl Schedule {
 
 /// Parses a duration such as `1h30m`, truncated to seconds and at least one second.
 fn every(text: &str) -> Option<SignedDuration> {
-    let mut all = 0_f64;
+    let mut total_seconds = 0_f64;
     let mut rest = text.trim();
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
@@ -142,10 +145,11 @@ fn every(text: &str) -> Option<SignedDuration> {
             "ns" => 0.000_000_001,
             _ => return None,
         };
-        all += number.parse::<f64>().ok()? * seconds;
+        total_seconds += number.parse::<f64>().ok()? * seconds;
         rest = after;
     }
-    (!text.trim().is_empty()).then(|| SignedDuration::from_secs((all as i64).max(1)))
+
+    (!text.trim().is_empty()).then(|| SignedDuration::from_secs((total_seconds as i64).max(1)))
 }
 
 /// The values that part of a field allows, and whether it is a wildcard.
@@ -157,6 +161,7 @@ fn read_part(part: &str, (low, high, names): Field) -> Result<(u64, bool), Strin
         text.parse()
             .map_err(|_| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"))
     };
+
     let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
     let (first, last) = match range {
         "*" | "?" => (low, high),
@@ -172,6 +177,7 @@ fn read_part(part: &str, (low, high, names): Field) -> Result<(u64, bool), Strin
         }
     };
     let step = step.map(number).transpose()?.unwrap_or(1);
+
     if step <= 0 {
         return Err(format!("step of range should be a positive number: {part}"));
     }
@@ -184,6 +190,7 @@ fn read_part(part: &str, (low, high, names): Field) -> Result<(u64, bool), Strin
     if first > last {
         return Err(format!("beginning of range ({first}) beyond end of range ({last}): {part}"));
     }
+
     let step = usize::try_from(step).unwrap_or(usize::MAX);
     let bits = (first..=last).step_by(step).fold(0, |bits, value| bits | 1 << value);
     Ok((bits, matches!(range, "*" | "?") && step == 1))

@@ -19,8 +19,9 @@ pub type DeviceId = [String; 3];
 
 /// The devices that an allocation holds exclusively.
 pub fn allocated_devices(allocation: &Value) -> impl Iterator<Item = DeviceId> {
-    let results = meta::list_at(allocation, &["devices", "results"]).iter().filter(|one| one["adminAccess"] != true);
-    results.map(|one| ["driver", "pool", "device"].map(|field| meta::str_at(one, &[field]).to_owned()))
+    let results =
+        meta::list_at(allocation, &["devices", "results"]).iter().filter(|result| result["adminAccess"] != true);
+    results.map(|result| ["driver", "pool", "device"].map(|field| meta::str_at(result, &[field]).to_owned()))
 }
 
 /// Whether the `nodeSelector` of an allocation, slice or device matches a node. A missing selector matches all.

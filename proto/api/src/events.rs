@@ -123,20 +123,22 @@ pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
         let found = meta::str_at(obj, a);
         if found.is_empty() { meta::str_at(obj, b) } else { found }.to_string()
     };
-    let micro = |path: &[&str]| since(obj, path, now);
-    let moment = |old: &str, new: &str| {
-        [old, new].into_iter().find(|key| meta::time_at(obj, &[key]).is_some()).map(|key| micro(&[key]))
+    let age_at = |path: &[&str]| since(obj, path, now);
+    let first_age = |old: &str, new: &str| {
+        [old, new].into_iter().find(|key| meta::time_at(obj, &[key]).is_some()).map(|key| age_at(&[key]))
     };
-    let first_seen = moment("firstTimestamp", "deprecatedFirstTimestamp").unwrap_or_else(|| micro(&["eventTime"]));
-    let mut last_seen = moment("lastTimestamp", "deprecatedLastTimestamp").unwrap_or_else(|| first_seen.clone());
+
+    let first_seen = first_age("firstTimestamp", "deprecatedFirstTimestamp").unwrap_or_else(|| age_at(&["eventTime"]));
+    let mut last_seen = first_age("lastTimestamp", "deprecatedLastTimestamp").unwrap_or_else(|| first_seen.clone());
     let mut count = number(obj, &["count"]).max(number(obj, &["deprecatedCount"]));
     if obj.get("series").is_some_and(Value::is_object) {
-        last_seen = micro(&["series", "lastObservedTime"]);
+        last_seen = age_at(&["series", "lastObservedTime"]);
         count = number(obj, &["series", "count"]);
     } else if count == 0 {
         // An `events.k8s.io` event without a count happened once.
         count = 1;
     }
+
     let reference = if obj.get("regarding").is_some() { "regarding" } else { "involvedObject" };
     let of = |key: &str| meta::str_at(obj, &[reference, key]);
     let target = if of("name").is_empty() {
@@ -144,12 +146,14 @@ pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
     } else {
         format!("{}/{}", of("kind").to_lowercase(), of("name"))
     };
+
     let component = either(&["source", "component"], &["deprecatedSource", "component"]);
     let component =
         if component.is_empty() { either(&["reportingComponent"], &["reportingController"]) } else { component };
     let host = either(&["source", "host"], &["deprecatedSource", "host"]);
     let host = if host.is_empty() { meta::str_at(obj, &["reportingInstance"]).to_string() } else { host };
     let source = if host.is_empty() { component } else { format!("{component}, {host}") };
+
     vec![
         last_seen.into(),
         text(obj, &["type"]),

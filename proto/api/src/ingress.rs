@@ -41,7 +41,9 @@ pub fn is_pooled(service: &Service) -> bool {
 /// The node that announces a Service's pool addresses.
 pub fn announcer(service: &Service) -> Option<&str> {
     let mut conditions = service.status.as_ref().filter(|_| is_pooled(service))?.conditions.iter().flatten();
-    conditions.find(|one| one.type_ == ANNOUNCED && one.status == "True").map(|one| one.message.as_str())
+    conditions
+        .find(|condition| condition.type_ == ANNOUNCED && condition.status == "True")
+        .map(|condition| condition.message.as_str())
 }
 
 /// The initial IngressClass object.

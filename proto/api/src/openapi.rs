@@ -23,6 +23,7 @@ pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> V
     let mut schemas: BTreeMap<String, Value> = BTreeMap::new();
     let mut wanted: Vec<&TypeDef> = Vec::new();
     let mut of_subresources: Vec<Arc<Kind>> = Vec::new();
+
     for kind in registry.served().iter().filter(|k| k.api_version() == group_version) {
         match &kind.schema {
             kinds::Schema::Document(document) => {
@@ -46,6 +47,7 @@ pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> V
     }
     wanted.extend(of_subresources.iter().filter_map(|kind| built_in(kind)));
     wanted.extend(["meta.v1.DeleteOptions", "meta.v1.Status"].iter().filter_map(|n| Schema::by_name(n)));
+
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     while let Some(def) = wanted.pop() {
         if seen.insert(&def.name) {
@@ -56,6 +58,7 @@ pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> V
     for (name, schema) in scalar_schemas() {
         schemas.insert(name.to_string(), schema);
     }
+
     json!({
         "openapi": "3.0.0",
         "info": {"title": "Kubernetes", "version": "unversioned"},
@@ -215,7 +218,8 @@ fn field_schema(def: &TypeDef, field: &Field, descriptions: &HashMap<&str, &str>
         let of = if schema.get("items").is_some() { &mut schema["items"] } else { &mut schema };
         of["enum"] = values.split(' ').map(Value::from).collect();
     }
-    let described = descriptions.get(format!("{}.{}", def.name, field.name).as_str()).copied().unwrap_or_default();
+
+    let description = descriptions.get(format!("{}.{}", def.name, field.name).as_str()).copied().unwrap_or_default();
     let default = match (&field.absent, &field.shape) {
         (Absent::Default(value), _) => Some(value.clone()),
         (Absent::Zero, Shape::String) => Some("".into()),
@@ -224,14 +228,15 @@ fn field_schema(def: &TypeDef, field: &Field, descriptions: &HashMap<&str, &str>
         (Absent::Zero, Shape::Object(_)) => Some(json!({})),
         _ => None,
     };
+
     // A `$ref` cannot have siblings, so wrap it in `allOf`.
     if schema.get("$ref").is_some()
-        && (!described.is_empty() || default.is_some() || field.retain_keys || field.replaces)
+        && (!description.is_empty() || default.is_some() || field.retain_keys || field.replaces)
     {
         schema = json!({"allOf": [schema]});
     }
-    if !described.is_empty() {
-        schema["description"] = described.into();
+    if !description.is_empty() {
+        schema["description"] = description.into();
     }
     if let Some(default) = default {
         schema["default"] = default;
@@ -252,6 +257,7 @@ fn type_schema(def: &TypeDef, descriptions: &HashMap<&str, &str>) -> Value {
         properties.insert(field.name.to_string(), field_schema(def, field, descriptions));
     }
     let required: Vec<Value> = def.fields.iter().filter(|f| f.required).map(|f| f.name.as_ref().into()).collect();
+
     let mut out = json!({"type": "object"});
     if let Some(text) = descriptions.get(def.name.as_ref()) {
         out["description"] = (*text).into();

@@ -19,10 +19,12 @@ pub fn of_pod(pod: &Value) -> PodReferences {
             all.insert((resource, name.to_string()));
         }
     };
+
     add("serviceaccounts", pod, &["spec", "serviceAccountName"]);
     for secret in meta::list_at(pod, &["spec", "imagePullSecrets"]) {
         add("secrets", secret, &["name"]);
     }
+
     for volume in meta::list_at(pod, &["spec", "volumes"]) {
         add("configmaps", volume, &["configMap", "name"]);
         add("secrets", volume, &["secret", "secretName"]);
@@ -35,6 +37,7 @@ pub fn of_pod(pod: &Value) -> PodReferences {
             let name = format!("{}-{}", meta::name(pod), meta::str_at(volume, &["name"]));
             add("persistentvolumeclaims", &Value::String(name), &[]);
         }
+
         for (driver, path) in [
             ("azureFile", ["secretName"].as_slice()),
             ("cephfs", &["secretRef", "name"]),
@@ -49,6 +52,7 @@ pub fn of_pod(pod: &Value) -> PodReferences {
             add("secrets", volume.get(driver).unwrap_or(&Value::Null), path);
         }
     }
+
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for container in meta::list_at(pod, &["spec", list]) {
             for from in meta::list_at(container, &["envFrom"]) {
@@ -61,6 +65,7 @@ pub fn of_pod(pod: &Value) -> PodReferences {
             }
         }
     }
+
     for claim in meta::list_at(pod, &["spec", "resourceClaims"]) {
         add("resourceclaims", claim, &["resourceClaimName"]);
     }

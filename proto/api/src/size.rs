@@ -132,12 +132,14 @@ pub fn parse_stored(json: &[u8]) -> skiff_json::Result<Value> {
 fn parse_by_level(raw: &skiff_json::RawValue, level: usize) -> skiff_json::Result<Value> {
     use skiff_json::RawValue;
     use std::collections::BTreeMap;
+
     let text = raw.get();
     if let Ok(value) = skiff_json::from_str::<Value>(text)
         && level + Size::of(&value).depth <= READ_DEPTH_MAX + 1
     {
         return Ok(value);
     }
+
     match (text.as_bytes().first(), level > READ_DEPTH_MAX) {
         (Some(b'{'), true) => Ok(Value::Object(skiff_json::Map::new())),
         (Some(b'['), true) => Ok(Value::Array(Vec::new())),

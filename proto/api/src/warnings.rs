@@ -82,6 +82,7 @@ const VOLUMES: [(&str, &str); 10] = [
 pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
     let Some(spec) = pod.get("spec") else { return };
     let path = format!("{at}spec");
+
     for (key, _) in sorted(meta::map_at(spec, &["nodeSelector"])) {
         if let Some((since, new)) = renamed_label(key) {
             out.push(format!("{path}.nodeSelector[{key}]: deprecated since {since}; use \"{new}\" instead"));
@@ -95,15 +96,17 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
             ));
         }
     }
+
     annotations(out, pod, at);
     for (i, secret) in meta::list_at(spec, &["imagePullSecrets"]).iter().enumerate() {
         if meta::str_at(secret, &["name"]).is_empty() {
             out.push(format!("{path}.imagePullSecrets[{i}].name: invalid empty name \"\""));
         }
     }
+
     for (i, volume) in meta::list_at(spec, &["volumes"]).iter().enumerate() {
-        for (kind, what) in VOLUMES.iter().filter(|(kind, _)| volume.get(kind).is_some_and(|v| !v.is_null())) {
-            out.push(format!("{path}.volumes[{i}].{kind}: {what}"));
+        for (kind, warning) in VOLUMES.iter().filter(|(kind, _)| volume.get(kind).is_some_and(|v| !v.is_null())) {
+            out.push(format!("{path}.volumes[{i}].{kind}: {warning}"));
         }
         let sources = meta::list_at(volume, &["projected", "sources"]);
         let empty = |s: &Value| s.as_object().is_none_or(|m| m.values().all(Value::is_null));
@@ -111,6 +114,7 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
             out.push(format!("volume {:?} (Projected) has no sources provided", meta::str_at(volume, &["name"])));
         }
     }
+
     containers(out, spec, &path);
     fractions(out, meta::map_at(spec, &["overhead"]), &format!("{path}.overhead"));
     if meta::i64_at(spec, &["terminationGracePeriodSeconds"]).is_some_and(|s| s < 0) {
@@ -143,6 +147,7 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
             for key in ["limits", "requests"] {
                 fractions(out, meta::map_at(container, &["resources", key]), &format!("{at}.resources.{key}"));
             }
+
             let mut seen = HashSet::new();
             for (j, env) in meta::list_at(container, &["env"]).iter().enumerate() {
                 let name = meta::str_at(env, &["name"]);
@@ -154,6 +159,7 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
                     ));
                 }
             }
+
             // Where each number and protocol was first defined.
             let mut ports = HashMap::new();
             for (j, port) in meta::list_at(container, &["ports"]).iter().enumerate() {

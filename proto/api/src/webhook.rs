@@ -84,7 +84,8 @@ impl WebhookEndpoint {
     }
 
     fn of_service(service: &Value) -> WebhookEndpoint {
-        let (namespace, name) = (meta::str_at(service, &["namespace"]), meta::str_at(service, &["name"]));
+        let namespace = meta::str_at(service, &["namespace"]);
+        let name = meta::str_at(service, &["name"]);
         let port = meta::i64_at(service, &["port"]).and_then(|port| u16::try_from(port).ok()).unwrap_or(HTTPS);
         let server_name = format!("{name}.{namespace}.svc");
         WebhookEndpoint {
@@ -107,6 +108,7 @@ impl WebhookEndpoint {
             }
             _ => (authority, HTTPS),
         };
+
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         Ok(WebhookEndpoint {
             server_name: host.clone(),
@@ -165,7 +167,8 @@ pub fn status_error(code: u16, body: &str) -> String {
 /// # Errors
 /// It has a different kind or version, or none.
 pub fn check_review(review: &Value, api_version: &str, kind: &str) -> Result<(), InvalidWebhook> {
-    let (found_version, found_kind) = (meta::api_version(review), meta::kind(review));
+    let found_version = meta::api_version(review);
+    let found_kind = meta::kind(review);
     if (found_version, found_kind) == (api_version, kind) {
         return Ok(());
     }

@@ -83,12 +83,12 @@ impl Conditions {
     /// Compiles conditions with a policy's variables.
     pub(super) fn over(conditions: &[Value], names: &Declarations<'_>) -> Conditions {
         let text = |condition: &Value, key: &str| condition[key].as_str().unwrap_or_default().to_string();
-        let one = |condition: &Value| {
+        let compile = |condition: &Value| {
             let expression = text(condition, "expression");
             let program = compile_typed(&expression, names).map(|(program, _)| program);
             Condition { name: text(condition, "name"), program, text: expression }
         };
-        Conditions(conditions.iter().map(one).collect())
+        Conditions(conditions.iter().map(compile).collect())
     }
 
     /// Whether there are no conditions.
@@ -100,6 +100,7 @@ impl Conditions {
         if self.is_empty() {
             return MatchOutcome::Matches;
         }
+
         admission_scope.0.reset_budget(CONDITIONS_UNITS);
         let mut failures = Vec::new();
         for condition in &self.0 {
@@ -113,6 +114,7 @@ impl Conditions {
                 break;
             }
         }
+
         admission_scope.0.reset_budget(UNITS);
         match crate::status::aggregate(failures.into_iter()) {
             Some(all) => MatchOutcome::Error(all),

@@ -23,24 +23,27 @@ fn items<'a>(range: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value>
 
 /// Applies a LimitRange's defaults to a new pod's containers, and records that in an annotation.
 pub fn fill(pod: &mut Value, range: &Value) {
-    let (mut limits, mut requests) = (Map::new(), Map::new());
+    let mut limits = Map::new();
+    let mut requests = Map::new();
     for item in items(range, "Container") {
         limits.extend(meta::map_at(item, &["default"]).cloned().unwrap_or_default());
         requests.extend(meta::map_at(item, &["defaultRequest"]).cloned().unwrap_or_default());
     }
+
     let mut notes = Vec::new();
-    for (list, what) in [("containers", "container"), ("initContainers", "init container")] {
+    for (list, role) in [("containers", "container"), ("initContainers", "init container")] {
         let containers = pod.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
             let name = meta::str_at(container, &["name"]).to_string();
-            for (key, defaults, word) in [("requests", &requests, "request"), ("limits", &limits, "limit")] {
-                let set = fill_amounts(container, key, defaults);
-                if !set.is_empty() {
-                    notes.push(format!("{} {word} for {what} {name}", set.join(", ")));
+            for (key, defaults, noun) in [("requests", &requests, "request"), ("limits", &limits, "limit")] {
+                let filled = fill_amounts(container, key, defaults);
+                if !filled.is_empty() {
+                    notes.push(format!("{} {noun} for {role} {name}", filled.join(", ")));
                 }
             }
         }
     }
+
     if !notes.is_empty() {
         meta::set_annotation(pod, ANNOTATION, &format!("LimitRanger plugin set: {}", notes.join("; ")));
     }
@@ -48,15 +51,16 @@ pub fn fill(pod: &mut Value, range: &Value) {
 
 /// Returns the sorted names of the resources that were defaulted.
 fn fill_amounts(container: &mut Value, key: &str, defaults: &Map) -> Vec<String> {
-    let mut set: Vec<String> = defaults
+    let mut missing: Vec<String> = defaults
         .keys()
         .filter(|name| meta::at(container, &["resources", key, name.as_str()]).is_none())
         .cloned()
         .collect();
-    set.sort();
-    if set.is_empty() || !container.is_object() {
+    missing.sort();
+    if missing.is_empty() || !container.is_object() {
         return Vec::new();
     }
+
     for holder in [&[][..], &[key][..]] {
         let resources = &mut container["resources"];
         let place = holder.iter().fold(resources, |at, key| &mut at[*key]);
@@ -64,10 +68,11 @@ fn fill_amounts(container: &mut Value, key: &str, defaults: &Map) -> Vec<String>
             *place = json!({});
         }
     }
-    for name in &set {
+
+    for name in &missing {
         container["resources"][key][name] = defaults[name].clone();
     }
-    set
+    missing
 }
 
 /// The violations of `range` by a pod or PVC.
@@ -83,19 +88,22 @@ pub fn violations(object: &Value, range: &Value) -> Vec<String> {
         }
         return found;
     }
+
     for item in meta::list_at(range, &["spec", "limits"]) {
         match meta::str_at(item, &["type"]) {
             "Container" => {
                 for list in ["containers", "initContainers"] {
                     for container in meta::list_at(object, &["spec", list]) {
                         let resources = container.get("resources").unwrap_or(&Value::Null);
-                        let (requests, limits) = (amounts(resources, "requests"), amounts(resources, "limits"));
+                        let requests = amounts(resources, "requests");
+                        let limits = amounts(resources, "limits");
                         Bounds { kind: "Container", requests: &requests, limits: &limits }.check(item, &mut found);
                     }
                 }
             }
             "Pod" => {
-                let (requests, limits) = (pod_total(object, "requests"), pod_total(object, "limits"));
+                let requests = pod_total(object, "requests");
+                let limits = pod_total(object, "limits");
                 Bounds { kind: "Pod", requests: &requests, limits: &limits }.check(item, &mut found);
             }
             _ => {}
@@ -113,7 +121,9 @@ pub fn pod_total(pod: &Value, key: &str) -> BTreeMap<String, Quantity> {
     for container in meta::list_at(spec, &["containers"]) {
         add(&mut total, of(container));
     }
-    let (mut sidecars, mut largest) = (Amounts::new(), Amounts::new());
+
+    let mut sidecars = Amounts::new();
+    let mut largest = Amounts::new();
     for container in meta::list_at(spec, &["initContainers"]) {
         if meta::str_at(container, &["restartPolicy"]) == "Always" {
             add(&mut total, of(container));
@@ -125,6 +135,7 @@ pub fn pod_total(pod: &Value, key: &str) -> BTreeMap<String, Quantity> {
             merge_max(&mut largest, with_sidecars);
         }
     }
+
     merge_max(&mut total, largest);
     total.extend(of(spec));
     total

@@ -58,7 +58,8 @@ pub fn matching_kind(
 
 /// Whether a rule matches the request, treated as a request for `kind`.
 fn covers(rule: &Value, attributes: &AdmissionAttributes<'_>, kind: &Kind) -> bool {
-    let has = |list: &str, word: &str| meta::list_at(rule, &[list]).iter().any(|one| one == "*" || one == word);
+    let has =
+        |list: &str, wanted: &str| meta::list_at(rule, &[list]).iter().any(|entry| entry == "*" || entry == wanted);
     let names = meta::list_at(rule, &["resourceNames"]);
     let is_in_scope = match meta::str_at(rule, &["scope"]) {
         "Namespaced" => attributes.is_namespaced(),
@@ -70,6 +71,7 @@ fn covers(rule: &Value, attributes: &AdmissionAttributes<'_>, kind: &Kind) -> bo
         let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
         (resource == "*" || resource == kind.plural) && (subresource == "*" || subresource == attributes.subresource)
     };
+
     is_in_scope
         && has("operations", attributes.operation)
         && has("apiGroups", &kind.group)

@@ -29,13 +29,14 @@ struct Mutation {
 impl MutatingPolicy {
     pub fn read(policy: &Value) -> MutatingPolicy {
         let head = PolicyCommon::read(policy);
-        let one = |mutation: &Value| {
+        let read_mutation = |mutation: &Value| {
             let is_patch = meta::str_at(mutation, &["patchType"]) == "JSONPatch";
             let part = if is_patch { "jsonPatch" } else { "applyConfiguration" };
             let text = meta::str_at(mutation, &[part, "expression"]).to_string();
             Mutation { program: head.compile(&text), text, is_patch }
         };
-        let mutations = meta::list_at(policy, &["spec", "mutations"]).iter().map(one).collect();
+
+        let mutations = meta::list_at(policy, &["spec", "mutations"]).iter().map(read_mutation).collect();
         let is_reinvoked = meta::str_at(policy, &["spec", "reinvocationPolicy"]) == "IfNeeded";
         MutatingPolicy { head, is_reinvoked, mutations }
     }
@@ -57,7 +58,8 @@ impl MutatingPolicy {
         if !self.head.applies(scope)? {
             return Ok(());
         }
-        let mut first = None;
+
+        let mut first_error = None;
         for mutation in &self.mutations {
             let changed = mutation.changed(scope, kind, object).and_then(|mut changed| {
                 complete(&mut changed)?;
@@ -70,10 +72,11 @@ impl MutatingPolicy {
                     scope.0.set("object", from_json(object, &Untyped));
                     scope.0.invalidate_variables();
                 }
-                Err(reason) => first = first.or(Some(reason)),
+                Err(reason) => first_error = first_error.or(Some(reason)),
             }
         }
-        first.map_or(Ok(()), Err)
+
+        first_error.map_or(Ok(()), Err)
     }
 }
 
@@ -122,7 +125,8 @@ fn patched(object: &Value, steps: Value) -> Result<Value, String> {
         patch::json_patch(object, &bytes).map_err(|status| format!("JSON Patch: {}", status.message))
     };
     apply(&steps).or_else(|reason| {
-        let (mut good, mut bad) = (0, steps.len());
+        let mut good = 0;
+        let mut bad = steps.len();
         while bad - good > 1 {
             let middle = usize::midpoint(good, bad);
             *(if apply(&steps[..middle]).is_ok() { &mut good } else { &mut bad }) = middle;

@@ -69,8 +69,10 @@ impl SecurityPolicy {
         if self.level == Level::Privileged {
             return Vec::new();
         }
+
         let pod = Pod { object: pod, spec: pod.get("spec").unwrap_or(&Value::Null), minor: self.minor() };
         let restricted = self.level == Level::Restricted;
+
         let mut checks: Vec<fn(&Pod) -> Option<Violation>> = vec![app_armor];
         if !restricted {
             checks.push(baseline_capabilities);
@@ -94,6 +96,7 @@ impl SecurityPolicy {
                 restricted_seccomp,
             ]);
         }
+
         checks.into_iter().filter_map(|check| check(&pod)).collect()
     }
 
@@ -132,8 +135,8 @@ fn violation(reason: impl Into<String>, detail: impl Into<String>) -> Option<Vio
     Some(Violation { reason: reason.into(), detail: detail.into() })
 }
 
-fn plural<'a>(one: &'a str, many: &'a str, count: usize) -> &'a str {
-    if count == 1 { one } else { many }
+fn plural<'a>(singular: &'a str, many: &'a str, count: usize) -> &'a str {
+    if count == 1 { singular } else { many }
 }
 
 fn quoted(names: &[String]) -> String {
@@ -166,21 +169,23 @@ fn note(list: &mut Vec<String>, value: &str) {
 
 fn app_armor(pod: &Pod) -> Option<Violation> {
     let mut values = Vec::new();
-    let mut bad = |holder: &Value| {
+    let mut is_forbidden = |holder: &Value| {
         let kind = meta::str_at(holder, &["securityContext", "appArmorProfile", "type"]);
-        let bad = !matches!(kind, "" | "RuntimeDefault" | "Localhost");
-        if bad {
+        let forbidden = !matches!(kind, "" | "RuntimeDefault" | "Localhost");
+        if forbidden {
             note(&mut values, kind);
         }
-        bad
+        forbidden
     };
-    let of_pod = bad(pod.spec);
+    let of_pod = is_forbidden(pod.spec);
     let names: Vec<String> =
-        pod.containers().filter(|c| bad(c)).map(|c| meta::str_at(c, &["name"]).to_string()).collect();
+        pod.containers().filter(|c| is_forbidden(c)).map(|c| meta::str_at(c, &["name"]).to_string()).collect();
+
     let mut details = Vec::new();
     if of_pod || !names.is_empty() {
         details.push(format!("{} must not set AppArmor profile type to {}", setters(of_pod, &names), quoted(&values)));
     }
+
     let mut annotations: Vec<String> = meta::annotations(pod.object)
         .into_iter()
         .flatten()
@@ -192,10 +197,12 @@ fn app_armor(pod: &Pod) -> Option<Violation> {
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
     annotations.sort();
+
     let count = values.len() + annotations.len();
     if count == 0 {
         return None;
     }
+
     if !annotations.is_empty() {
         let word = plural("annotation", "annotations", annotations.len());
         details.push(format!("{word} {}", annotations.join(", ")));
@@ -232,10 +239,12 @@ fn baseline_capabilities(pod: &Pod) -> Option<Violation> {
         "SETUID",
         "SYS_CHROOT",
     ];
+
     let (names, caps) = capabilities_beyond(pod, &DEFAULT);
     if names.is_empty() {
         return None;
     }
+
     let detail =
         format!("{} must not include {} in securityContext.capabilities.add", containers(&names), quoted(&caps));
     violation("non-default capabilities", detail)
@@ -268,6 +277,7 @@ fn host_ports(pod: &Pod) -> Option<Violation> {
     if names.is_empty() {
         return None;
     }
+
     let detail = format!(
         "{} {} {} {}",
         containers(&names),
@@ -283,6 +293,7 @@ fn probe_hosts(pod: &Pod) -> Option<Violation> {
     if pod.minor < 34 {
         return None;
     }
+
     let hosts_of = |c: &Value| -> Vec<String> {
         let mut found = Vec::new();
         for place in ["livenessProbe", "readinessProbe", "startupProbe"] {
@@ -298,12 +309,14 @@ fn probe_hosts(pod: &Pod) -> Option<Violation> {
         found.retain(|host| !host.is_empty());
         found
     };
+
     let names = pod.names_where(|c| !hosts_of(c).is_empty());
     let mut hosts = Vec::new();
     pod.containers().flat_map(hosts_of).for_each(|host| note(&mut hosts, &host));
     if names.is_empty() {
         return None;
     }
+
     let detail = format!(
         "{} {} probe or lifecycle {} {}",
         containers(&names),
@@ -336,37 +349,42 @@ fn proc_mount(pod: &Pod) -> Option<Violation> {
 }
 
 fn se_linux(pod: &Pod) -> Option<Violation> {
-    let (mut types, mut user, mut role) = (Vec::new(), false, false);
-    let mut bad = |holder: &Value| {
-        let of = |key: &str| meta::str_at(holder, &["securityContext", "seLinuxOptions", key]);
+    let mut types = Vec::new();
+    let mut sets_user = false;
+    let mut sets_role = false;
+    let mut is_forbidden = |holder: &Value| {
+        let option = |key: &str| meta::str_at(holder, &["securityContext", "seLinuxOptions", key]);
         let allowed = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
-        let odd_type = !allowed.contains(&of("type"));
-        if odd_type {
-            note(&mut types, of("type"));
+        let has_forbidden_type = !allowed.contains(&option("type"));
+        if has_forbidden_type {
+            note(&mut types, option("type"));
         }
-        user |= !of("user").is_empty();
-        role |= !of("role").is_empty();
-        odd_type || !of("user").is_empty() || !of("role").is_empty()
+        sets_user |= !option("user").is_empty();
+        sets_role |= !option("role").is_empty();
+        has_forbidden_type || !option("user").is_empty() || !option("role").is_empty()
     };
-    let of_pod = bad(pod.spec);
+
+    let of_pod = is_forbidden(pod.spec);
     let names: Vec<String> =
-        pod.containers().filter(|c| bad(c)).map(|c| meta::str_at(c, &["name"]).to_string()).collect();
+        pod.containers().filter(|c| is_forbidden(c)).map(|c| meta::str_at(c, &["name"]).to_string()).collect();
     if !of_pod && names.is_empty() {
         return None;
     }
+
     let mut parts = Vec::new();
     if !types.is_empty() {
         parts.push(format!("{} {}", plural("type", "types", types.len()), quoted(&types)));
     }
-    if user {
+    if sets_user {
         parts.push("user may not be set".into());
     }
-    if role {
+    if sets_role {
         parts.push("role may not be set".into());
     }
-    let word = if of_pod as usize + names.len() == 1 { "sets" } else { "set" };
+
+    let verb = if of_pod as usize + names.len() == 1 { "sets" } else { "set" };
     let detail =
-        format!("{} {word} forbidden securityContext.seLinuxOptions: {}", setters(of_pod, &names), parts.join("; "));
+        format!("{} {verb} forbidden securityContext.seLinuxOptions: {}", setters(of_pod, &names), parts.join("; "));
     violation("seLinuxOptions", detail)
 }
 
@@ -404,6 +422,7 @@ fn restricted_seccomp(pod: &Pod) -> Option<Violation> {
     if let Some(detail) = forbidden_seccomp(pod) {
         return violation("seccompProfile", detail);
     }
+
     if !seccomp(pod.spec).is_empty() {
         return None;
     }
@@ -411,6 +430,7 @@ fn restricted_seccomp(pod: &Pod) -> Option<Violation> {
     if names.is_empty() {
         return None;
     }
+
     let detail = format!(
         "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
         containers(&names)
@@ -434,10 +454,11 @@ fn sysctls(pod: &Pod) -> Option<Violation> {
         ("net.ipv4.tcp_rmem", 32),
         ("net.ipv4.tcp_wmem", 32),
     ];
-    let set = meta::list_at(pod.spec, &["securityContext", "sysctls"]).iter().map(|s| meta::str_at(s, &["name"]));
-    let bad: Vec<&str> =
-        set.filter(|name| !SAFE.iter().any(|(safe, since)| safe == name && pod.minor >= *since)).collect();
-    if bad.is_empty() { None } else { violation("forbidden sysctls", bad.join(", ")) }
+
+    let names = meta::list_at(pod.spec, &["securityContext", "sysctls"]).iter().map(|s| meta::str_at(s, &["name"]));
+    let forbidden: Vec<&str> =
+        names.filter(|name| !SAFE.iter().any(|(safe, since)| safe == name && pod.minor >= *since)).collect();
+    if forbidden.is_empty() { None } else { violation("forbidden sysctls", forbidden.join(", ")) }
 }
 
 fn host_process(pod: &Pod) -> Option<Violation> {
@@ -466,6 +487,7 @@ fn restricted_capabilities(pod: &Pod) -> Option<Violation> {
     if pod.is_windows() {
         return None;
     }
+
     let drops_all = |c: &Value| {
         meta::list_at(c, &["securityContext", "capabilities", "drop"]).iter().any(|capability| capability == "ALL")
     };
@@ -474,6 +496,7 @@ fn restricted_capabilities(pod: &Pod) -> Option<Violation> {
     if !not_dropping.is_empty() {
         details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&not_dropping)));
     }
+
     let (adding, caps) = capabilities_beyond(pod, &["NET_BIND_SERVICE"]);
     if !adding.is_empty() {
         details.push(format!(
@@ -482,13 +505,16 @@ fn restricted_capabilities(pod: &Pod) -> Option<Violation> {
             quoted(&caps)
         ));
     }
+
     if details.is_empty() { None } else { violation("unrestricted capabilities", details.join("; ")) }
 }
 
 fn restricted_volumes(pod: &Pod) -> Option<Violation> {
     const ALLOWED: [&str; 8] =
         ["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"];
-    let (mut names, mut types) = (Vec::new(), Vec::new());
+
+    let mut names = Vec::new();
+    let mut types = Vec::new();
     for volume in meta::list_at(pod.spec, &["volumes"]) {
         let source = volume.as_object().into_iter().flatten().map(|(key, _)| key.as_str()).find(|key| *key != "name");
         let source = source.unwrap_or("unknown");
@@ -500,6 +526,7 @@ fn restricted_volumes(pod: &Pod) -> Option<Violation> {
     if names.is_empty() {
         return None;
     }
+
     let detail = format!(
         "{} {} {} {} {}",
         plural("volume", "volumes", names.len()),

@@ -28,15 +28,18 @@ impl MatchResources {
         if !namespace.is_null() && !selects(&resources["namespaceSelector"], namespace) {
             return None;
         }
+
         let selector = &resources["objectSelector"];
         let is_selected = |object: &Value| object.get("metadata").is_some() && selects(selector, object);
         if !is_everything(selector) && !is_selected(input.object) && !is_selected(input.old) {
             return None;
         }
+
         let policy = meta::str_at(resources, &["matchPolicy"]);
         if matching_kind(meta::list_at(resources, &["excludeResourceRules"]), policy, attributes, kinds).is_some() {
             return None;
         }
+
         match meta::list_at(resources, &["resourceRules"]) {
             [] => Some(attributes.kind.clone()),
             rules => matching_kind(rules, policy, attributes, kinds),
@@ -72,15 +75,19 @@ impl PolicyCommon {
             api_version: text(&spec["paramKind"], "apiVersion"),
             kind: text(&spec["paramKind"], "kind"),
         });
+
         let mut names = policy_declarations();
         names.extend(params.as_ref().map(|_| ("params".to_string(), Type::Dyn)));
         let conditions = Conditions::over(meta::list_at(spec, &["matchConditions"]), &names);
+
         let mut variables = Vec::new();
-        for one in meta::list_at(spec, &["variables"]) {
-            let (name, expression) = (text(one, "name"), text(one, "expression"));
+        for variable in meta::list_at(spec, &["variables"]) {
+            let name = text(variable, "name");
+            let expression = text(variable, "expression");
             variables.push((name.clone(), compile_typed(&expression, &names).map(|(program, _)| program)));
             add_variable(&mut names, &name, &expression);
         }
+
         PolicyCommon {
             name: meta::name(policy).to_string(),
             matches: MatchResources(spec["matchConstraints"].clone()),
@@ -150,20 +157,20 @@ impl Binding {
         let spec = &binding["spec"];
         let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_string();
         let param = &spec["paramRef"];
+        let params = param.is_object().then(|| ParamRef {
+            name: text(param, "name"),
+            namespace: text(param, "namespace"),
+            selector: param["selector"].clone(),
+            is_needed: text(param, "parameterNotFoundAction") == "Deny",
+        });
+        let actions = meta::list_at(spec, &["validationActions"]).iter().filter_map(Value::as_str);
+
         Binding {
             name: meta::name(binding).to_string(),
             policy: text(spec, "policyName"),
             matches: MatchResources(spec["matchResources"].clone()),
-            params: param.is_object().then(|| ParamRef {
-                name: text(param, "name"),
-                namespace: text(param, "namespace"),
-                selector: param["selector"].clone(),
-                is_needed: text(param, "parameterNotFoundAction") == "Deny",
-            }),
-            actions: meta::list_at(spec, &["validationActions"])
-                .iter()
-                .filter_map(|a| Some(a.as_str()?.to_string()))
-                .collect(),
+            params,
+            actions: actions.map(String::from).collect(),
         }
     }
 }

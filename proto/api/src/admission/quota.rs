@@ -46,24 +46,27 @@ fn with_effective_resources(pod: &Value) -> Cow<'_, Value> {
     let infeasible = meta::list_at(pod, &["status", "conditions"]).iter().any(|condition| {
         meta::str_at(condition, &["type"]) == "PodResizePending" && meta::str_at(condition, &["reason"]) == "Infeasible"
     });
+
     let mut effective = Cow::Borrowed(pod);
     for (list, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
         for (i, container) in meta::list_at(pod, &["spec", list]).iter().enumerate() {
             let name = meta::str_at(container, &["name"]);
-            let mut all = meta::list_at(pod, &["status", statuses]).iter();
-            let Some(status) = all.find(|status| meta::str_at(status, &["name"]) == name) else { continue };
+            let mut candidates = meta::list_at(pod, &["status", statuses]).iter();
+            let Some(status) = candidates.find(|status| meta::str_at(status, &["name"]) == name) else { continue };
+
             for (key, place) in [("requests", &["allocatedResources"][..]), ("limits", &["resources", "limits"])] {
-                for (resource, has) in meta::map_at(status, place).into_iter().flatten() {
+                for (resource, actual) in meta::map_at(status, place).into_iter().flatten() {
                     let requested =
-                        meta::at(container, &["resources", key, resource]).filter(|requested| *requested != has);
-                    let amounts = requested.and_then(Quantity::from_value).zip(Quantity::from_value(has));
-                    if amounts.is_some_and(|(requested, has)| infeasible || has > requested) {
-                        effective.to_mut()["spec"][list][i]["resources"][key][resource] = has.clone();
+                        meta::at(container, &["resources", key, resource]).filter(|requested| *requested != actual);
+                    let amounts = requested.and_then(Quantity::from_value).zip(Quantity::from_value(actual));
+                    if amounts.is_some_and(|(requested, actual)| infeasible || actual > requested) {
+                        effective.to_mut()["spec"][list][i]["resources"][key][resource] = actual.clone();
                     }
                 }
             }
         }
     }
+
     effective
 }
 
@@ -234,6 +237,7 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
     if concerned.is_empty() && !compute || !in_scope(quota, kind, new) {
         return Ok(None);
     }
+
     let name = meta::name(quota);
     if kind.rules.runs_containers() && old.is_none() {
         let missing = unspecified(&hard, new);
@@ -241,11 +245,13 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
             return Err(format!("failed quota: {name}: must specify {}", missing.join("; ")).into());
         }
     }
+
     let used = amounts(quota, &["status", "used"]);
     let unknown: Vec<&str> = concerned.iter().filter(|n| !used.contains_key(*n)).map(String::as_str).collect();
     if !unknown.is_empty() {
         return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")).into());
     }
+
     // An object that enters the quota's scope counts in full.
     let counted = old.filter(|old| in_scope(quota, kind, old));
     for (resource, before) in counted.map(|old| usage(kind, old)).unwrap_or_default() {
@@ -254,12 +260,14 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
         }
     }
     delta.retain(|name, amount| hard.contains_key(name) && amount.sign() == std::cmp::Ordering::Greater);
+
     let mut after = used.clone();
     for (name, amount) in &delta {
         if let Some(old) = used.get(name) {
             after.insert(name.clone(), *old + *amount);
         }
     }
+
     let exceeded: Vec<&String> =
         delta.keys().filter(|n| after.get(*n).zip(hard.get(*n)).is_some_and(|(a, h)| a > h)).collect();
     if !exceeded.is_empty() {
@@ -271,6 +279,7 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
         )
         .into());
     }
+
     if delta.is_empty() {
         return Ok(None);
     }

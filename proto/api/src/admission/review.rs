@@ -63,6 +63,7 @@ impl ReviewRequest<'_> {
             "dryRun": self.is_dry_run,
             "options": self.options,
         });
+
         if let Some(request) = request.as_object_mut() {
             request.retain(|_, value| *value != "");
         }
@@ -125,6 +126,7 @@ impl ReviewCall<'_> {
         let response = review.get("response").filter(|response| response.is_object());
         let response = response.ok_or("webhook response was absent")?;
         let text = |key: &str| meta::str_at(response, &[key]);
+
         // v1beta1 does not require these checks.
         if self.version == "v1" {
             if text("uid") != self.uid {
@@ -132,14 +134,17 @@ impl ReviewCall<'_> {
             }
             check_review(review, &api_version(GROUP, "v1"), "AdmissionReview")?;
         }
+
         let list = |key: &str| meta::list_at(response, &[key]).iter().filter_map(Value::as_str).map(String::from);
         let annotations = meta::map_at(response, &["auditAnnotations"]).into_iter().flatten();
         let annotations = annotations.filter_map(|(key, value)| Some((key, value.as_str()?.to_owned())));
+
+        let verdict = match meta::bool_at(response, &["allowed"]) {
+            true => Ok(()),
+            false => Err(denied(self.webhook, response.get("status").unwrap_or(&Value::Null))),
+        };
         Ok(ReviewResponse {
-            verdict: match meta::bool_at(response, &["allowed"]) {
-                true => Ok(()),
-                false => Err(denied(self.webhook, response.get("status").unwrap_or(&Value::Null))),
-            },
+            verdict,
             patch: self.patch(response)?,
             warnings: list("warnings").collect(),
             annotations: annotations.map(|(key, value)| (format!("{}/{key}", self.webhook), value)).collect(),

@@ -39,6 +39,7 @@ pub fn warnings(policy: &Value, kinds: &Registry) -> Vec<Value> {
     let param_kind = &policy["spec"]["paramKind"];
     let (group, version) = split_api_version(meta::api_version(param_kind));
     let params = kinds.by_kind(group, version, meta::kind(param_kind));
+
     let scopes: Vec<(String, Declarations<'_>)> = checked
         .iter()
         .filter_map(|kind| {
@@ -56,20 +57,22 @@ pub fn warnings(policy: &Value, kinds: &Registry) -> Vec<Value> {
             Some((format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind), names))
         })
         .collect();
-    let mut found = Vec::new();
+
+    let mut warnings = Vec::new();
     for (i, validation) in meta::list_at(policy, &["spec", "validations"]).iter().enumerate() {
         for key in ["expression", "messageExpression"] {
             let text = meta::str_at(validation, &[key]);
-            let wrong = |(kind, names): &(String, Declarations<'_>)| {
+            let compile_error = |(kind, names): &(String, Declarations<'_>)| {
                 Some(format!("{kind}: {}\n", compile_typed(text, names).err()?))
             };
-            let errors: Vec<String> = scopes.iter().filter(|_| !text.is_empty()).filter_map(wrong).collect();
+            let errors: Vec<String> = scopes.iter().filter(|_| !text.is_empty()).filter_map(compile_error).collect();
             if !errors.is_empty() {
-                found.push(json!({"fieldRef": format!("spec.validations[{i}].{key}"), "warning": errors.join("\n")}));
+                warnings
+                    .push(json!({"fieldRef": format!("spec.validations[{i}].{key}"), "warning": errors.join("\n")}));
             }
         }
     }
-    found
+    warnings
 }
 
 #[cfg(test)]

@@ -67,24 +67,24 @@ impl ValidatingPolicy {
     pub fn read(policy: &Value) -> ValidatingPolicy {
         let head = PolicyCommon::read(policy);
         let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_string();
-        let validation = |one: &Value| {
-            let (expression, message) = (text(one, "expression"), text(one, "messageExpression"));
+        let read_validation = |entry: &Value| {
+            let expression = text(entry, "expression");
+            let message = text(entry, "messageExpression");
             Validation {
                 program: head.compile(&expression),
                 text: expression,
-                message: text(one, "message").trim().to_string(),
+                message: text(entry, "message").trim().to_string(),
                 message_program: if message.is_empty() { None } else { head.compile(&message).ok() },
-                reason: text(one, "reason"),
+                reason: text(entry, "reason"),
             }
         };
-        let annotation = |one: &Value| {
-            let expression = text(one, "valueExpression");
-            Annotation { key: text(one, "key"), program: head.compile(&expression), text: expression }
+        let read_annotation = |entry: &Value| {
+            let expression = text(entry, "valueExpression");
+            Annotation { key: text(entry, "key"), program: head.compile(&expression), text: expression }
         };
-        let (validations, annotations) = (
-            meta::list_at(policy, &["spec", "validations"]).iter().map(validation).collect(),
-            meta::list_at(policy, &["spec", "auditAnnotations"]).iter().map(annotation).collect(),
-        );
+
+        let validations = meta::list_at(policy, &["spec", "validations"]).iter().map(read_validation).collect();
+        let annotations = meta::list_at(policy, &["spec", "auditAnnotations"]).iter().map(read_annotation).collect();
         ValidatingPolicy { head, validations, annotations }
     }
 
@@ -94,12 +94,14 @@ impl ValidatingPolicy {
             true => PolicyResult { failures: vec![ValidationFailure::new(cause, 0)], ..PolicyResult::default() },
             false => PolicyResult::default(),
         };
+
         self.head.enter(scope, param, namespace);
         match self.head.applies(scope) {
             Ok(true) => {}
             Ok(false) => return PolicyResult::default(),
             Err(cause) => return fails(cause),
         }
+
         let mut result = PolicyResult::default();
         for (index, validation) in self.validations.iter().enumerate() {
             let outcome = evaluated(&validation.program, &validation.text, &scope.0);
@@ -113,6 +115,7 @@ impl ValidatingPolicy {
                 Err(_) => {}
             }
         }
+
         for annotation in &self.annotations {
             match annotation.value(scope) {
                 Ok(Some(value)) => result.annotations.push((annotation.key.clone(), value)),
@@ -120,6 +123,7 @@ impl ValidatingPolicy {
                 Ok(None) | Err(_) => {}
             }
         }
+
         result
     }
 }

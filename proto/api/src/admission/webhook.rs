@@ -47,6 +47,7 @@ impl Webhook {
         let list = |key: &str| meta::list_at(webhook, &[key]).to_vec();
         let seconds = meta::i64_at(webhook, &["timeoutSeconds"]).and_then(|seconds| u64::try_from(seconds).ok());
         let supported = |version: &Value| ["v1", "v1beta1"].into_iter().find(|known| version == known);
+
         Webhook {
             configuration: configuration.into(),
             name: text("name").into(),

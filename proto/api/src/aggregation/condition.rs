@@ -33,21 +33,30 @@ pub fn local() -> Availability {
 /// Checks the Service and its EndpointSlices. `None` means that the backend may be available and should be probed.
 pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices: &[Value]) -> Option<Availability> {
     let ServiceBackend { namespace, name, port } = backend;
-    let no = |reason, message| Some(Availability { is_available: false, reason, message });
+    let unavailable = |reason, message| Some(Availability { is_available: false, reason, message });
     let Some(service) = service else {
-        return no("ServiceNotFound", format!("service/{name} in {namespace:?} is not present"));
+        return unavailable("ServiceNotFound", format!("service/{name} in {namespace:?} is not present"));
     };
+
     // Other Service types may have no endpoints.
     if meta::str_at(service, &["spec", "type"]) != "ClusterIP" {
         return None;
     }
-    let Some(found) = meta::list_at(service, &["spec", "ports"]).iter().find(|p| p["port"] == *port) else {
-        return no("ServicePortError", format!("service/{name} in {namespace:?} is not listening on port {port}"));
+    let Some(service_port) = meta::list_at(service, &["spec", "ports"]).iter().find(|p| p["port"] == *port) else {
+        return unavailable(
+            "ServicePortError",
+            format!("service/{name} in {namespace:?} is not listening on port {port}"),
+        );
     };
+
     if slices.is_empty() {
-        return no("EndpointsNotFound", format!("cannot find endpointslices for service/{name} in {namespace:?}"));
+        return unavailable(
+            "EndpointsNotFound",
+            format!("cannot find endpointslices for service/{name} in {namespace:?}"),
+        );
     }
-    let port_name = meta::str_at(found, &["name"]);
+
+    let port_name = meta::str_at(service_port, &["name"]);
     let is_ready = |slice: &Value| {
         meta::list_at(slice, &["endpoints"]).iter().any(|endpoint| endpoint["conditions"]["ready"] != false)
             && meta::list_at(slice, &["ports"]).iter().any(|port| meta::str_at(port, &["name"]) == port_name)
@@ -56,8 +65,9 @@ pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices
         let message = format!(
             "endpointslices for service/{name} in {namespace:?} have no addresses with port name {port_name:?}"
         );
-        return no("MissingEndpoints", message);
+        return unavailable("MissingEndpoints", message);
     }
+
     None
 }
 

@@ -51,11 +51,13 @@ pub fn local_api_services(kinds: &Registry) -> Vec<Value> {
             versions.push(version);
         }
     }
-    let first = |group: &str| versions.iter().find(|(other, ..)| *other == group).map(|(_, version, _)| *version);
-    let one = |(group, version, is_builtin): &(&str, &str, bool)| {
+
+    let first_version =
+        |group: &str| versions.iter().find(|(other, ..)| *other == group).map(|(_, version, _)| *version);
+    let api_service = |(group, version, is_builtin): &(&str, &str, bool)| {
         let known = PRIORITIES.iter().find(|(name, ..)| name == group).filter(|_| *is_builtin);
         let (group_priority, version_priority) = match known {
-            Some((_, priority, best)) if first(group) == Some(version) => (*priority, *best),
+            Some((_, priority, best)) if first_version(group) == Some(version) => (*priority, *best),
             Some((_, priority, _)) => (*priority, 15),
             None => CRD_PRIORITIES,
         };
@@ -69,7 +71,8 @@ pub fn local_api_services(kinds: &Registry) -> Vec<Value> {
             },
         })
     };
-    versions.iter().map(one).collect()
+
+    versions.iter().map(api_service).collect()
 }
 
 #[cfg(test)]

@@ -6,9 +6,15 @@ use skiff_json::{Map, Value, json};
 pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
     let all = listed["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();
-    let or = |value: &Value, usual: &str| json!(value.as_str().filter(|text| !text.is_empty()).unwrap_or(usual));
-    let kind = |resource: &Value| json!({"group": or(&resource["group"], group), "version": or(&resource["version"], version), "kind": resource["kind"]});
+    let or_default =
+        |value: &Value, default: &str| json!(value.as_str().filter(|text| !text.is_empty()).unwrap_or(default));
+    let kind = |resource: &Value| {
+        let group = or_default(&resource["group"], group);
+        let version = or_default(&resource["version"], version);
+        json!({"group": group, "version": version, "kind": resource["kind"]})
+    };
     let verbs = |resource: &Value| if resource["verbs"].is_array() { resource["verbs"].clone() } else { json!([]) };
+
     let mut found: Vec<(String, Map)> = Vec::new();
     for resource in all.iter().filter(|resource| !name(resource).contains('/')) {
         let scope = if resource["namespaced"] == true { "Namespaced" } else { "Cluster" };
@@ -26,15 +32,17 @@ pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
         }
         found.push((name(resource), entry));
     }
+
     for resource in all {
         let name = name(resource);
-        let Some((above, below)) = name.split_once('/') else { continue };
-        let Some((_, entry)) = found.iter_mut().find(|(name, _)| name == above) else { continue };
-        let subresource = json!({"subresource": below, "responseKind": kind(resource), "verbs": verbs(resource)});
+        let Some((parent, child)) = name.split_once('/') else { continue };
+        let Some((_, entry)) = found.iter_mut().find(|(name, _)| name == parent) else { continue };
+        let subresource = json!({"subresource": child, "responseKind": kind(resource), "verbs": verbs(resource)});
         if let Some(list) = entry.entry("subresources").or_insert_with(|| json!([])).as_array_mut() {
             list.push(subresource);
         }
     }
+
     found.into_iter().map(|(_, entry)| Value::Object(entry)).collect()
 }
 

@@ -42,8 +42,10 @@ impl ApiService {
             name: meta::str_at(service, &["name"]).to_owned(),
             port: service["port"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or(443),
         });
+
         let ca = base64::decode(meta::str_at(object, &["spec", "caBundle"])).unwrap_or_default();
         let conditions = meta::list_at(object, &["status", "conditions"]);
+
         ApiService {
             name: meta::name(object).to_owned(),
             group: text("group"),

@@ -64,6 +64,7 @@ impl Manager {
             Some(fields) => FieldSet::from_fields_v1(fields)?,
             None => FieldSet::default(),
         };
+
         let text = |key: &str| meta::str_at(entry, &[key]).to_string();
         let time = entry.get("time").and_then(Value::as_str).map(str::to_string);
         Some(Manager {
@@ -82,6 +83,7 @@ impl Manager {
             Operation::Apply => "Apply",
             Operation::Update => "Update",
         };
+
         if !self.name.is_empty() {
             entry.insert("manager".into(), self.name.into());
         }
@@ -137,8 +139,10 @@ impl Managers {
         if surplus == 0 {
             return;
         }
+
         let mut updaters: Vec<Manager> = self.0.extract_if(.., |m| is_update(m)).collect();
         updaters.sort_by_cached_key(|m| (m.name != OLD_UPDATES, m.time.clone(), m.name.clone()));
+
         let mut oldest: BTreeMap<String, Vec<Manager>> = BTreeMap::new();
         for updater in updaters {
             if surplus == 0 {
@@ -149,11 +153,13 @@ impl Managers {
             surplus -= usize::from(!of_version.is_empty());
             of_version.push(updater);
         }
+
         for mut older in oldest.into_values() {
             let Some(mut newest) = older.pop() else { continue };
             if !older.is_empty() {
                 newest.owned.add(older.into_iter().map(|m| m.owned).collect());
-                (newest.name, newest.subresource) = (OLD_UPDATES.into(), String::new());
+                newest.name = OLD_UPDATES.into();
+                newest.subresource = String::new();
             }
             self.0.push(newest);
         }

@@ -66,6 +66,7 @@ pub fn apply(
     if !problems.is_empty() {
         return Err(schema_mismatch(kind, applied, &problems));
     }
+
     let applier = Manager {
         name: manager.into(),
         operation: Operation::Apply,
@@ -75,16 +76,18 @@ pub fn apply(
         owned: FieldSet::default(),
     };
     let ignored = reset_fields(kind, subresource);
-    let nothing = || Cow::Owned(json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
-    let base = live.map_or_else(nothing, Cow::Borrowed);
+    let empty_object = || Cow::Owned(json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
+    let base = live.map_or_else(empty_object, Cow::Borrowed);
     let request = Request { schema, ignored: &ignored, live: &base, applied, applier: &applier };
-    match request.run(force) {
+
+    let outcome = match request.run(force) {
         // kubectl may take over fields written by its own client-side apply.
         Err(conflicts) if manager == "kubectl" && request.allowed_by_last_applied(&conflicts) => request.run(true),
         other => other,
-    }
-    .map(|merged| update_last_applied(merged, &base, applied, manager))
-    .map_err(|conflicts| conflict_status(&conflicts))
+    };
+    outcome
+        .map(|merged| update_last_applied(merged, &base, applied, manager))
+        .map_err(|conflicts| conflict_status(&conflicts))
 }
 
 struct Request<'a> {
@@ -113,19 +116,26 @@ impl Request<'_> {
                 ..self.applier.clone()
             });
         }
+
         let mut merged = typed::merge(schema_ref, Some(&live), Some(self.applied)).unwrap_or_else(|| live.clone());
         let set = typed::field_set(schema_ref, self.applied).without_below(self.ignored);
         let last = managers.position(self.applier).map(|at| managers.0.remove(at));
         if let Some(last) = &last {
             merged = prune(schema_ref, merged, &managers, &last.owned, &set);
         }
-        transfer_ownership(&mut managers, self.applier, &compare(schema_ref, &live, &merged, self.ignored), force)?;
-        managers.0.iter_mut().for_each(|entry| _ = entry.owned.remove_all(&UNOWNED_FIELDS));
+
+        let changed = compare(schema_ref, &live, &merged, self.ignored);
+        transfer_ownership(&mut managers, self.applier, &changed, force)?;
+        for entry in &mut managers.0 {
+            entry.owned.remove_all(&UNOWNED_FIELDS);
+        }
+
         let set = set.difference(&UNOWNED_FIELDS);
         managers.0.push(match last.filter(|last| last.owned == set && merged == live) {
             Some(unchanged) => Manager { api_version: self.applier.api_version.clone(), ..unchanged },
             None => Manager { owned: set, ..self.applier.clone() },
         });
+
         managers.drop_empty();
         managers.cap();
         managers.write(&mut merged);
@@ -164,6 +174,7 @@ fn transfer_ownership(
         conflicts.sort_by(|a, b| a.0.name.cmp(&b.0.name).then_with(|| a.0.display_name().cmp(&b.0.display_name())));
         return Err(conflicts);
     }
+
     for entry in managers.0.iter_mut().filter(|m| !m.is_same(applier)) {
         entry.owned.remove_all(&changed.written);
         entry.owned.remove_all(&changed.removed);
@@ -179,7 +190,8 @@ fn prune(schema_ref: SchemaRef, merged: Value, others: &Managers, last: &FieldSe
     let without =
         |gone: &FieldSet| typed::remove(schema_ref, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
     let paths = |value: &Value| typed::field_set(schema_ref, value).with_named_fields(schema_ref);
-    let (last, all) = (last.clone().with_named_fields(schema_ref), paths(&merged));
+    let last = last.clone().with_named_fields(schema_ref);
+    let all = paths(&merged);
     let owned: FieldSet = others.0.iter().map(|m| &m.owned).chain([now]).cloned().collect();
     let unowned = all.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(schema_ref));
     without(&all.difference(&paths(&without(&unowned))).intersection(&last))
@@ -206,6 +218,7 @@ pub fn track_update(
     if managers.0.is_empty() && old.is_some() {
         return;
     }
+
     let ignored = || reset_fields(kind, subresource).union(FieldSet::of(&["metadata", "managedFields"]));
     let before = match old {
         Some(old) => Cow::Borrowed(old),
@@ -222,6 +235,7 @@ pub fn track_update(
         }
         false => changes(),
     };
+
     let mut applier = Manager {
         name: manager.into(),
         operation,
@@ -237,15 +251,18 @@ pub fn track_update(
             entry.owned.remove_all(&changed.written);
         }
     }
+
     applier.owned = changed.written.difference(&UNOWNED_FIELDS);
     match own.map(|at| &mut managers.0[at]) {
         _ if applier.owned.is_empty() => {}
         Some(entry) => {
             entry.owned.add(applier.owned);
-            (entry.time, entry.api_version) = (applier.time, applier.api_version);
+            entry.time = applier.time;
+            entry.api_version = applier.api_version;
         }
         None => managers.0.push(applier),
     }
+
     managers.drop_empty();
     managers.cap();
     managers.write(new);
@@ -268,13 +285,15 @@ fn managers_before(old: Option<&Value>, new: &mut Value, subresource: &str) -> M
 
 /// Restores the old object if only `managedFields` timestamps changed, so that the write is a no-op.
 pub fn restore_times_if_unchanged(old: &Value, new: &mut Value) {
-    let (was, is) = (&old["metadata"], &new["metadata"]);
+    let was = &old["metadata"];
+    let is = &new["metadata"];
     if !meta::equal_except(was, is, &["managedFields", "resourceVersion"])
         || !meta::equal_except(old, new, &["metadata"])
     {
         return;
     }
-    let (before, after) = (meta::list_at(was, &["managedFields"]), meta::list_at(is, &["managedFields"]));
+    let before = meta::list_at(was, &["managedFields"]);
+    let after = meta::list_at(is, &["managedFields"]);
     if before.len() == after.len() && before.iter().zip(after).all(|(a, b)| meta::equal_except(a, b, &["time"])) {
         *new = old.clone();
     }
@@ -351,7 +370,7 @@ fn sorted(value: &Value) -> Value {
 
 fn schema_mismatch(kind: &Kind, applied: &Value, problems: &[String]) -> Status {
     let text = match problems {
-        [one] => one.clone(),
+        [only] => only.clone(),
         many => format!("errors:\n{}", many.iter().map(|p| format!("  {p}")).collect::<Vec<_>>().join("\n")),
     };
     Status::generic(format!(
@@ -381,6 +400,7 @@ fn conflict_status(conflicts: &[Conflict]) -> Status {
             }));
         }
     }
+
     let message = match (count, conflicts, causes.first()) {
         (1, [(manager, _)], Some(cause)) => {
             let path = meta::str_at(cause, &["field"]);

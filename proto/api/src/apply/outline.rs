@@ -33,9 +33,11 @@ pub(super) fn cached(
     if outline.len() > OUTLINE_BYTES_MAX {
         return compute();
     }
+
     if let Some(known) = KNOWN.with_borrow(|known| FieldSet::from_fields_v1(known.get(&outline)?)) {
         return known;
     }
+
     let owned = compute();
     // As text, which each object then copies.
     if let Some(fields) = skiff_json::parse_lazily(owned.to_fields_v1().to_string().as_bytes()) {

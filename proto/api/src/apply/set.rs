@@ -153,7 +153,8 @@ impl FieldSet {
         }
         let both = |ours: &Branch| {
             let theirs = other.branch(&ours.element)?;
-            let (is_member, below) = (ours.is_member && theirs.is_member, ours.below.intersection(&theirs.below));
+            let is_member = ours.is_member && theirs.is_member;
+            let below = ours.below.intersection(&theirs.below);
             (is_member || !below.is_empty()).then(|| Branch { element: ours.element.clone(), is_member, below })
         };
         FieldSet::of_sorted(self.branches().iter().filter_map(both).collect())
@@ -164,7 +165,8 @@ impl FieldSet {
         if other.is_empty() || self.is_empty() {
             return false;
         }
-        let (as_read, mut is_changed) = (self.as_read.clone(), false);
+        let as_read = self.as_read.clone();
+        let mut is_changed = false;
         self.branches_mut().retain_mut(|ours| {
             let Some(theirs) = other.branch(&ours.element) else { return true };
             is_changed |= ours.below.remove_all(&theirs.below) || ours.is_member && theirs.is_member;

@@ -16,9 +16,9 @@ pub(super) enum NodeKind<'a> {
 }
 
 /// `one` and `other` are the node's old and new values, if present.
-pub(super) fn node_kind<'k>(schema: SchemaRef<'k>, one: Option<&Value>, other: Option<&Value>) -> NodeKind<'k> {
+pub(super) fn node_kind<'k>(schema: SchemaRef<'k>, left: Option<&Value>, right: Option<&Value>) -> NodeKind<'k> {
     match schema {
-        SchemaRef::Open if [one, other].into_iter().flatten().all(Value::is_object) => NodeKind::Map,
+        SchemaRef::Open if [left, right].into_iter().flatten().all(Value::is_object) => NodeKind::Map,
         SchemaRef::Open => NodeKind::Leaf,
         SchemaRef::Type(def) if def.atomic => NodeKind::Leaf,
         SchemaRef::Type(_) => NodeKind::Map,
@@ -82,6 +82,7 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
     if value.is_null() {
         return;
     }
+
     let at = |path: &[PathElement]| path.iter().map(|e| e.to_string()).collect::<String>();
     let expected = |what: &str, path: &[PathElement]| format!("{}: expected {what}, got {}", at(path), go_value(value));
     match schema {
@@ -117,7 +118,7 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
         },
         SchemaRef::Open => {}
         SchemaRef::Shape(shape) => {
-            let (what, ok) = match shape {
+            let (type_name, is_valid) = match shape {
                 Shape::String | Shape::Bytes | Shape::Time | Shape::MicroTime | Shape::Duration => {
                     ("string", value.is_string())
                 }
@@ -125,8 +126,8 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
                 Shape::Bool => ("boolean", value.is_boolean()),
                 _ => ("", true),
             };
-            if !ok {
-                found.push(expected(what, path));
+            if !is_valid {
+                found.push(expected(type_name, path));
             }
         }
     }
@@ -190,28 +191,37 @@ pub(super) fn merge(schema: SchemaRef, live: Option<&Value>, config: Option<&Val
         _ if live.is_none() || config.is_none() => leaf(),
         NodeKind::Leaf => leaf(),
         NodeKind::Map => {
-            let (a, b) = (members(live), members(config));
-            if a.is_none_or(Map::is_empty) && b.is_none_or(Map::is_empty) {
+            let live_side = members(live);
+            let config_side = members(config);
+            if live_side.is_none_or(Map::is_empty) && config_side.is_none_or(Map::is_empty) {
                 return leaf();
             }
+
             let mut out = Map::new();
-            let keys = a.into_iter().flatten().map(|(k, _)| k);
-            let more = b.into_iter().flatten().map(|(k, _)| k).filter(|k| a.is_none_or(|a| !a.contains_key(*k)));
-            for key in keys.chain(more) {
+            let keys = live_side.into_iter().flatten().map(|(k, _)| k);
+            let added_keys = config_side
+                .into_iter()
+                .flatten()
+                .map(|(k, _)| k)
+                .filter(|k| live_side.is_none_or(|live_side| !live_side.contains_key(*k)));
+            for key in keys.chain(added_keys) {
                 let below = schema.field(key);
-                if let Some(merged) = merge(below, a.and_then(|m| m.get(key)), b.and_then(|m| m.get(key))) {
+                if let Some(merged) =
+                    merge(below, live_side.and_then(|m| m.get(key)), config_side.and_then(|m| m.get(key)))
+                {
                     out.insert(key.clone(), merged);
                 }
             }
             Some(Value::Object(out))
         }
         NodeKind::List(list) => {
-            let (a, b) = (items(live), items(config));
-            if a.is_none_or(Vec::is_empty) && b.is_none_or(Vec::is_empty) {
+            let live_side = items(live);
+            let config_side = items(config);
+            if live_side.is_none_or(Vec::is_empty) && config_side.is_none_or(Vec::is_empty) {
                 return leaf();
             }
             let empty = Vec::new();
-            Some(Value::Array(merge_lists(list, a.unwrap_or(&empty), b.unwrap_or(&empty))))
+            Some(Value::Array(merge_lists(list, live_side.unwrap_or(&empty), config_side.unwrap_or(&empty))))
         }
     }
 }
@@ -224,11 +234,14 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
     // Reversed so that the first of several items with the same key wins.
     let in_live: HashMap<&PathElement, &Value> = left.iter().zip(live).rev().collect();
     let in_config: HashSet<&PathElement> = right.iter().collect();
+
     let mut shared = right.iter().filter(|name| in_live.contains_key(name));
     let mut next_shared = shared.next();
     let mut done = HashSet::new();
     let mut out = Vec::with_capacity(left.len().max(right.len()));
-    let (mut l, mut r) = (0, 0);
+    let mut l = 0;
+    let mut r = 0;
+
     while l < left.len() || r < right.len() {
         if l < left.len() && r < right.len() {
             let name = &left[l];
@@ -245,6 +258,7 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
                 continue;
             }
         }
+
         if l < left.len() {
             let name = &left[l];
             if !in_config.contains(name) {
@@ -256,6 +270,7 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
                 l += 1;
             }
         }
+
         if r < right.len() {
             let name = &right[r];
             done.insert(name);
@@ -278,11 +293,12 @@ pub(super) fn remove(schema: SchemaRef, value: &Value, removed: &FieldSet) -> Op
             if map.is_empty() {
                 return Some(value.clone());
             }
+
             let mut out = Map::new();
             for (key, member) in map {
-                let left = remove_at(schema.field(key), member, removed.branch(&PathElement::Field(key.clone())));
-                if let Some(left) = left {
-                    out.insert(key.clone(), left);
+                let remaining = remove_at(schema.field(key), member, removed.branch(&PathElement::Field(key.clone())));
+                if let Some(remaining) = remaining {
+                    out.insert(key.clone(), remaining);
                 }
             }
             (!out.is_empty()).then_some(Value::Object(out))
@@ -292,8 +308,9 @@ pub(super) fn remove(schema: SchemaRef, value: &Value, removed: &FieldSet) -> Op
             if all.is_empty() {
                 return Some(value.clone());
             }
-            let left = |item| remove_at(SchemaRef::of(&list.item), item, removed.branch(&element(list, item)));
-            let out: Vec<Value> = all.iter().filter_map(left).collect();
+
+            let remaining = |item| remove_at(SchemaRef::of(&list.item), item, removed.branch(&element(list, item)));
+            let out: Vec<Value> = all.iter().filter_map(remaining).collect();
             (!out.is_empty()).then_some(Value::Array(out))
         }
     }

@@ -166,6 +166,7 @@ fn weight_at(value: &dyn Val, depth: usize) -> u64 {
     if depth > DEPTH_MAX {
         return UNITS.unsigned_abs();
     }
+
     let inner = |value: &dyn Val| weight_at(value, depth + 1);
     if let Some(text) = value.downcast_ref::<CelString<'_>>() {
         return 1 + text.inner().len() as u64 / 10;

@@ -93,6 +93,7 @@ fn request<'s>() -> Type<'s> {
             ("extra", Type::map(Type::list(Type::String))),
         ],
     );
+
     Type::object(
         "kubernetes.AdmissionRequest",
         vec![
@@ -137,5 +138,6 @@ fn namespace<'s>() -> Type<'s> {
         "kubernetes.NamespaceStatus",
         vec![("conditions", Type::list(Type::Dyn)), ("phase", Type::String)],
     );
+
     Type::object("kubernetes.Namespace", vec![("metadata", metadata), ("spec", spec), ("status", status)])
 }

@@ -98,14 +98,17 @@ impl Level {
 
 /// An upper bound on the nesting depth. Both sides of an operator are counted together.
 fn depth(text: &str) -> usize {
-    let (mut around, mut level): (Vec<Level>, Level) = Default::default();
+    let mut around: Vec<Level> = Vec::new();
+    let mut level = Level::default();
     let close = |around: &mut Vec<Level>, level: &mut Level| {
         let Some(mut outer) = around.pop() else { return false };
         outer.inner = outer.inner.max(level.depth());
         *level = outer;
         true
     };
-    let (mut rest, mut before) = (text.chars(), ' ');
+
+    let mut rest = text.chars();
+    let mut before = ' ';
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     while let Some(c) = rest.next() {
         let next = rest.clone().next();
@@ -132,6 +135,7 @@ fn depth(text: &str) -> usize {
         }
         before = c;
     }
+
     while close(&mut around, &mut level) {}
     level.depth()
 }

@@ -46,6 +46,7 @@ impl DeviceSelectors {
                 Program::compile(expression, &["device"]).map_err(|error| format!("CEL compile error: {error}"))?;
             self.programs.insert(expression.into(), program);
         }
+
         let mut missing = Vec::new();
         loop {
             self.scope.set("device", device_value(driver, device, &missing));
@@ -83,17 +84,18 @@ fn device_value(driver: &str, device: &Value, empty_domains: &[String]) -> Boxed
         }
         map(domains.into_iter().map(|(domain, members)| (domain, map(members))))
     };
+
     map([
         ("driver", from_json(&driver.into(), &Untyped)),
         ("allowMultipleAllocations", from_json(&(device["allowMultipleAllocations"] == true).into(), &Untyped)),
         ("attributes", by_domain(&device["attributes"], attribute)),
-        ("capacity", by_domain(&device["capacity"], |one| amount(&one["value"]))),
+        ("capacity", by_domain(&device["capacity"], |capacity| amount(&capacity["value"]))),
     ])
 }
 
-fn attribute(one: &Value) -> Option<BoxedVal> {
-    match one["version"].as_str() {
+fn attribute(value: &Value) -> Option<BoxedVal> {
+    match value["version"].as_str() {
         Some(text) => version(text),
-        None => Some(from_json(one.as_object()?.values().next()?, &Untyped)),
+        None => Some(from_json(value.as_object()?.values().next()?, &Untyped)),
     }
 }

@@ -39,6 +39,7 @@ pub(super) fn unescaped(name: &str) -> String {
     if let Some(word) = inner.filter(|word| RESERVED.contains(word)) {
         return word.to_string();
     }
+
     let mut out = String::with_capacity(name.len());
     let mut rest = name;
     while let Some(first) = rest.chars().next() {
@@ -66,6 +67,7 @@ pub(super) fn escaped(name: &str) -> Option<String> {
     if RESERVED.contains(&name) {
         return Some(format!("__{name}__"));
     }
+
     let mut out = String::with_capacity(name.len());
     let mut rest = name;
     while let Some(first) = rest.chars().next() {

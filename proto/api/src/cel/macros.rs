@@ -21,6 +21,7 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_overload("@pairs", "@pairs", vec![DYN_TYPE], pairs)?;
     env.add_overload("@map", "@map", vec![LIST_TYPE], map_of_pairs)?;
     env.add_overload("@merged", "@merged", vec![LIST_TYPE], merged)?;
+
     for (name, loops) in
         [("all", Loop::All), ("exists", Loop::Exists), ("exists_one", Loop::One), ("existsOne", Loop::One)]
     {
@@ -32,6 +33,7 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
         env.add_macro(two_variable_macro(name, 3, loops))?;
         env.add_macro(two_variable_macro(name, 4, loops))?;
     }
+
     env.add_macro(Macro::receiver("bind", 3, |helper, target, args| {
         if !target.as_ref().is_some_and(|target| matches!(&target.expr, Expr::Ident(name) if name == "cel")) {
             return Ok(None);
@@ -74,7 +76,8 @@ fn two_variable_macro(name: &str, args: usize, loops: Loop) -> Macro {
         let mut args = std::mem::take(args).into_iter();
         let mut next = || args.next().unwrap_or_default();
         let names = [named(helper, next())?, named(helper, next())?];
-        let (first, second) = (next(), args.next());
+        let first = next();
+        let second = args.next();
         let mut builder = ComprehensionBuilder { helper, names };
         let range = builder.call("@pairs", vec![range]);
         Ok(Some(builder.loops(loops, range, first, second)))
@@ -101,7 +104,8 @@ impl ComprehensionBuilder<'_, '_> {
             Loop::One => {
                 let one = self.literal(LiteralValue::Int(1.into()));
                 let found = self.collect(range, Some(first), one);
-                let (count, one) = (self.call("size", vec![found]), self.literal(LiteralValue::Int(1.into())));
+                let count = self.call("size", vec![found]);
+                let one = self.literal(LiteralValue::Int(1.into()));
                 self.call(operators::EQUALS, vec![count, one])
             }
             Loop::List | Loop::Map | Loop::Entries => {
@@ -116,6 +120,7 @@ impl ComprehensionBuilder<'_, '_> {
                 } else {
                     element
                 };
+
                 let all = self.collect(range, filter, element);
                 match loops {
                     Loop::Map => self.call("@map", vec![all]),
@@ -129,7 +134,8 @@ impl ComprehensionBuilder<'_, '_> {
     /// `all` and `exists`.
     fn fold(&mut self, range: IdedExpr, predicate: IdedExpr, all: bool) -> IdedExpr {
         let predicate = self.inside(predicate);
-        let (accu, seen) = (self.ident(RESULT), self.ident(RESULT));
+        let accu = self.ident(RESULT);
+        let seen = self.ident(RESULT);
         let step = self.call(if all { operators::LOGICAL_AND } else { operators::LOGICAL_OR }, vec![accu, predicate]);
         let keep_going = if all { seen } else { self.call(operators::LOGICAL_NOT, vec![seen]) };
         let condition = self.call(operators::NOT_STRICTLY_FALSE, vec![keep_going]);
@@ -143,7 +149,8 @@ impl ComprehensionBuilder<'_, '_> {
         let accu = self.ident(RESULT);
         let mut step = self.call(operators::ADD, vec![accu, item]);
         if let Some(filter) = filter {
-            let (filter, otherwise) = (self.inside(filter), self.ident(RESULT));
+            let filter = self.inside(filter);
+            let otherwise = self.ident(RESULT);
             step = self.call(operators::CONDITIONAL, vec![filter, step, otherwise]);
         }
         let init = self.helper.next_expr(Expr::List(ListExpr::new(Vec::new())));
@@ -176,7 +183,8 @@ impl ComprehensionBuilder<'_, '_> {
     }
 
     fn part(&mut self, at: usize) -> IdedExpr {
-        let (pair, at) = (self.ident(PAIR), self.literal(LiteralValue::Int(i64::from(at > 0).into())));
+        let pair = self.ident(PAIR);
+        let at = self.literal(LiteralValue::Int(i64::from(at > 0).into()));
         self.call(operators::INDEX, vec![pair, at])
     }
 
@@ -219,13 +227,14 @@ fn pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionE
 fn map_of_pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [all] = take(args)?;
     let all = all.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
-    let one = |pair: &Item<'v>| -> Result<(CelMapKey<'v>, Box<dyn Val + 'v>), ExecutionError> {
+    let entry = |pair: &Item<'v>| -> Result<(CelMapKey<'v>, Box<dyn Val + 'v>), ExecutionError> {
         match pair.downcast_ref::<CelList<'v>>().map(CelList::inner) {
             Some([key, value]) => Ok((key.clone().try_into()?, value.clone())),
             _ => Err(ExecutionError::missing_argument_or_target()),
         }
     };
-    Ok(CowVal::owned(CelMap::from(all.inner().iter().map(one).collect::<Result<HashMap<_, _>, _>>()?)))
+    let entries = all.inner().iter().map(entry).collect::<Result<HashMap<_, _>, _>>()?;
+    Ok(CowVal::owned(CelMap::from(entries)))
 }
 
 /// Merges maps. Duplicate keys are an error.
@@ -233,9 +242,9 @@ fn merged<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Execution
     let [all] = take(args)?;
     let all = all.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
     let mut out: HashMap<CelMapKey<'v>, Box<dyn Val + 'v>> = HashMap::new();
-    for one in all.inner() {
-        let one = one.downcast_ref::<CelMap<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
-        for (key, value) in one.inner() {
+    for members in all.inner() {
+        let members = members.downcast_ref::<CelMap<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
+        for (key, value) in members.inner() {
             if out.insert(key.clone(), value.clone()).is_some() {
                 return Err(ExecutionError::function_error("transformMapEntry", "insert failed: key already exists"));
             }

@@ -43,7 +43,7 @@ fn rewrite(expression: IdedExpr, loops: u32) -> IdedExpr {
             Expr::List(list)
         }
         Expr::Map(map) => {
-            Expr::Map(MapExpr { entries: map.entries.into_iter().map(|one| entry(one, loops)).collect() })
+            Expr::Map(MapExpr { entries: map.entries.into_iter().map(|item| entry(item, loops)).collect() })
         }
         Expr::Select(mut select) => {
             select.operand = Box::new(rewrite(*select.operand, loops));
@@ -58,10 +58,10 @@ fn rewrite(expression: IdedExpr, loops: u32) -> IdedExpr {
 
 fn entry(entry: IdedEntryExpr, loops: u32) -> IdedEntryExpr {
     let expr = match entry.expr {
-        EntryExpr::MapEntry(one) => EntryExpr::MapEntry(MapEntryExpr {
-            key: rewrite(one.key, loops),
-            value: weighed(rewrite(one.value, loops), "@weigh"),
-            optional: one.optional,
+        EntryExpr::MapEntry(pair) => EntryExpr::MapEntry(MapEntryExpr {
+            key: rewrite(pair.key, loops),
+            value: weighed(rewrite(pair.value, loops), "@weigh"),
+            optional: pair.optional,
         }),
         field @ EntryExpr::StructField(_) => field,
     };
@@ -70,14 +70,14 @@ fn entry(entry: IdedEntryExpr, loops: u32) -> IdedEntryExpr {
 
 /// Rewrites `Object.spec{replicas: 3}` to a constructor call.
 fn construction(object: StructExpr, loops: u32) -> Expr {
-    let field = |one: IdedEntryExpr| match one.expr {
+    let field = |item: IdedEntryExpr| match item.expr {
         EntryExpr::StructField(field) => {
             let key = literal(LiteralValue::String(unescaped(&field.field).into()));
             let value = weighed(rewrite(field.value, loops), "@weigh");
             let expr = EntryExpr::MapEntry(MapEntryExpr { key, value, optional: field.optional });
-            IdedEntryExpr { id: one.id, expr }
+            IdedEntryExpr { id: item.id, expr }
         }
-        EntryExpr::MapEntry(_) => entry(one, loops),
+        EntryExpr::MapEntry(_) => entry(item, loops),
     };
     let fields = Expr::Map(MapExpr { entries: object.entries.into_iter().map(field).collect() });
     called("@object", vec![literal(LiteralValue::String(object.type_name.into())), bare(fields)])
@@ -86,6 +86,7 @@ fn construction(object: StructExpr, loops: u32) -> Expr {
 fn call(mut call: CallExpr, loops: u32) -> Expr {
     call.target = call.target.map(|target| Box::new(rewrite(*target, loops)));
     call.args = call.args.into_iter().map(|arg| rewrite(arg, loops)).collect();
+
     match call.func_name.as_str() {
         operators::OPT_SELECT => {
             if let Some(Expr::Literal(LiteralValue::String(field))) = call.args.get_mut(1).map(|field| &mut field.expr)
@@ -123,25 +124,31 @@ fn call(mut call: CallExpr, loops: u32) -> Expr {
 /// Rewrites a named function call, charging for the size of every argument.
 fn function(mut call: CallExpr) -> Expr {
     let target = call.target.as_deref().and_then(|target| match &target.expr {
-        Expr::Ident(space) => Some(format!("{space}.{}", call.func_name)).filter(|name| is_function(name)),
+        Expr::Ident(namespace) => Some(format!("{namespace}.{}", call.func_name)).filter(|name| is_function(name)),
         _ => None,
     });
-    let by = match target.as_deref().unwrap_or(&call.func_name) {
+    let meter = match target.as_deref().unwrap_or(&call.func_name) {
         name if QUADRATIC.contains(&name) => "@square",
         "size" => "@text",
         _ => "@weigh",
     };
-    call.args = call.args.into_iter().map(|arg| weighed(arg, by)).collect();
+
+    call.args = call.args.into_iter().map(|arg| weighed(arg, meter)).collect();
     if target.is_none() {
-        let by = if call.func_name == "check" { "@ruling" } else { by };
-        call.target = call.target.map(|target| Box::new(weighed(*target, by)));
+        let meter = if call.func_name == "check" { "@ruling" } else { meter };
+        call.target = call.target.map(|target| Box::new(weighed(*target, meter)));
         if let Some((_, metered_name)) = EXPENSIVE.iter().find(|(name, _)| *name == call.func_name) {
             call.func_name = (*metered_name).to_string();
             call.args.push(bare(Expr::Ident(BUDGET.into())));
         }
     }
+
     // The argument is only a number, so charge for the resulting list.
-    if target.as_deref() == Some("lists.range") { weighed(bare(Expr::Call(call)), by).expr } else { Expr::Call(call) }
+    if target.as_deref() == Some("lists.range") {
+        weighed(bare(Expr::Call(call)), meter).expr
+    } else {
+        Expr::Call(call)
+    }
 }
 
 fn comprehension(mut over: ComprehensionExpr, loops: u32) -> ComprehensionExpr {

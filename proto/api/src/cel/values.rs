@@ -58,11 +58,11 @@ pub(crate) fn from_json(value: &Value, typed: &dyn ValueSchema) -> Box<dyn Val> 
             Box::new(CelList::from(items.iter().map(|item| from_json(item, inner)).collect::<Vec<_>>()))
         }
         Value::Object(members) => {
-            let one = |(name, value): (&String, &Value)| {
+            let entry = |(name, value): (&String, &Value)| {
                 let inner = typed.member(name).or_else(|| typed.additional()).unwrap_or(&Untyped);
                 (CelMapKey::from(name.clone()), from_json(value, inner))
             };
-            Box::new(CelMap::from(members.iter().map(one).collect::<HashMap<_, _>>()))
+            Box::new(CelMap::from(members.iter().map(entry).collect::<HashMap<_, _>>()))
         }
     }
 }
@@ -91,11 +91,11 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
         return items.inner().iter().map(|item| to_json(&**item)).collect();
     }
     if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
-        let one = |(key, member): (&CelMapKey<'_>, &Item<'_>)| match key {
+        let entry = |(key, member): (&CelMapKey<'_>, &Item<'_>)| match key {
             CelMapKey::String(key) => Ok((key.inner().to_string(), to_json(&**member)?)),
             other => Err(format!("map key {other:?} is not a string")),
         };
-        let mut members = members.inner().iter().map(one).collect::<Result<Vec<_>, _>>()?;
+        let mut members = members.inner().iter().map(entry).collect::<Result<Vec<_>, _>>()?;
         members.sort_by(|a, b| a.0.cmp(&b.0));
         return Ok(Value::Object(members.into_iter().collect()));
     }
@@ -109,6 +109,7 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
     if let Some(bytes) = value.downcast_ref::<CelBytes<'_>>() {
         return Ok(skiff_types::base64::encode(bytes.inner()).into());
     }
+
     let scalar = value.downcast_ref::<CelBool>().map(|flag| Value::from(*flag.inner()));
     scalar
         .or_else(|| value.downcast_ref::<CelInt>().map(|number| Value::from(*number.inner())))
@@ -154,7 +155,8 @@ fn parts_at(value: &dyn Val, path: &str, visit: &mut dyn FnMut(&str, &str)) {
 
 /// Formats a duration for JSON: `90s`, `1.5s`.
 fn seconds(duration: chrono::Duration) -> String {
-    let (integer, rest) = (duration.num_seconds(), duration.subsec_nanos().abs());
+    let integer = duration.num_seconds();
+    let rest = duration.subsec_nanos().abs();
     let fraction = if rest == 0 { String::new() } else { format!(".{rest:09}").trim_end_matches('0').to_string() };
     format!("{integer}{fraction}s")
 }
@@ -165,6 +167,7 @@ fn duration(text: &str) -> Option<chrono::Duration> {
         Some(rest) => (-1.0, rest),
         None => (1.0, text.strip_prefix('+').unwrap_or(text)),
     };
+
     let mut nanoseconds = 0.0;
     while !rest.is_empty() && rest != "0" {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
@@ -183,6 +186,7 @@ fn duration(text: &str) -> Option<chrono::Duration> {
         nanoseconds += number.parse::<f64>().ok()? * unit;
         rest = after;
     }
+
     #[expect(clippy::cast_possible_truncation, reason = "out-of-range floats saturate")]
     Some(chrono::Duration::nanoseconds((sign * nanoseconds) as i64))
 }

@@ -104,16 +104,17 @@ fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Valu
     if found != desired {
         return Err(format!("invalid groupVersion (expected {desired}, received {found})"));
     }
-    for (what, before, after) in [
+    for (field, before, after) in [
         ("kind", meta::kind(original), meta::kind(&converted)),
         ("name", meta::name(original), meta::name(&converted)),
         ("namespace", meta::namespace(original), meta::namespace(&converted)),
         ("UID", meta::uid(original), meta::uid(&converted)),
     ] {
         if before != after {
-            return Err(format!("must have the same {what}: {before} != {after}"));
+            return Err(format!("must have the same {field}: {before} != {after}"));
         }
     }
+
     let returned =
         converted.get("metadata").and_then(Value::as_object).ok_or("missing metadata in converted object")?;
     let mut metadata = original.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
@@ -129,6 +130,7 @@ fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Valu
             }
         }
     }
+
     converted["metadata"] = Value::Object(metadata);
     Ok(converted)
 }
@@ -137,7 +139,8 @@ fn check_map(key: &str, map: &Map) -> Result<(), String> {
     if let Some((name, _)) = map.iter().find(|(_, value)| !value.is_string()) {
         return Err(format!("metadata.{key}[{name}] must be a string"));
     }
-    let (mut errors, path) = (Errors::new(), Path::new("metadata").child(key));
+    let mut errors = Errors::new();
+    let path = Path::new("metadata").child(key);
     match key {
         "labels" => metadata::labels(&mut errors, Some(map), &path),
         _ => metadata::annotations(&mut errors, Some(map), &path),

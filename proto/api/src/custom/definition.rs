@@ -214,7 +214,7 @@ impl Definition {
 
     /// Whether both CRDs produce the same kinds, ignoring other status fields.
     pub fn is_served_as(&self, other: &Definition) -> bool {
-        let parts = |one: &'_ Definition| (one.metadata.generation, one.is(CONDITION_ESTABLISHED));
+        let parts = |definition: &'_ Definition| (definition.metadata.generation, definition.is(CONDITION_ESTABLISHED));
         self.metadata.uid == other.metadata.uid
             && parts(self) == parts(other)
             && self.status.accepted_names == other.status.accepted_names

@@ -22,15 +22,18 @@ const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
 
 /// The kinds of a CRD, preferred version first. Empty if the CRD is not established or would shadow a built-in kind.
 pub fn kinds(definition: &Definition) -> Vec<Kind> {
-    let (spec, names) = (&definition.spec, &definition.status.accepted_names);
+    let spec = &definition.spec;
+    let names = &definition.status.accepted_names;
     if !definition.is(CONDITION_ESTABLISHED) || stored(&spec.group, &names.plural).is_some() {
         return Vec::new();
     }
+
     let storage = spec.versions.iter().find(|v| v.storage).map(|v| v.name.clone()).unwrap_or_default();
     let hash = storage_version_hash(&spec.group, &storage, &names.kind);
     let versions = Arc::new(Versions::of(definition));
     let mut served: Vec<&Version> = spec.versions.iter().filter(|v| v.served).collect();
     served.sort_by_cached_key(|version| Reverse(priority(&version.name)));
+
     let of_version = |version: &Version| {
         let schema = versions.schema(&api_version(&spec.group, &version.name));
         Kind {

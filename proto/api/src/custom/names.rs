@@ -60,11 +60,13 @@ pub fn desired_status(definition: &Definition, object: &Value, others: &TakenNam
     let is_established = definition.is(CONDITION_ESTABLISHED);
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
     status["acceptedNames"] = as_json(&accepted);
+
     let names = match &conflict {
         None => ("True", "NoConflicts", "no conflicts found".to_string()),
         Some((reason, name)) => ("False", *reason, format!("{name:?} is already in use")),
     };
     set(&mut status, CONDITION_NAMES_ACCEPTED, names, now);
+
     // An established CRD remains served under its accepted names.
     let established = match (&conflict, is_established) {
         (_, true) => None,
@@ -78,10 +80,12 @@ pub fn desired_status(definition: &Definition, object: &Value, others: &TakenNam
     if let Some(established) = established {
         set(&mut status, CONDITION_ESTABLISHED, established, now);
     }
+
     if let Some(approval) = Approval::of(object) {
         let (value, reason) = approval.condition();
         set(&mut status, CONDITION_CONFORMANT, (value, reason, approval.message(object)), now);
     }
+
     (object.get("status") != Some(&status)).then_some(status)
 }
 
@@ -111,6 +115,7 @@ fn accept(requested: &Names, previous: &Names, others: &TakenNames) -> (Names, O
         conflict.get_or_insert((reason, name.to_string()));
         previous.to_string()
     };
+
     let mut accepted = Names {
         plural: take(&others.resources, &requested.plural, &previous.plural, "PluralConflict"),
         singular: take(&others.resources, &requested.singular, &previous.singular, "SingularConflict"),
@@ -129,6 +134,7 @@ fn accept(requested: &Names, previous: &Names, others: &TakenNames) -> (Names, O
     };
     accepted.kind = take(&others.kinds, &requested.kind, &previous.kind, "KindConflict");
     accepted.list_kind = take(&others.kinds, &requested.list_kind, &previous.list_kind, "ListKindConflict");
+
     (accepted, conflict)
 }
 

@@ -31,7 +31,9 @@ impl Versions {
             let text = version.schema.schema.as_ref()?.get().as_bytes();
             Some((name(version), Arc::new(Document::packed(text))))
         };
-        let (mut selectable, mut selectable_as_stored) = (Vec::new(), Vec::new());
+
+        let mut selectable = Vec::new();
+        let mut selectable_as_stored = Vec::new();
         for version in &spec.versions {
             for field in version.selectable_fields.iter().map(|field| strip_leading_dot(&field.json_path)) {
                 selectable_as_stored.extend(version.storage.then(|| field.clone()));
@@ -40,6 +42,7 @@ impl Versions {
                 }
             }
         }
+
         Versions {
             stored_as: spec.versions.iter().find(|version| version.storage).map(name).unwrap_or_default(),
             schemas: spec.versions.iter().filter_map(schema).collect(),

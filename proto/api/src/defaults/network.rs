@@ -18,6 +18,7 @@ pub(crate) fn service(map: &mut Map) {
                 with(config, "clientIP", |ip| or(ip, "timeoutSeconds", AFFINITY_SECONDS));
             });
         }
+
         or(spec, "type", "ClusterIP");
         each(spec, "ports", |port| {
             or(port, "protocol", "TCP");
@@ -28,22 +29,25 @@ pub(crate) fn service(map: &mut Map) {
                 port.insert("targetPort".into(), number);
             }
         });
+
         let kind = text(spec, "type").to_string();
-        let outside = matches!(kind.as_str(), "NodePort" | "LoadBalancer");
-        let external_ips =
+        let has_node_ports = matches!(kind.as_str(), "NodePort" | "LoadBalancer");
+        let has_external_ips =
             kind == "ClusterIP" && spec.get("externalIPs").and_then(Value::as_array).is_some_and(|l| !l.is_empty());
-        if outside || external_ips {
+        if has_node_ports || has_external_ips {
             or(spec, "externalTrafficPolicy", "Cluster");
         }
-        if outside || kind == "ClusterIP" {
+        if has_node_ports || kind == "ClusterIP" {
             or(spec, "internalTrafficPolicy", "Cluster");
         }
         if kind == "LoadBalancer" {
             or(spec, "allocateLoadBalancerNodePorts", true);
         }
     });
-    let balanced = map.get("spec").is_some_and(|s| s.get("type").and_then(Value::as_str) == Some("LoadBalancer"));
-    if balanced {
+
+    let is_load_balancer =
+        map.get("spec").is_some_and(|s| s.get("type").and_then(Value::as_str) == Some("LoadBalancer"));
+    if is_load_balancer {
         with(map, "status", |status| {
             with(status, "loadBalancer", |lb| {
                 each(lb, "ingress", |ingress| {

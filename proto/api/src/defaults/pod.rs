@@ -18,11 +18,13 @@ pub(crate) fn pod(map: &mut Map, old: &Value) {
         if old["spec"].as_object().is_some_and(|old| old.is_copy_of(spec)) {
             return;
         }
+
         // Requests default to limits first, because later defaults depend on them.
         for list in ["initContainers", "containers"] {
             each(spec, list, |container| with(container, "resources", requests_from_limits));
         }
         pod_level_resources(spec);
+
         if spec.get("terminationGracePeriodSeconds").and_then(Value::as_i64).is_some_and(|seconds| seconds < 0) {
             spec.insert("terminationGracePeriodSeconds".into(), 1.into());
         }
@@ -32,8 +34,10 @@ pub(crate) fn pod(map: &mut Map, old: &Value) {
                 each(spec, list, |container| each(container, "ports", host_port));
             }
         }
+
         pod_spec(spec);
     });
+
     with(map, "status", |status| or(status, "phase", "Pending"));
 }
 
@@ -76,6 +80,7 @@ pub(crate) fn container_totals(spec: Option<&Map>, kind: &str) -> BTreeMap<Strin
     let containers = |list: &str| spec.and_then(|spec| spec.get(list)).and_then(Value::as_array).into_iter().flatten();
     // For each resource: the total of long-running containers, and the peak including an init container.
     let mut totals: BTreeMap<String, (Quantity, Quantity)> = BTreeMap::new();
+
     for list in ["initContainers", "containers"] {
         for container in containers(list) {
             let keeps_running = list == "containers" || meta::str_at(container, &["restartPolicy"]) == "Always";
@@ -90,19 +95,18 @@ pub(crate) fn container_totals(spec: Option<&Map>, kind: &str) -> BTreeMap<Strin
             }
         }
     }
+
     totals.into_iter().map(|(name, (_, peak))| (name, peak)).collect()
 }
 
 /// Completes partial pod-level resources: huge page limits from the containers', then requests from the containers' or
 /// else from the pod's limits.
 fn pod_level_resources(spec: &mut Map) {
-    if spec
-        .get("resources")
-        .and_then(Value::as_object)
-        .is_none_or(|r| !r.contains_key("limits") && !r.contains_key("requests"))
-    {
+    let resources = spec.get("resources").and_then(Value::as_object);
+    if resources.is_none_or(|amounts| !amounts.contains_key("limits") && !amounts.contains_key("requests")) {
         return;
     }
+
     let [requests, limits] = ["requests", "limits"].map(|kind| container_totals(Some(spec), kind));
     with(spec, "resources", |resources| {
         for (name, total) in limits.iter().filter(|(name, _)| name.starts_with(HUGE_PAGES)) {
@@ -111,6 +115,7 @@ fn pod_level_resources(spec: &mut Map) {
                 with(resources, "limits", |limits| or(limits, name, total.to_string()));
             }
         }
+
         let Some(limits) = resources.get("limits").and_then(Value::as_object) else { return };
         let of_containers = requests.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
         let of_limits =
@@ -131,11 +136,13 @@ pub(crate) fn pod_spec(spec: &mut Map) {
     each(spec, "volumes", volume);
     with(spec, "resources", round_resources);
     with(spec, "overhead", round);
+
     or(spec, "restartPolicy", "Always");
     or(spec, "terminationGracePeriodSeconds", 30);
     or(spec, "dnsPolicy", "ClusterFirst");
     or(spec, "securityContext", empty());
     or(spec, "schedulerName", "default-scheduler");
+
     // The deprecated `serviceAccount` field mirrors `serviceAccountName`.
     let account = match (text(spec, "serviceAccountName"), text(spec, "serviceAccount")) {
         ("", old) => old.to_string(),
@@ -152,6 +159,7 @@ fn container(container: &mut Map) {
     or(container, "imagePullPolicy", policy);
     or(container, "terminationMessagePath", "/dev/termination-log");
     or(container, "terminationMessagePolicy", "File");
+
     each(container, "ports", |port| or(port, "protocol", "TCP"));
     each(container, "env", |env| {
         with(env, "valueFrom", |from| {
@@ -160,6 +168,7 @@ fn container(container: &mut Map) {
         });
     });
     with(container, "resources", round_resources);
+
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         with(container, name, probe);
     }
@@ -191,18 +200,20 @@ pub(crate) fn pull_policy(image: &str) -> &'static str {
         None => (image, None),
     };
     let last = name.rsplit('/').next().unwrap_or(name);
+
     let is_component = |part: &str| {
         let is_inner = |c: char| c.is_ascii_alphanumeric() || "._-:[]".contains(c);
         part.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
             && !part.ends_with(['.', '_', '-', ':'])
             && part.chars().all(is_inner)
     };
-    let readable = name.split('/').all(is_component);
+    let is_well_formed = name.split('/').all(is_component);
     let repository_is_lower =
         !name[..name.len() - last.len()].chars().skip_while(|c| *c != '/').any(char::is_uppercase)
             && !last.split(':').next().unwrap_or_default().chars().any(char::is_uppercase);
+
     match last.rsplit_once(':') {
-        _ if !readable || !repository_is_lower => "IfNotPresent",
+        _ if !is_well_formed || !repository_is_lower => "IfNotPresent",
         Some((_, "latest")) => "Always",
         Some(_) => "IfNotPresent",
         None if digest.is_some() => "IfNotPresent",
@@ -229,14 +240,11 @@ fn volume(volume: &mut Map) {
     if !volume.keys().any(|key| key != "name") {
         or(volume, "emptyDir", empty());
     }
-    for (source, fields) in [
-        ("secret", "defaultMode"),
-        ("configMap", "defaultMode"),
-        ("downwardAPI", "defaultMode"),
-        ("projected", "defaultMode"),
-    ] {
-        with(volume, source, |s| or(s, fields, FILE_MODE));
+
+    for source in ["secret", "configMap", "downwardAPI", "projected"] {
+        with(volume, source, |files| or(files, "defaultMode", FILE_MODE));
     }
+
     with(volume, "downwardAPI", downward_items);
     with(volume, "projected", |projected| {
         each(projected, "sources", |source| {

@@ -37,9 +37,12 @@ pub(crate) fn claim_spec(spec: &mut Map) {
 /// Mirrors a PVC's `dataSource` and `dataSourceRef` if only one is set.
 pub(crate) fn pair_data_sources(claim: &mut Value) {
     let Some(spec) = claim.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    if let (Some(old), false) = (spec.get("dataSource").cloned(), spec.contains_key("dataSourceRef")) {
+    if !spec.contains_key("dataSourceRef")
+        && let Some(old) = spec.get("dataSource").cloned()
+    {
         spec.insert("dataSourceRef".into(), old);
-    } else if let (Some(new), false) = (spec.get("dataSourceRef").cloned(), spec.contains_key("dataSource"))
+    } else if !spec.contains_key("dataSource")
+        && let Some(new) = spec.get("dataSourceRef").cloned()
         && new.get("namespace").is_none()
     {
         spec.insert("dataSource".into(), new);

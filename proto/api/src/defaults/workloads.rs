@@ -47,6 +47,7 @@ pub(crate) fn stateful_set(map: &mut Map) {
                 with(strategy, "rollingUpdate", |update| or(update, "partition", 0));
             }
         });
+
         or(spec, "persistentVolumeClaimRetentionPolicy", empty());
         with(spec, "persistentVolumeClaimRetentionPolicy", |policy| {
             or(policy, "whenDeleted", "Retain");
@@ -54,6 +55,7 @@ pub(crate) fn stateful_set(map: &mut Map) {
         });
         or(spec, "replicas", 1);
         or(spec, "revisionHistoryLimit", 10);
+
         each(spec, "volumeClaimTemplates", |claim| {
             claim.insert("apiVersion".into(), "v1".into());
             claim.insert("kind".into(), "PersistentVolumeClaim".into());
@@ -108,6 +110,7 @@ pub(crate) fn job(map: &mut Map) {
     let labels = map.get("spec").and_then(|s| s.pointer("/template/metadata/labels")).cloned();
     with(map, "spec", |spec| {
         pod::template(spec);
+
         if !spec.contains_key("completions") && !spec.contains_key("parallelism") {
             spec.insert("completions".into(), 1.into());
         }
@@ -115,6 +118,7 @@ pub(crate) fn job(map: &mut Map) {
         // A per-index backoff limit disables the overall limit.
         let limit = if spec.contains_key("backoffLimitPerIndex") { i64::from(i32::MAX) } else { 6 };
         or(spec, "backoffLimit", limit);
+
         or(spec, "completionMode", "NonIndexed");
         or(spec, "suspend", false);
         or(spec, "manualSelector", false);

@@ -105,13 +105,16 @@ fn schema(
 /// The default FlowSchemas, in matching order.
 pub fn schemas() -> Vec<Value> {
     let anybody = || vec![group("system:unauthenticated"), group("system:authenticated")];
-    let (manager, scheduler) = (|| user("system:kube-controller-manager"), || user("system:kube-scheduler"));
+    let manager = || user("system:kube-controller-manager");
+    let scheduler = || user("system:kube-scheduler");
+
     let write = ["get", "create", "update"];
     let leases = |verbs: &[&str]| resources(verbs, "coordination.k8s.io", &["leases"], false);
     let probes = json!({"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]});
     let endpoints = vec![manager(), account("endpoint-controller"), account("endpointslicemirroring-controller")];
     let of_nodes = vec![resources(&["*"], "", &["nodes", "nodes/status"], true), leases(&["*"])];
     let elections = vec![resources(&write, "", &["endpoints", "configmaps"], false), leases(&write)];
+
     vec![
         schema(("exempt", "exempt", 1, ""), vec![group("system:masters")], everything()),
         schema(("probes", "exempt", 2, ""), anybody(), (vec![], vec![probes])),

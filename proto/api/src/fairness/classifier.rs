@@ -29,13 +29,16 @@ pub struct Classifier {
 
 impl Classifier {
     pub fn new(schemas: &BTreeMap<String, FlowSchema>, levels: &BTreeMap<String, PriorityLevel>) -> Classifier {
-        let (mut schemas, mut levels) = (schemas.clone(), levels.clone());
+        let mut schemas = schemas.clone();
+        let mut levels = levels.clone();
+
         for object in bootstrap::schemas().iter().filter(|object| bootstrap::is_mandatory(meta::name(object))) {
             schemas.entry(meta::name(object).into()).or_insert_with(|| FlowSchema::read(object));
         }
         for object in bootstrap::levels().iter().filter(|object| bootstrap::is_mandatory(meta::name(object))) {
             levels.entry(meta::name(object).into()).or_insert_with(|| PriorityLevel::read(object));
         }
+
         let mut limited = 0..;
         let levels: Vec<(PriorityLevel, Option<usize>)> = levels
             .into_values()
@@ -44,6 +47,7 @@ impl Classifier {
                 (level, place)
             })
             .collect();
+
         // A FlowSchema whose level does not exist is skipped.
         let place = |schema: &FlowSchema| levels.iter().position(|(level, _)| level.name == schema.level);
         let mut schemas: Vec<_> =
@@ -63,9 +67,9 @@ impl Classifier {
     /// The names and limits of all non-exempt levels, given the server's `seats`.
     pub fn limits(&self, seats: u32) -> Vec<(String, Limits)> {
         let shares = self.levels.iter().map(|(level, _)| u64::from(level.shares())).sum();
-        let one =
+        let named_limits =
             |(level, _): &(PriorityLevel, Option<usize>)| Some((level.name.clone(), level.limits(seats, shares)?));
-        self.levels.iter().filter_map(one).collect()
+        self.levels.iter().filter_map(named_limits).collect()
     }
 }
 
@@ -77,16 +81,19 @@ pub fn dangling_conditions(schema: &Value, level_exists: bool, now: Timestamp) -
         false => ("True", "NotFound", "but there is no such object"),
     };
     let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {rest}");
+
     let mut conditions = meta::list_at(schema, &["status", "conditions"]).to_vec();
-    let is_it = |condition: &Value| meta::str_at(condition, &["type"]) == "Dangling";
-    let old = conditions.iter().find(|condition| is_it(condition));
-    if old.is_some_and(|old| {
+    let is_dangling = |condition: &Value| meta::str_at(condition, &["type"]) == "Dangling";
+    let old = conditions.iter().find(|condition| is_dangling(condition));
+    let is_current = old.is_some_and(|old| {
         let current = ["status", "reason", "message"].map(|key| meta::str_at(old, &[key]));
         current == [status, reason, message.as_str()]
-    }) {
+    });
+    if is_current {
         return None;
     }
-    conditions.retain(|condition| !is_it(condition));
+
+    conditions.retain(|condition| !is_dangling(condition));
     let at = meta::format_time(now);
     conditions.push(
         json!({"type": "Dangling", "status": status, "lastTransitionTime": at, "reason": reason, "message": message}),

@@ -72,7 +72,7 @@ fn texts(value: &Value, key: &str) -> Vec<String> {
 }
 
 fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|one| one == "*" || one == wanted)
+    list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
 impl FlowSchema {
@@ -161,10 +161,10 @@ impl Subject {
 
 impl Resources {
     fn matches(&self, request: &FlowRequest<'_>) -> bool {
-        let named = |one: &String| match one.split_once('/') {
-            _ if one == "*" => true,
+        let named = |pattern: &String| match pattern.split_once('/') {
+            _ if pattern == "*" => true,
             Some((resource, subresource)) => resource == request.resource && subresource == request.subresource,
-            None => one == request.resource && request.subresource.is_empty(),
+            None => pattern == request.resource && request.subresource.is_empty(),
         };
         has(&self.verbs, request.verb)
             && has(&self.groups, request.group)

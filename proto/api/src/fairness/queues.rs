@@ -70,10 +70,12 @@ impl<W> Queues<W> {
         if self.queues.len() < wanted {
             self.queues.resize_with(wanted, || Queue { requests: VecDeque::new(), next: 0 });
         }
+
         let shortest = hand(flow, queues, dealt).into_iter().min_by_key(|at| self.queues[*at].requests.len());
         let Some(at) = shortest.filter(|at| self.queues[*at].requests.len() < length_max as usize) else {
             return Err(waiter);
         };
+
         let queue = &mut self.queues[at];
         if queue.requests.is_empty() {
             // An idle queue gains neither credit nor debt.

@@ -54,8 +54,11 @@ impl<W> Seats<W> {
     /// Replaces the configured levels (see [`super::Classifier::limits`]).
     pub fn configure(&mut self, levels: Vec<(String, Limits)>) -> Dispatched<W> {
         // Requests in a removed level drain using borrowed seats.
-        self.levels.iter_mut().for_each(|state| state.limits = Limits { max: u32::MAX, ..Limits::default() });
+        for state in &mut self.levels {
+            state.limits = Limits { max: u32::MAX, ..Limits::default() };
+        }
         self.places.clear();
+
         for (name, limits) in levels {
             let is_free = |state: &LevelState<W>| state.taken == 0 && state.queues.waiting() == 0;
             let same = self.levels.iter().position(|state| state.name == name);
@@ -68,10 +71,13 @@ impl<W> Seats<W> {
                     self.levels.len() - 1
                 }
             };
+
             let state = &mut self.levels[place];
-            (state.name, state.limits) = (name, limits);
+            state.name = name;
+            state.limits = limits;
             self.places.push(place);
         }
+
         self.dispatch()
     }
 
@@ -89,7 +95,8 @@ impl<W> Seats<W> {
     pub fn enqueue(&mut self, level: usize, flow: u64, waiter: W) -> Result<QueuePosition, W> {
         let Some(level) = self.places.get(level).copied() else { return Err(waiter) };
         self.last_id += 1;
-        let (id, state) = (self.last_id, &mut self.levels[level]);
+        let id = self.last_id;
+        let state = &mut self.levels[level];
         let Limits { queues, hand_size: hand, queue_length_max, .. } = state.limits;
         let queue = state.queues.push(flow, (queues, hand, queue_length_max), id, waiter)?;
         Ok(QueuePosition { level, queue, id })

@@ -30,6 +30,7 @@ impl Alphabet {
         if sets.len().saturating_mul(starts.len()) > WORK_MAX {
             return None;
         }
+
         let mut by_membership: HashMap<Vec<bool>, char> = HashMap::new();
         let interval = |start: char| {
             let code = u32::from(start);
@@ -38,6 +39,7 @@ impl Alphabet {
             (start, *by_membership.entry(sets.iter().map(has).collect()).or_insert(start))
         };
         let intervals = starts.into_iter().map(interval).collect();
+
         let single = by_membership.into_values().map(|c| ClassUnicodeRange::new(c, c));
         Some(Alphabet {
             intervals,

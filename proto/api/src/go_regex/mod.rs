@@ -60,7 +60,8 @@ impl GoRegex {
     pub fn find_all(&self, text: &str, limit: usize) -> Vec<String> {
         let rewritten = self.rewrite(text);
         // Both texts have the same number of characters, but not of bytes.
-        let (mut original, mut at) = (text.chars(), 0);
+        let mut original = text.chars();
+        let mut at = 0;
         let found = |found: regex_automata::Match| {
             let skipped = rewritten[at..found.start()].chars().count();
             at = found.end();
@@ -83,7 +84,9 @@ fn size(hir: &Hir) -> u64 {
         HirKind::Empty | HirKind::Look(_) | HirKind::Class(Class::Bytes(_)) => 1,
         HirKind::Literal(literal) => literal.0.len() as u64,
         HirKind::Class(Class::Unicode(class)) => 1 + class.ranges().len() as u64 / 4,
-        HirKind::Repetition(one) => size(&one.sub).saturating_mul(u64::from(one.max.unwrap_or(one.min).max(1))),
+        HirKind::Repetition(repeat) => {
+            size(&repeat.sub).saturating_mul(u64::from(repeat.max.unwrap_or(repeat.min).max(1)))
+        }
         HirKind::Capture(group) => size(&group.sub),
         HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().map(size).fold(1, u64::saturating_add),
     }

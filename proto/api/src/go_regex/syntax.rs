@@ -86,7 +86,9 @@ fn class(rest: &mut &str, out: &mut String) {
     out.push_str(if eat(rest, "^") { "[^" } else { "[" });
     let mut is_first = true;
     // A closing bracket in first position is literal.
-    while std::mem::take(&mut is_first) || !eat(rest, "]") {
+    while is_first || !eat(rest, "]") {
+        is_first = false;
+
         let after_name =
             rest.strip_prefix("[:").and_then(|name| after_some(name, |c| c.is_ascii_lowercase() || c == '^'));
         if let Some(after) = after_name.and_then(|after| after.strip_prefix(":]")) {
@@ -111,7 +113,8 @@ fn class(rest: &mut &str, out: &mut String) {
 /// Writes a range without its surrogates; `alone` for a single character outside a class.
 fn range(low: u32, high: u32, alone: bool, out: &mut String) {
     let is_surrogate = |code| (0xD800..0xE000).contains(&code);
-    let (from, to) = (if is_surrogate(low) { 0xE000 } else { low }, if is_surrogate(high) { 0xD7FF } else { high });
+    let from = if is_surrogate(low) { 0xE000 } else { low };
+    let to = if is_surrogate(high) { 0xD7FF } else { high };
     let _ = match (is_surrogate(low) && is_surrogate(high), alone) {
         (true, _) => write!(out, "{NOTHING}"),
         (false, true) => write!(out, r"\x{{{from:X}}}"),
@@ -128,6 +131,7 @@ fn atom(rest: &mut &str) -> Option<Atom> {
     if let Some(code) = numeric_escape(rest) {
         return Some(Atom::Code(code));
     }
+
     let Some(c) = next(rest) else { return Some(Atom::Class("\\".into())) };
     let perl = |class: &str| Atom::Class(format!("[{}{class}]", if c.is_uppercase() { "^" } else { "" }));
     Some(match c {

@@ -127,7 +127,9 @@ impl Kind {
     /// Adds a subresource of the same kind.
     #[must_use]
     pub fn sub(self, name: &str, verbs: &str) -> Self {
-        let (group, version, kind) = (self.group.clone(), self.version.clone(), self.kind.clone());
+        let group = self.group.clone();
+        let version = self.version.clone();
+        let kind = self.kind.clone();
         self.sub_of(name, &group, &version, &kind, verbs)
     }
 

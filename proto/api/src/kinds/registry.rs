@@ -61,22 +61,26 @@ impl Registry {
     }
 
     fn of(kinds: impl IntoIterator<Item = Arc<Kind>>) -> Registry {
-        let mut places: HashMap<(String, String), usize> = HashMap::new();
+        let mut version_order: HashMap<(String, String), usize> = HashMap::new();
         let mut known: HashMap<Name, usize> = HashMap::new();
         let mut all: Vec<Arc<Kind>> = Vec::new();
         for kind in kinds {
-            let next = places.len();
-            places.entry((kind.group.clone(), kind.version.clone())).or_insert(next);
+            let next = version_order.len();
+            version_order.entry((kind.group.clone(), kind.version.clone())).or_insert(next);
             match known.entry((kind.group.clone(), kind.version.clone(), kind.kind.clone())) {
-                Entry::Occupied(have) => all[*have.get()] = kind,
+                Entry::Occupied(existing) => all[*existing.get()] = kind,
                 Entry::Vacant(free) => {
                     free.insert(all.len());
                     all.push(kind);
                 }
             }
         }
+
         let (mut served, for_subresource): (Vec<_>, Vec<_>) = all.into_iter().partition(|kind| !kind.plural.is_empty());
-        served.sort_by_cached_key(|k| (places.get(&(k.group.clone(), k.version.clone())).copied(), k.plural.clone()));
+        served.sort_by_cached_key(|k| {
+            (version_order.get(&(k.group.clone(), k.version.clone())).copied(), k.plural.clone())
+        });
+
         let by_resource = NameIndex::new(&served, |kind| &kind.plural);
         let by_kind = NameIndex::new(&served, |kind| &kind.kind);
         // Reversed so that the first of several versions wins.

@@ -76,6 +76,7 @@ fn narrow<'t>(scope: Vec<Line<'t>>, part: &PathSegment) -> Option<(Option<usize>
             scope[..=line].iter().rposition(|l| l.indent == indent && l.text.starts_with('-'))?
         }
     };
+
     let number = scope[at].number;
     let mut below = Vec::new();
     let mut lines = scope.into_iter().skip(at);
@@ -87,6 +88,7 @@ fn narrow<'t>(scope: Vec<Line<'t>>, part: &PathSegment) -> Option<(Option<usize>
             below.push(Line { number, indent: head.indent + head.text.len() - inner.len(), text: inner });
         }
     }
+
     for line in lines {
         // A list may have the same indentation as its key.
         let belongs = line.indent > indent
@@ -117,15 +119,18 @@ pub fn field_errors(status: &skiff_json::Value) -> Vec<(String, String)> {
     if !fields.is_empty() {
         return fields;
     }
+
     let causes = status["details"]["causes"].as_array().into_iter().flatten();
     let cause = |c: &skiff_json::Value| {
-        let (field, detail) = (c["field"].as_str().filter(|f| !f.is_empty())?, c["message"].as_str()?);
+        let field = c["field"].as_str().filter(|f| !f.is_empty())?;
+        let detail = c["message"].as_str()?;
         Some((field.to_owned(), format!("{field}: {detail}")))
     };
     let fields: Vec<_> = causes.filter_map(cause).collect();
     if !fields.is_empty() {
         return fields;
     }
+
     let after = message.split_once("unknown field \"").or_else(|| message.split_once("duplicate field \""));
     let field = after.and_then(|(_, rest)| rest.split_once('"')).map_or("", |(field, _)| field);
     vec![(field.to_owned(), if message.is_empty() { status.to_string() } else { message.to_owned() })]

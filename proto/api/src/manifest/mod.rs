@@ -68,7 +68,8 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
         let line_in_file =
             |error: &serde_yaml::Error| line + error.location().map_or(0, |l| (l.line() as usize).saturating_sub(1));
         let has_two_kinds = text.lines().filter(|l| l.starts_with("kind:")).count() > 1;
-        let (mut parsed, mut warning) = (read(DuplicateKeyPolicy::Error), None);
+        let mut parsed = read(DuplicateKeyPolicy::Error);
+        let mut warning = None;
         if let Some(error) = parsed.as_ref().err().filter(|_| is_lenient && !has_two_kinds) {
             warning = Some(format!("{file}:{}: {REPEATED_KEY}", line_in_file(error)));
             parsed = read(DuplicateKeyPolicy::LastWins);
@@ -126,13 +127,15 @@ fn expand(mut list: Document) -> Vec<Document> {
 
 /// Splits a sequence of JSON objects, which is not valid YAML. Returns any other text as it is.
 fn split_json((mut line, text): (usize, String)) -> Vec<(usize, String)> {
-    let (mut parts, mut rest) = (Vec::new(), text.as_str());
+    let mut parts = Vec::new();
+    let mut rest = text.as_str();
     while rest.trim_start().starts_with('{') {
         let mut objects = skiff_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
         let Some(Ok(_)) = objects.next() else { break };
         let (object, after) = rest.split_at(objects.byte_offset());
         parts.push((line, object.to_owned()));
-        (line, rest) = (line + object.matches('\n').count(), after);
+        line += object.matches('\n').count();
+        rest = after;
     }
     parts.push((line, rest.to_owned()));
     parts

@@ -46,23 +46,27 @@ impl NetworkPolicy {
         let types = meta::list_at(spec, &["policyTypes"]);
         let rules = |direction: &str, peers: &str| {
             let rules = meta::list_at(spec, &[direction]).iter();
-            types.iter().any(|one| one.as_str().is_some_and(|one| one.eq_ignore_ascii_case(direction))).then(|| {
-                rules.map(|rule| Rule { peers: read_peers(namespace, rule, peers), ports: read_ports(rule) }).collect()
-            })
+            let is_direction = |name: &Value| name.as_str().is_some_and(|name| name.eq_ignore_ascii_case(direction));
+            let read = |rule: &Value| Rule { peers: read_peers(namespace, rule, peers), ports: read_ports(rule) };
+            types.iter().any(is_direction).then(|| rules.map(read).collect())
         };
-        let (mut ingress, mut egress): (Option<Vec<Rule>>, _) = (rules("ingress", "from"), rules("egress", "to"));
+        let mut ingress: Option<Vec<Rule>> = rules("ingress", "from");
+        let mut egress: Option<Vec<Rule>> = rules("egress", "to");
+
         let sizes = ingress.iter().flatten().map(|rule| Size::of(rule, false));
         let size: Size = sizes.chain(egress.iter().flatten().map(|rule| Size::of(rule, true))).sum();
         if size.exceeds(Size::POLICY_MAX) {
             ingress.iter_mut().chain(&mut egress).for_each(Vec::clear);
         }
+
         let pods = spec.get("podSelector").map_or_else(LabelSelector::everything, selector);
         NetworkPolicy { pods, ingress, egress, size }
     }
 
     /// Returns an error message with advice if the policy is too large to enforce.
     pub fn excess(&self) -> Option<String> {
-        let (size, limit) = (self.size, Size::POLICY_MAX);
+        let size = self.size;
+        let limit = Size::POLICY_MAX;
         size.exceeds(limit).then(|| {
             format!("the policy needs {size} in nftables, over the limit of {limit}; use fewer selectors and named ports per rule, or port ranges")
         })
@@ -91,7 +95,8 @@ fn read_peer(namespace: &str, peer: &Value) -> Option<Peer> {
         let except = meta::list_at(block, &["except"]).iter().filter_map(Value::as_str).map(str::to_owned);
         return Some(Peer::Block { cidr: meta::str_at(block, &["cidr"]).to_owned(), except: except.collect() });
     }
-    let (namespaces, pods) = (part("namespaceSelector").map(selector), part("podSelector").map(selector));
+    let namespaces = part("namespaceSelector").map(selector);
+    let pods = part("podSelector").map(selector);
     if namespaces.is_none() && pods.is_none() {
         return None;
     }

@@ -25,7 +25,8 @@ impl Size {
     }
 
     pub(super) fn of(rule: &Rule, is_egress: bool) -> Size {
-        let (mut selectors, mut blocks) = (usize::from(rule.peers.is_none()), 0);
+        let mut selectors = usize::from(rule.peers.is_none());
+        let mut blocks = 0;
         for peer in rule.peers.iter().flatten() {
             match peer {
                 Peer::Pods(_) => selectors += 1,
@@ -37,7 +38,8 @@ impl Size {
         let (named, numbered): (Vec<_>, Vec<_>) =
             ports.partition(|port| is_egress && matches!(port.number, Number::Named(_)));
         let protocols: BTreeSet<_> = numbered.iter().map(|port| &port.protocol).collect();
-        let (peer_sets, port_sets) = (selectors + usize::from(blocks > 0), (protocols.len() + named.len()).max(1));
+        let peer_sets = selectors + usize::from(blocks > 0);
+        let port_sets = (protocols.len() + named.len()).max(1);
         Size {
             rules: peer_sets.saturating_mul(port_sets),
             elements: peer_sets.saturating_mul(numbered.len()).saturating_add(blocks.saturating_mul(port_sets)),
@@ -47,9 +49,9 @@ impl Size {
 
 impl std::iter::Sum for Size {
     fn sum<I: Iterator<Item = Size>>(all: I) -> Size {
-        all.fold(Size::default(), |sum, one| Size {
-            rules: sum.rules.saturating_add(one.rules),
-            elements: sum.elements.saturating_add(one.elements),
+        all.fold(Size::default(), |sum, size| Size {
+            rules: sum.rules.saturating_add(size.rules),
+            elements: sum.elements.saturating_add(size.elements),
         })
     }
 }

@@ -56,6 +56,7 @@ pub fn verdict<'p>(
 ) -> Verdict {
     let (own, other) = if direction == Direction::Ingress { (to, from) } else { (from, to) };
     let Some(pod) = &own.pod else { return Verdict::Open };
+
     let mut isolating = Vec::new();
     for (name, policy) in policies.into_iter().filter(|(_, policy)| policy.selects(&pod.labels)) {
         let rules = if direction == Direction::Ingress { &policy.ingress } else { &policy.egress };

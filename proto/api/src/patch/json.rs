@@ -39,6 +39,7 @@ pub fn json_patch_detailed(doc: &Value, patch: &[u8]) -> Result<Result<Value, St
             format!("The allowed maximum operations in a JSON patch is {OPERATIONS_MAX}, got {}", operations.len());
         return Err(Status::too_large(&detail));
     }
+
     let mut doc = doc.clone();
     let mut cost = Cost::default();
     for operation in &operations {
@@ -53,7 +54,9 @@ pub fn json_patch_detailed(doc: &Value, patch: &[u8]) -> Result<Result<Value, St
 /// The error message for an operation that does not apply.
 fn failure_message(doc: &Value, operation: &Value) -> String {
     let text = |key: &str| operation.get(key).and_then(Value::as_str).unwrap_or_default();
-    let (op, path, from) = (text("op"), text("path"), text("from"));
+    let op = text("op");
+    let path = text("path");
+    let from = text("from");
     let has_parent = parent(doc, path).is_some();
     match op {
         "add" | "remove" if !has_parent => {
@@ -88,13 +91,18 @@ struct Cost {
 impl Cost {
     fn charge(&mut self, doc: &Value, operation: &Value) -> Result<(), Status> {
         let text = |key: &str| operation.get(key).and_then(Value::as_str).unwrap_or_default();
-        let (op, path, from) = (text("op"), text("path"), text("from"));
+        let op = text("op");
+        let path = text("path");
+        let from = text("from");
         let levels = |pointer: &str| pointer.matches('/').count();
+
         let placed = match op {
             "add" | "replace" => operation.get("value").map(Size::of),
             // A move to a deeper path must be measured, which takes as long as a copy.
             "copy" | "move" if op == "copy" || levels(path) > levels(from) => {
-                find(doc, from).map(Size::of).inspect(|size| self.copied_bytes += size.bytes)
+                let size = find(doc, from).map(Size::of);
+                self.copied_bytes += size.map_or(0, |size| size.bytes);
+                size
             }
             _ => None,
         };
@@ -105,6 +113,7 @@ impl Cost {
             let detail = format!("the copy operations of a JSON patch must not add more than {COPIED_BYTES_MAX} bytes");
             return Err(Status::too_large(&detail));
         }
+
         let shifted = |pointer: &str, removes: bool| match parent(doc, pointer) {
             Some(Value::Array(items)) if !pointer.ends_with("/-") => items.len(),
             Some(Value::Object(members)) if removes => members.len(),
@@ -130,6 +139,7 @@ fn apply_operation(doc: &mut Value, operation: &Value) -> Option<()> {
     let text = |key: &str| operation.get(key).and_then(Value::as_str);
     let value = || operation.get("value").cloned().unwrap_or(Value::Null);
     let path = text("path")?;
+
     match text("op")? {
         "add" => add(doc, path, value()),
         "remove" => remove(doc, path).map(drop),

@@ -75,6 +75,7 @@ fn merge_with_schema(map: &mut Map, patch: &Map, schema: MemberSchema) -> Result
         Some(other) => return Err(Status::generic(format!("unknown patch type found: {other}"))),
         None => {}
     }
+
     retain_keys(map, patch)?;
     remove_nulled(map, patch);
     for (key, value) in patch {
@@ -91,6 +92,7 @@ fn merge_with_schema(map: &mut Map, patch: &Map, schema: MemberSchema) -> Result
         }
         merge_member(map, key, value, schema)?;
     }
+
     for (key, order) in patch {
         if let Some(list) = key.strip_prefix(SET_ORDER) {
             merge_ordered(map, list, patch.get(list), order, schema)?;
@@ -103,14 +105,15 @@ fn merge_member(map: &mut Map, key: &str, value: &Value, schema: MemberSchema) -
     if value.is_null() {
         return Ok(());
     }
+
     let shape = schema.member(key);
     match (map.get_mut(key), value) {
-        (Some(Value::Object(have)), Value::Object(want)) if !schema.replaces(key) => {
-            merge_with_schema(have, want, MemberSchema::of(shape))
+        (Some(Value::Object(current)), Value::Object(patch)) if !schema.replaces(key) => {
+            merge_with_schema(current, patch, MemberSchema::of(shape))
         }
-        (Some(Value::Array(have)), Value::Array(want)) => {
-            let merged = merge_list(have, want, shape)?;
-            *have = merged;
+        (Some(Value::Array(current)), Value::Array(patch)) => {
+            let merged = merge_list(current, patch, shape)?;
+            *current = merged;
             Ok(())
         }
         _ => {
@@ -133,11 +136,11 @@ fn without_directives(value: &Value) -> Option<Value> {
             }
             let mut out = Map::new();
             for (key, member) in members {
-                let directive = key == DIRECTIVE
+                let is_directive = key == DIRECTIVE
                     || key == RETAIN_KEYS
                     || key.starts_with(SET_ORDER)
                     || key.starts_with(DELETE_FROM);
-                if !directive
+                if !is_directive
                     && !member.is_null()
                     && let Some(plain) = without_directives(member)
                 {
@@ -186,37 +189,44 @@ fn strategy(shape: Option<&Shape>) -> Option<(&ListMerge, &Shape)> {
     }
 }
 
-fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<Vec<Value>, Status> {
+fn merge_list(current: &[Value], patch: &[Value], shape: Option<&Shape>) -> Result<Vec<Value>, Status> {
     match strategy(shape) {
-        None => Ok(want.iter().filter_map(without_directives).collect()),
+        None => Ok(patch.iter().filter_map(without_directives).collect()),
         Some((ListMerge::Key(key), item)) => {
-            let Some(rest) = apply_item_directives(have, want, key)? else {
-                return Ok(plain_items(want));
+            let Some(rest) = apply_item_directives(current, patch, key)? else {
+                return Ok(plain_items(patch));
             };
+
             let mut merged = rest;
-            let (mut named, mut repeats) = (Vec::new(), HashMap::new());
+            let mut named = Vec::new();
+            let mut repeats = HashMap::new();
             let place = |(at, item): (usize, &Value)| Some((item.get(key.as_ref())?.clone(), at));
             let mut places: HashMap<Value, usize> = merged.iter().enumerate().rev().filter_map(place).collect();
-            for part in want.iter().filter(|i| i.get(DIRECTIVE).is_none()) {
+            for part in patch.iter().filter(|i| i.get(DIRECTIVE).is_none()) {
                 let part_map = part.as_object().ok_or_else(|| Status::generic("lists of lists are not supported"))?;
                 let id = key_of(part, key)?;
                 named.push(id.clone());
                 let at = *places.entry(id).or_insert(merged.len());
-                if *repeats.entry(at).and_modify(|count| *count += 1).or_insert(1) > REPEATS_MAX {
+
+                let count = repeats.entry(at).or_insert(0);
+                *count += 1;
+                if *count > REPEATS_MAX {
                     let detail = format!("a list in the patch has more than {REPEATS_MAX} items with the same {key}");
                     return Err(Status::too_large(&detail));
                 }
+
                 match merged.get_mut(at) {
                     Some(Value::Object(found)) => merge_with_schema(found, part_map, MemberSchema::of(Some(item)))?,
                     _ => merged.extend(without_directives(part)),
                 }
             }
-            Ok(in_order(merged, &named, &keys_of(have, key), |v| v.get(key.as_ref())))
+
+            Ok(in_order(merged, &named, &keys_of(current, key), |v| v.get(key.as_ref())))
         }
         Some(_) => {
-            let mut seen: HashSet<&Value> = have.iter().collect();
-            let merged = have.iter().chain(want.iter().filter(|item| seen.insert(item))).cloned().collect();
-            Ok(in_order(merged, want, have, |v| Some(v)))
+            let mut seen: HashSet<&Value> = current.iter().collect();
+            let merged = current.iter().chain(patch.iter().filter(|item| seen.insert(item))).cloned().collect();
+            Ok(in_order(merged, patch, current, |v| Some(v)))
         }
     }
 }
@@ -225,22 +235,24 @@ fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<V
 fn merge_ordered(
     map: &mut Map,
     list: &str,
-    want: Option<&Value>,
+    patch: Option<&Value>,
     order: &Value,
     schema: MemberSchema,
 ) -> Result<(), Status> {
-    let bad = || Status::bad_request("invalid patch format of setElementOrder list");
-    let order = order.as_array().ok_or_else(bad)?;
+    let invalid_order = || Status::bad_request("invalid patch format of setElementOrder list");
+    let order = order.as_array().ok_or_else(invalid_order)?;
+
     let shape = schema.member(list);
-    let want = want.and_then(Value::as_array);
-    let have = map.get(list).and_then(Value::as_array).cloned();
-    let merged = match (&have, want) {
+    let patch = patch.and_then(Value::as_array);
+    let current = map.get(list).and_then(Value::as_array).cloned();
+    let merged = match (&current, patch) {
         (None, None) => return Ok(()),
-        (Some(have), None) => have.clone(),
-        (None, Some(want)) => merge_list(&[], want, shape)?,
-        (Some(have), Some(want)) => merge_list(have, want, shape)?,
+        (Some(current), None) => current.clone(),
+        (None, Some(patch)) => merge_list(&[], patch, shape)?,
+        (Some(current), Some(patch)) => merge_list(current, patch, shape)?,
     };
-    let have = have.unwrap_or_default();
+
+    let current = current.unwrap_or_default();
     let ordered = match strategy(shape) {
         Some((ListMerge::Key(key), _)) => {
             let named: Vec<Value> = order.iter().map(|o| key_of(o, key)).collect::<Result<_, _>>()?;
@@ -248,13 +260,14 @@ fn merge_ordered(
             let fits = |item: &Value| {
                 item.get(DIRECTIVE).is_some() || item.get(key.as_ref()).is_some_and(|id| places.contains_key(id))
             };
-            if !want.into_iter().flatten().all(fits) {
-                return Err(out_of_order(want, order, list));
+            if !patch.into_iter().flatten().all(fits) {
+                return Err(out_of_order(patch, order, list));
             }
-            in_order(merged, &named, &keys_of(&have, key), |v| v.get(key.as_ref()))
+            in_order(merged, &named, &keys_of(&current, key), |v| v.get(key.as_ref()))
         }
-        _ => in_order(merged, order, &have, |v| Some(v)),
+        _ => in_order(merged, order, &current, |v| Some(v)),
     };
+
     map.insert(list.to_string(), Value::Array(ordered));
     Ok(())
 }
@@ -314,14 +327,17 @@ fn in_order(
     server_order: &[Value],
     id: impl Fn(&Value) -> Option<&Value>,
 ) -> Vec<Value> {
-    let (patch_order, server_order) = (&positions_of(patch_order), &positions_of(server_order));
+    let patch_order = &positions_of(patch_order);
+    let server_order = &positions_of(server_order);
     let position = |order: &HashMap<&Value, usize>, item: &Value| order.get(id(item)?).copied();
     let (mut named, mut others): (Vec<Value>, Vec<Value>) =
         items.into_iter().partition(|item| position(patch_order, item).is_some());
     named.sort_by_cached_key(|item| position(patch_order, item));
     others.sort_by_cached_key(|item| position(server_order, item));
+
     let mut out = Vec::with_capacity(named.len() + others.len());
-    let (mut named, mut others) = (named.into_iter().peekable(), others.into_iter().peekable());
+    let mut named = named.into_iter().peekable();
+    let mut others = others.into_iter().peekable();
     while let (Some(other), Some(name)) = (others.peek(), named.peek()) {
         let other_first = match (position(server_order, other), position(server_order, name)) {
             (Some(a), Some(b)) => a < b,
@@ -329,6 +345,7 @@ fn in_order(
         };
         out.extend(if other_first { others.next() } else { named.next() });
     }
+
     out.extend(others);
     out.extend(named);
     out

@@ -175,7 +175,9 @@ fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut DecodePosition<'a>
         Value::Object(map) => map,
         other => return Some(mismatch(other, &type_text(&Shape::Any, Some(def)), at)),
     };
-    let (owner, len) = (at.owner, at.path.len());
+
+    let owner = at.owner;
+    let len = at.path.len();
     for (key, inner) in map {
         // CRD fields are checked by their constraints instead.
         let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { continue };
@@ -189,6 +191,7 @@ fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut DecodePosition<'a>
         }
         at.path.truncate(len);
     }
+
     at.owner = owner;
     None
 }
@@ -251,9 +254,11 @@ fn described(value: &Value) -> String {
 fn type_text(shape: &Shape, object: Option<&TypeDef>) -> String {
     if let Some(def) = object {
         let mut parts = def.name.rsplit('.');
-        let (name, version) = (parts.next().unwrap_or_default(), parts.next().unwrap_or("v1"));
+        let name = parts.next().unwrap_or_default();
+        let version = parts.next().unwrap_or("v1");
         return format!("{version}.{name}");
     }
+
     match shape {
         Shape::Any => "interface {}".into(),
         Shape::String => "string".into(),

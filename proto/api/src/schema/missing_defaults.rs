@@ -32,7 +32,8 @@ impl Defaulted {
     pub fn of(def: &TypeDef) -> Option<Defaulted> {
         let member = |field: &super::Field| {
             let Absent::Preserved { default, nullable } = &field.absent else { return None };
-            let (has_default, below) = (default.is_some(), Defaulted::of_shape(&field.shape));
+            let has_default = default.is_some();
+            let below = Defaulted::of_shape(&field.shape);
             let member = Member { name: (*field.name).into(), has_default, nullable: *nullable, below };
             Some(member).filter(|member| member.has_default || member.below.is_some())
         };
@@ -80,22 +81,24 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Option<bool>, A::Error> {
-        let (mut lacks, mut found) = (false, 0);
+        let mut is_missing = false;
+        let mut found = 0;
         while let Some(key) = map.next_key::<Cow<'de, str>>()? {
             let member = match self.0 {
                 Defaulted::Each(below) => {
-                    lacks |= map.next_value_seed(ValueSeed(Some(below)))?.unwrap_or_default();
+                    is_missing |= map.next_value_seed(ValueSeed(Some(below)))?.unwrap_or_default();
                     continue;
                 }
                 Defaulted::Members(members) => members.iter().find(|member| *member.name == *key),
             };
             let value = map.next_value_seed(ValueSeed(member.and_then(|member| member.below.as_ref())))?;
-            lacks |= value.unwrap_or_default();
+            is_missing |= value.unwrap_or_default();
             let is_present = |member: &&Member| member.has_default && (value.is_some() || member.nullable);
             found += usize::from(member.as_ref().is_some_and(is_present));
         }
-        let Defaulted::Members(members) = self.0 else { return Ok(Some(lacks)) };
-        Ok(Some(lacks || found < members.iter().filter(|member| member.has_default).count()))
+
+        let Defaulted::Members(members) = self.0 else { return Ok(Some(is_missing)) };
+        Ok(Some(is_missing || found < members.iter().filter(|member| member.has_default).count()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Option<bool>, A::Error> {
@@ -103,11 +106,11 @@ impl<'de> Visitor<'de> for Walk<'_> {
             Defaulted::Each(below) => Some(&**below),
             Defaulted::Members(_) => None,
         };
-        let mut lacks = false;
+        let mut is_missing = false;
         while let Some(item) = seq.next_element_seed(ValueSeed(below))? {
-            lacks |= item.unwrap_or_default();
+            is_missing |= item.unwrap_or_default();
         }
-        Ok(Some(lacks))
+        Ok(Some(is_missing))
     }
 
     fn visit_unit<E>(self) -> Result<Option<bool>, E> {

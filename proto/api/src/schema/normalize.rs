@@ -28,19 +28,22 @@ fn normalized_object(def: &TypeDef, map: &Map, before: &Value) -> Option<Map> {
     if before.as_object().is_some_and(|before| before.is_copy_of(map)) || def.fields.iter().all(Field::is_preserved) {
         return None;
     }
+
     let mut changed: Option<Map> = None;
     // A type has many more fields than an object uses, so this iterates over the members.
     for (key, value) in map {
         let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { continue };
         let normalized = normalized_value(&field.shape, value, &before[key]);
         let is_absent = value.is_null() || counts_as_absent(field, normalized.as_ref().unwrap_or(value));
-        match if is_absent { absent(field) } else { normalized } {
+        let replacement = if is_absent { absent(field) } else { normalized };
+        match replacement {
             Some(Value::Null) if value.is_null() => {}
             Some(new) => drop(changed.get_or_insert_with(|| map.clone()).insert(key.clone(), new)),
             None if is_absent => drop(changed.get_or_insert_with(|| map.clone()).shift_remove(key)),
             None => {}
         }
     }
+
     for field in def.fields.iter().filter(|field| matches!(field.absent, Absent::Zero | Absent::Null)) {
         if !map.contains_key(&field.name) {
             let member = absent(field).map(|instead| (field.name.to_string(), instead));
@@ -137,6 +140,7 @@ fn normalized_value(shape: &Shape, value: &Value, before: &Value) -> Option<Valu
         (Shape::MicroTime, Value::String(text)) => meta::format_micro_time(meta::parse_time(text)?),
         _ => return None,
     };
+
     (*value != text).then(|| text.into())
 }
 

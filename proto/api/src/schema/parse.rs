@@ -18,6 +18,7 @@ pub(super) fn parse(text: &'static str) -> Table {
             by_name.insert(head.split(' ').next().unwrap_or(head), index);
         }
     }
+
     let mut types: Vec<TypeDef> = Vec::with_capacity(by_name.len());
     for line in text.lines().filter(|l| !l.is_empty() && !l.starts_with('#')) {
         match line.strip_prefix('@') {
@@ -28,6 +29,7 @@ pub(super) fn parse(text: &'static str) -> Table {
             None => types.last_mut().expect("a type before its fields").fields.push(field(line, &by_name)),
         }
     }
+
     for def in &mut types {
         def.fields.shrink_to_fit();
     }
@@ -35,9 +37,9 @@ pub(super) fn parse(text: &'static str) -> Table {
 }
 
 fn field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
-    let mut words = line.split(' ');
-    let name = words.next().unwrap_or_default();
-    let shape_text = words.next().unwrap_or_default();
+    let mut tokens = line.split(' ');
+    let name = tokens.next().unwrap_or_default();
+    let shape_text = tokens.next().unwrap_or_default();
     let mut out = Field {
         name: name.into(),
         shape: shape(shape_text, by_name),
@@ -46,8 +48,9 @@ fn field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
         retain_keys: false,
         replaces: false,
     };
-    for word in words {
-        let (key, value) = word.split_once('=').unwrap_or((word, ""));
+
+    for token in tokens {
+        let (key, value) = token.split_once('=').unwrap_or((token, ""));
         match key {
             "req" => out.required = true,
             "zero" => out.absent = Absent::Zero,
@@ -59,6 +62,7 @@ fn field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
             _ => set_merge(&mut out.shape, key, value),
         }
     }
+
     // A required pointer field is serialized as null when absent.
     if out.required && out.absent == Absent::Omitted {
         out.absent = Absent::Null;
@@ -81,12 +85,14 @@ fn set_merge(shape: &mut Shape, key: &str, value: &'static str) {
 
 fn shape(text: &'static str, by_name: &HashMap<&'static str, u16>) -> Shape {
     if let Some(inner) = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')) {
-        let (ownership, merge) = (ListOwnership::Atomic, ListMerge::Replace);
+        let ownership = ListOwnership::Atomic;
+        let merge = ListMerge::Replace;
         return Shape::List(Box::new(ListShape { item: shape(inner, by_name), ownership, merge }));
     }
     if let Some(inner) = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')) {
         return Shape::Map(Box::new(MapShape { value: shape(inner, by_name), atomic: false, drops_null: false }));
     }
+
     match text {
         "any" => Shape::Any,
         "string" => Shape::String,

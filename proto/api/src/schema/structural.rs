@@ -116,8 +116,8 @@ fn make_integers(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(make_integers),
         Value::Object(members) => members.values_mut().for_each(make_integers),
         Value::Number(number) if number.is_f64() => {
-            let whole = number.as_f64().filter(|float| float.fract() == 0.0);
-            if let Some(integer) = whole.and_then(|float| float.to_string().parse::<i64>().ok()) {
+            let integral = number.as_f64().filter(|float| float.fract() == 0.0);
+            if let Some(integer) = integral.and_then(|float| float.to_string().parse::<i64>().ok()) {
                 *value = integer.into();
             }
         }

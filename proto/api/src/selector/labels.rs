@@ -64,6 +64,7 @@ impl LabelSelector {
             let value = value.as_str().unwrap_or_default().to_string();
             requirements.push(Requirement { key: key.clone(), operator: Operator::In, values: vec![value] });
         }
+
         for term in map.get("matchExpressions").and_then(Value::as_array).into_iter().flatten() {
             let text = |key: &str| term.get(key).and_then(Value::as_str).unwrap_or_default();
             let operator = match text("operator") {
@@ -77,11 +78,13 @@ impl LabelSelector {
                     return Err(SelectorError(format!("{} is not a valid label selector operator", go_quote(other))));
                 }
             };
+
             let values = term.get("values").and_then(Value::as_array).into_iter().flatten();
             let mut values: Vec<String> = values.filter_map(Value::as_str).map(str::to_string).collect();
             values.sort();
             requirements.push(Requirement { key: text("key").to_string(), operator, values });
         }
+
         requirements.sort();
         Ok(LabelSelector { requirements, nothing: false })
     }
@@ -242,12 +245,14 @@ impl Parser {
             let text = format!("key: Invalid value: {}: {}", go_quote(&key), problems.join("; "));
             return Err(text);
         }
+
         if absent {
             return Ok(Requirement { key, operator: Operator::DoesNotExist, values: Vec::new() });
         }
         if matches!(self.peek(), Token::End | Token::Symbol(",")) {
             return Ok(Requirement { key, operator: Operator::Exists, values: Vec::new() });
         }
+
         let operator = match self.next() {
             Token::Word(word) if word == "in" => Operator::In,
             Token::Word(word) if word == "notin" => Operator::NotIn,
@@ -260,12 +265,14 @@ impl Parser {
                 return Err(text);
             }
         };
+
         let mut values = match operator {
             Operator::In | Operator::NotIn => self.set()?,
             _ => vec![self.value()?],
         };
         values.sort();
         values.dedup();
+
         if matches!(operator, Operator::GreaterThan | Operator::LessThan) && values[0].parse::<i64>().is_err() {
             let text = format!(
                 "values[0]: Invalid value: {}: for 'Gt', 'Lt' operators, the value must be an integer",
@@ -280,6 +287,7 @@ impl Parser {
                 return Err(text);
             }
         }
+
         Ok(Requirement { key, operator, values })
     }
 
@@ -287,6 +295,7 @@ impl Parser {
         if !self.eat("(") {
             return Err(format!("found '{}' expected: '('", self.peek().text()));
         }
+
         let mut values = Vec::new();
         loop {
             match self.next() {

@@ -26,13 +26,13 @@ pub(crate) fn status(new: &mut Value, old: &Value) {
     let mut verdicts = meta::list_at(old, &["status", "conditions"]).iter().filter(|c| is_verdict(c));
     let sent = meta::list_at(new, &["status", "conditions"]).iter();
     // Approval conditions stay at the positions where the client sent them.
-    let mut kept: Vec<Value> = sent
+    let mut conditions: Vec<Value> = sent
         .filter_map(|condition| if is_verdict(condition) { verdicts.next() } else { Some(condition) })
         .cloned()
         .collect();
-    kept.extend(verdicts.cloned());
-    if !kept.is_empty() {
-        super::set_member(new, "status", "conditions", Some(json!(kept)));
+    conditions.extend(verdicts.cloned());
+    if !conditions.is_empty() {
+        super::set_member(new, "status", "conditions", Some(json!(conditions)));
     } else if meta::at(new, &["status", "conditions"]).is_some() {
         super::set_member(new, "status", "conditions", None);
     }

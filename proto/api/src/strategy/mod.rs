@@ -81,8 +81,8 @@ pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
             set_or_remove(new, "spec", sent.get("spec").cloned());
             break;
         }
-        let kept = new.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
-        for (container, wanted) in kept.into_iter().flatten().zip(wanted) {
+        let containers = new.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
+        for (container, wanted) in containers.into_iter().flatten().zip(wanted) {
             for key in ["name", "resources", "resizePolicy"] {
                 set_or_remove(container, key, wanted.get(key).cloned());
             }

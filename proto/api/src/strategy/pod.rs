@@ -50,6 +50,7 @@ fn copy_app_armor_annotations(obj: &mut Value) {
     if meta::str_at(obj, &["spec", "os", "name"]) == "windows" {
         return;
     }
+
     let of_pod = obj.get("spec").and_then(|spec| meta::at(spec, &FIELD)).cloned();
     for list in ["/spec/containers", "/spec/initContainers"] {
         for container in obj.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
@@ -74,6 +75,7 @@ fn merge_label_keys(obj: &mut Value) {
     {
         merge_term(constraint, &labels);
     }
+
     let Some(affinity) = obj.pointer_mut("/spec/affinity").and_then(Value::as_object_mut) else { return };
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(rules) = affinity.get_mut(kind).and_then(Value::as_object_mut) else { continue };
@@ -95,7 +97,8 @@ fn merge_term(term: &mut Value, labels: &Map) {
     let keys = |name: &str| {
         meta::list_at(term, &[name]).iter().filter_map(Value::as_str).map(str::to_string).collect::<Vec<_>>()
     };
-    let (same, differ) = (keys("matchLabelKeys"), keys("mismatchLabelKeys"));
+    let same = keys("matchLabelKeys");
+    let differ = keys("mismatchLabelKeys");
     let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else { return };
     for (keys, operator) in [(same, "In"), (differ, "NotIn")] {
         for key in keys {
@@ -131,6 +134,7 @@ pub fn qos_class(pod: &Value) -> &'static str {
         let parsed = counted.filter_map(|(name, v)| Some((name.clone(), Quantity::from_value(v)?)));
         parsed.filter(|(_, q)| !q.is_zero()).collect()
     };
+
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let pod_level = spec.get("resources").is_some_and(|r| r.get("requests").is_some() || r.get("limits").is_some());
     let holders: Vec<&Value> = if pod_level {
@@ -138,15 +142,19 @@ pub fn qos_class(pod: &Value) -> &'static str {
     } else {
         meta::list_at(spec, &["containers"]).iter().chain(meta::list_at(spec, &["initContainers"])).collect()
     };
-    let (mut any, mut guaranteed) = (false, !holders.is_empty());
+
+    let mut has_amounts = false;
+    let mut guaranteed = !holders.is_empty();
     for holder in holders {
-        let (requests, limits) = (amounts(holder, "requests"), amounts(holder, "limits"));
-        any |= !requests.is_empty() || !limits.is_empty();
+        let requests = amounts(holder, "requests");
+        let limits = amounts(holder, "limits");
+        has_amounts |= !requests.is_empty() || !limits.is_empty();
         let same = limits.len() == 2
             && limits.iter().all(|(name, limit)| requests.iter().any(|(n, request)| n == name && request == limit));
         guaranteed &= same;
     }
-    match (any, guaranteed) {
+
+    match (has_amounts, guaranteed) {
         (false, _) => "BestEffort",
         (true, true) => "Guaranteed",
         (true, false) => "Burstable",

@@ -52,6 +52,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
             set_member(new, "spec", "clusterIPs", meta::at(old, &["spec", "clusterIPs"]).cloned());
         }
     }
+
     if has_node_ports(old) && has_node_ports(new) {
         let known = meta::list_at(old, &["spec", "ports"]).iter().map(|port| (meta::str_at(port, &["name"]), port));
         let known: HashMap<&str, &Value> = known.collect();
@@ -59,11 +60,12 @@ fn keep_allocated(new: &mut Value, old: &Value) {
             let unset = port.get("nodePort").and_then(Value::as_i64).unwrap_or(0) == 0;
             // Match by name, because any other field of the port may have changed.
             let found = known.get(meta::str_at(port, &["name"])).and_then(|k| k.get("nodePort")).cloned();
-            if let (true, Some(number), Some(map)) = (unset, found, port.as_object_mut()) {
+            if unset && let (Some(number), Some(map)) = (found, port.as_object_mut()) {
                 map.insert("nodePort".into(), number);
             }
         }
     }
+
     if needs_health_port(old)
         && needs_health_port(new)
         && meta::i64_at(new, &["spec", "healthCheckNodePort"]).unwrap_or(0) == 0
@@ -78,11 +80,13 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     let needs_external_policy = |obj: &Value| {
         has_node_ports(obj) || kind(obj) == "ClusterIP" && !meta::list_at(obj, &["spec", "externalIPs"]).is_empty()
     };
+
     if has_cluster_ip(old) && !has_cluster_ip(new) && untouched(new, "clusterIP") {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             set_member(new, "spec", key, None);
         }
     }
+
     if has_node_ports(old) && !has_node_ports(new) {
         let known: HashSet<Value> =
             meta::list_at(old, &["spec", "ports"]).iter().filter_map(|p| p.get("nodePort").cloned()).collect();
@@ -94,6 +98,7 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
             }
         }
     }
+
     if needs_health_port(old) && !needs_health_port(new) && untouched(new, "healthCheckNodePort") {
         set_member(new, "spec", "healthCheckNodePort", None);
     }
@@ -110,6 +115,7 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     if kind(new) == "ExternalName" && kind(old) != "ExternalName" && untouched(new, "internalTrafficPolicy") {
         set_member(new, "spec", "internalTrafficPolicy", None);
     }
+
     // Only a LoadBalancer Service has a load balancer status.
     if kind(new) != "LoadBalancer" && new.get("status").is_some() {
         set_member(new, "status", "loadBalancer", Some(json!({})));
@@ -131,6 +137,7 @@ fn pair_cluster_ips(new: &mut Value, old: Option<&Value>) {
         }
         return;
     };
+
     if !has_cluster_ip(new) {
         return;
     }

@@ -13,7 +13,8 @@ const UNKNOWN: &str = "<unknown>";
 
 /// Formats a duration with at most two units: `5s`, `3m20s`, `4h`, `12d`, `2y10d`.
 pub fn human_duration(seconds: i64) -> String {
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     let two = |a: i64, x: &str, b: i64, y: &str| if b == 0 { format!("{a}{x}") } else { format!("{a}{x}{b}{y}") };
     match seconds {
         // Tolerate slight clock skew between machines.

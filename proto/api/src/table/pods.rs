@@ -20,7 +20,9 @@ pub(crate) const COLUMNS: [Spec; 8] = [
 pub(crate) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let state = State::of(pod);
     let mut restarts = state.restarts.count.to_string();
-    if let (true, Some(at)) = (state.restarts.count != 0, state.restarts.last) {
+    if state.restarts.count != 0
+        && let Some(at) = state.restarts.last
+    {
         restarts = format!("{restarts} ({} ago)", human_duration(now.duration_since(at).as_secs()));
     }
     vec![
@@ -87,6 +89,7 @@ impl State {
         if meta::list_at(pod, &["status", "conditions"]).iter().any(gated) {
             summary = "SchedulingGated".into();
         }
+
         let init_specs = meta::list_at(pod, &["spec", "initContainers"]);
         let sidecar = |name: &str| {
             let found = init_specs.iter().find(|c| meta::str_at(c, &["name"]) == name);
@@ -99,12 +102,14 @@ impl State {
             total: meta::list_at(pod, &["spec", "containers"]).len() + sidecars,
             restarts: Restarts::default(),
         };
+
         let mut of_sidecars = Restarts::default();
         let initializing = state.initialize(pod, init_specs.len(), sidecar, &mut of_sidecars);
         if !initializing || condition_is_true(pod, "Initialized") {
             state.restarts = of_sidecars;
             state.run(pod);
         }
+
         if let Some(suspicion) = skiff_types::suspicion::label(pod).filter(|_| !matches!(phase, "Succeeded" | "Failed"))
         {
             state.summary = suspicion.into();
@@ -133,6 +138,7 @@ impl State {
             if restartable {
                 of_sidecars.add(status);
             }
+
             let terminated = meta::at(status, &["state", "terminated"]);
             let waiting = meta::str_at(status, &["state", "waiting", "reason"]);
             if terminated.is_some_and(|t| number(t, &["exitCode"]) == 0) {
@@ -142,6 +148,7 @@ impl State {
                 self.ready += usize::from(meta::bool_at(status, &["ready"]));
                 continue;
             }
+
             self.summary = match terminated {
                 Some(t) => format!("Init:{}", termination_reason(t)),
                 None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
@@ -175,7 +182,8 @@ impl State {
 
 /// A one-word reason for a container's termination.
 fn termination_reason(terminated: &Value) -> String {
-    let (reason, signal) = (meta::str_at(terminated, &["reason"]), number(terminated, &["signal"]));
+    let reason = meta::str_at(terminated, &["reason"]);
+    let signal = number(terminated, &["signal"]);
     match (reason, signal) {
         ("", 0) => format!("ExitCode:{}", number(terminated, &["exitCode"])),
         ("", signal) => format!("Signal:{signal}"),

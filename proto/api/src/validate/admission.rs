@@ -25,11 +25,13 @@ const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 /// Validates the fields common to both policy kinds and returns the variables available to expressions.
 fn policy(errs: &mut Errors, spec: &Value, at: &Path) -> Declarations<'static> {
     required_one_of(errs, spec, "failurePolicy", at, &["Fail", "Ignore"]);
+
     let mut names = policy_declarations();
     if let Some(kind) = some(spec, "paramKind") {
         names.push(("params".into(), Type::Dyn));
         param_kind(errs, kind, &at.child("paramKind"));
     }
+
     match some(spec, "matchConstraints") {
         None => errs.push(FieldError::required(at.child("matchConstraints"), "")),
         Some(constraints) => {
@@ -40,33 +42,43 @@ fn policy(errs: &mut Errors, spec: &Value, at: &Path) -> Declarations<'static> {
             }
         }
     }
+
     conditions(errs, list(spec, "matchConditions"), &names, &at.child("matchConditions"));
     variables(errs, list(spec, "variables"), &mut names, &at.child("variables"));
     names
 }
 
 pub(crate) fn validating(errs: &mut Errors, object: &Value) {
-    let (at, spec) = (Path::new("spec"), object.get("spec").unwrap_or(&Value::Null));
+    let at = Path::new("spec");
+    let spec = object.get("spec").unwrap_or(&Value::Null);
     let names = policy(errs, spec, &at);
-    let (validations, annotations) = (list(spec, "validations"), list(spec, "auditAnnotations"));
+
+    let validations = list(spec, "validations");
+    let annotations = list(spec, "auditAnnotations");
     if validations.is_empty() && annotations.is_empty() {
         for key in ["validations", "auditAnnotations"] {
             let detail = "validations or auditAnnotations must contain at least one item";
             errs.push(FieldError::required(at.child(key), detail));
         }
     }
-    for (i, one) in validations.iter().enumerate() {
-        validation(errs, one, &names, &at.child("validations").index(i));
+    for (i, entry) in validations.iter().enumerate() {
+        validation(errs, entry, &names, &at.child("validations").index(i));
     }
+
     if annotations.len() > ANNOTATIONS_MAX {
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
         errs.push(FieldError::invalid(at.child("auditAnnotations"), annotations.to_vec(), detail));
     }
-    let (name, mut keys) = (skiff_types::meta::name(object), HashSet::new());
-    for (i, one) in annotations.iter().enumerate() {
-        let (at, key) = (at.child("auditAnnotations").index(i), text(one, "key"));
+
+    let name = skiff_types::meta::name(object);
+    let mut keys = HashSet::new();
+    for (i, annotation) in annotations.iter().enumerate() {
+        let at = at.child("auditAnnotations").index(i);
+        let key = text(annotation, "key");
         invalid_all(errs, &at.child("key"), format!("{name}/{key}"), names::qualified_name(&format!("{name}/{key}")));
-        let (at_value, value) = (at.child("valueExpression"), text(one, "valueExpression"));
+
+        let at_value = at.child("valueExpression");
+        let value = text(annotation, "valueExpression");
         if value.trim().is_empty() {
             errs.push(FieldError::required(at_value, "valueExpression is not specified"));
         } else if value.trim().len() > ANNOTATION_BYTES_MAX {
@@ -75,6 +87,7 @@ pub(crate) fn validating(errs: &mut Errors, object: &Value) {
         } else {
             expression(errs, value, &names, ExpectedType::TextOrNull, &at_value);
         }
+
         if !keys.insert(key) {
             errs.push(FieldError::duplicate(at.child("key"), key));
         }
@@ -82,17 +95,19 @@ pub(crate) fn validating(errs: &mut Errors, object: &Value) {
 }
 
 pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
-    let (at, spec) = (Path::new("spec"), object.get("spec").unwrap_or(&Value::Null));
+    let at = Path::new("spec");
+    let spec = object.get("spec").unwrap_or(&Value::Null);
     let names = policy(errs, spec, &at);
     required_one_of(errs, spec, "reinvocationPolicy", &at, &["IfNeeded", "Never"]);
     mutable_operations(errs, spec, "matchConstraints");
+
     let mutations = list(spec, "mutations");
     if mutations.is_empty() {
         errs.push(FieldError::required(at.child("mutations"), "mutations must contain at least one item"));
     }
     for (i, mutation) in mutations.iter().enumerate() {
         let at = at.child("mutations").index(i);
-        let (own, other, form) = match text(mutation, "patchType") {
+        let (own, other, expected_type) = match text(mutation, "patchType") {
             "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", ExpectedType::Object),
             "JSONPatch" => ("jsonPatch", "applyConfiguration", ExpectedType::JsonPatch),
             _ => {
@@ -100,6 +115,7 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
                 continue;
             }
         };
+
         let patch_type = text(mutation, "patchType");
         if some(mutation, other).is_some() {
             let detail = format!("must not be specified when patchType is {patch_type}");
@@ -109,10 +125,11 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
             errs.push(FieldError::required(at.child(own), format!("must be specified when patchType is {patch_type}")));
             continue;
         };
+
         let at = at.child(own).child("expression");
         match text(part, "expression") {
             empty if empty.trim().is_empty() => errs.push(FieldError::required(at, "expression is not specified")),
-            given => expression(errs, given, &names, form, &at),
+            given => expression(errs, given, &names, expected_type, &at),
         }
     }
 }
@@ -127,7 +144,8 @@ fn mutable_operations(errs: &mut Errors, spec: &Value, key: &str) {
 }
 
 pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
-    let (status, path) = (field(object, "status"), Path::new("status"));
+    let status = field(object, "status");
+    let path = Path::new("status");
     for (warning, at) in indexed(field(status, "typeChecking"), "expressionWarnings", &path.child("typeChecking")) {
         required(errs, warning, "warning", &at);
         required_formatted(errs, warning, "fieldRef", &at, |path| {
@@ -143,7 +161,8 @@ pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
 
 fn param_kind(errs: &mut Errors, kind: &Value, at: &Path) {
     if required(errs, kind, "apiVersion", at) {
-        let (given, at) = (text(kind, "apiVersion"), at.child("apiVersion"));
+        let given = text(kind, "apiVersion");
+        let at = at.child("apiVersion");
         let (group, version) = given.split_once('/').unwrap_or(("", given));
         if version.contains('/') {
             errs.push(FieldError::invalid(&at, given, format!("unexpected GroupVersion string: {given}")));
@@ -154,6 +173,7 @@ fn param_kind(errs: &mut Errors, kind: &Value, at: &Path) {
             invalid_all(errs, &at, version, names::dns1035_label(version));
         }
     }
+
     if required(errs, kind, "kind", at) {
         let given = text(kind, "kind");
         let problems = names::dns1035_label(&given.to_lowercase());
@@ -183,12 +203,14 @@ fn resources(errs: &mut Errors, resources: &Value, at: &Path) {
 pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
     let mut seen = HashSet::new();
     for (i, name) in list(rule, "resourceNames").iter().enumerate() {
-        let (name, at) = (name.as_str().unwrap_or_default(), at.child("resourceNames").index(i));
+        let name = name.as_str().unwrap_or_default();
+        let at = at.child("resourceNames").index(i);
         invalid_all(errs, &at, name, names::path_segment(name));
         if !seen.insert(name) {
             errs.push(FieldError::duplicate(&at, name));
         }
     }
+
     let operations = list(rule, "operations");
     if operations.is_empty() {
         errs.push(FieldError::required(at.child("operations"), ""));
@@ -203,29 +225,30 @@ pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
             errs.push(FieldError::not_supported(at.child("operations").index(i), given, &OPERATIONS));
         }
     }
+
     for key in ["apiGroups", "apiVersions", "resources"] {
-        let (given, at) = (list(rule, key), at.child(key));
+        let given = list(rule, key);
+        let at = at.child(key);
         if given.is_empty() {
             errs.push(FieldError::required(&at, ""));
         }
-        if key != "resources" && given.len() > 1 && given.iter().any(|one| one == "*") {
-            let detail = format!(
-                "if '*' is present, must not specify other {}",
-                if key == "apiGroups" { "API groups" } else { "API versions" }
-            );
+        if key != "resources" && given.len() > 1 && given.iter().any(|entry| entry == "*") {
+            let noun = if key == "apiGroups" { "API groups" } else { "API versions" };
+            let detail = format!("if '*' is present, must not specify other {noun}");
             errs.push(FieldError::invalid(&at, given.to_vec(), detail));
         }
-        for (i, _) in given.iter().enumerate().filter(|(_, one)| key != "apiGroups" && *one == "") {
+        for (i, _) in given.iter().enumerate().filter(|(_, entry)| key != "apiGroups" && *entry == "") {
             errs.push(FieldError::required(at.index(i), ""));
         }
     }
+
     wildcards(errs, list(rule, "resources"), &at.child("resources"));
     one_of_if_set(errs, rule, "scope", at, &["*", "Cluster", "Namespaced"]);
 }
 
 /// Rejects resources that a wildcard in the same list already covers.
 fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
-    let given: Vec<&str> = resources.iter().map(|one| one.as_str().unwrap_or_default()).collect();
+    let given: Vec<&str> = resources.iter().map(|entry| entry.as_str().unwrap_or_default()).collect();
     let mut seen = HashSet::new();
     for (i, resource) in given.iter().enumerate() {
         let Some((parent, sub)) = resource.split_once('/') else { continue };
@@ -237,13 +260,15 @@ fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
         }
         seen.insert(*resource);
     }
+
     if given.len() > 1 && given.contains(&"*/*") {
         let detail = "if '*/*' is present, must not specify other resources";
         errs.push(FieldError::invalid(at, resources.to_vec(), detail));
     }
+
     // Upstream checks only the last resource without a subresource.
-    let last = given.iter().rfind(|one| !one.is_empty() && !one.contains('/'));
-    if given.contains(&"*") && last.is_some_and(|one| *one != "*") {
+    let last = given.iter().rfind(|entry| !entry.is_empty() && !entry.contains('/'));
+    if given.contains(&"*") && last.is_some_and(|entry| *entry != "*") {
         let detail = "if '*' is present, must not specify other resources without subresources";
         errs.push(FieldError::invalid(at, resources.to_vec(), detail));
     }
@@ -256,7 +281,8 @@ pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Declar
     }
     let mut seen = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {
-        let (at, name) = (at.index(i), text(condition, "name"));
+        let at = at.index(i);
+        let name = text(condition, "name");
         match text(condition, "expression").trim() {
             "" => errs.push(FieldError::required(at.child("expression"), "")),
             given => expression(errs, given, names, ExpectedType::Bool, &at.child("expression")),
@@ -273,7 +299,8 @@ pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Declar
 fn variables(errs: &mut Errors, variables: &[Value], names: &mut Declarations<'_>, at: &Path) {
     let mut seen = HashSet::new();
     for (i, variable) in variables.iter().enumerate() {
-        let (at, name) = (at.index(i), text(variable, "name"));
+        let at = at.index(i);
+        let name = text(variable, "name");
         let is_name = !name.starts_with(|c: char| c.is_ascii_digit())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if name.trim().is_empty() {
@@ -283,6 +310,7 @@ fn variables(errs: &mut Errors, variables: &[Value], names: &mut Declarations<'_
         } else if !seen.insert(name) {
             errs.push(FieldError::duplicate(at.child("name"), name));
         }
+
         match text(variable, "expression") {
             empty if empty.trim().is_empty() => {
                 errs.push(FieldError::required(at.child("expression"), "expression is not specified"));
@@ -303,6 +331,7 @@ fn validation(errs: &mut Errors, validation: &Value, names: &Declarations<'_>, a
         }
         given => expression(errs, given, names, ExpectedType::Bool, &at.child("expression")),
     }
+
     match text(validation, "messageExpression") {
         "" => {}
         blank if blank.trim().is_empty() => {
@@ -314,6 +343,7 @@ fn validation(errs: &mut Errors, validation: &Value, names: &Declarations<'_>, a
             expression(errs, given, &names, ExpectedType::Text, &at.child("messageExpression"));
         }
     }
+
     let message = text(validation, "message");
     if !message.is_empty() && message.trim().is_empty() {
         errs.push(FieldError::invalid(at.child("message"), message, "message must be non-empty if specified"));
@@ -331,7 +361,8 @@ fn expression(errs: &mut Errors, text: &str, names: &Declarations<'_>, form: Exp
 
 /// Validates a binding of either policy kind. Only validating bindings have actions.
 pub(crate) fn binding(errs: &mut Errors, object: &Value, has_actions: bool) {
-    let (at, spec) = (Path::new("spec"), object.get("spec").unwrap_or(&Value::Null));
+    let at = Path::new("spec");
+    let spec = object.get("spec").unwrap_or(&Value::Null);
     if required(errs, spec, "policyName", &at) {
         let name = text(spec, "policyName");
         invalid_all(errs, &at.child("policyName"), name, names::dns1123_subdomain(name));
@@ -350,13 +381,15 @@ pub(crate) fn binding(errs: &mut Errors, object: &Value, has_actions: bool) {
 }
 
 fn param_ref(errs: &mut Errors, param: &Value, at: &Path) {
-    let (name, selector) = (text(param, "name"), some(param, "selector"));
+    let name = text(param, "name");
+    let selector = some(param, "selector");
     if !name.is_empty() {
         invalid_all(errs, &at.child("name"), name, names::path_segment(name));
     }
     if let Some(selector) = selector {
         label_selector(errs, selector, &at.child("selector"));
     }
+
     match (name.is_empty(), selector) {
         (false, Some(_)) => {
             let detail = "name and selector are mutually exclusive";
@@ -365,6 +398,7 @@ fn param_ref(errs: &mut Errors, param: &Value, at: &Path) {
         (true, None) => errs.push(FieldError::required(at, "one of name or selector must be specified")),
         _ => {}
     }
+
     if required(errs, param, "parameterNotFoundAction", at) {
         one_of(errs, param, "parameterNotFoundAction", at, &["Allow", "Deny"]);
     }

@@ -11,13 +11,17 @@ const GROUP_PRIORITY_MAX: i64 = 20_000;
 const VERSION_PRIORITY_MAX: i64 = 1000;
 
 pub(crate) fn all(errs: &mut Errors, object: &Value) {
-    let (spec, path) = (shown(object, "spec"), Path::new("spec"));
-    let (group, version) = (text(&spec, "group"), text(&spec, "version"));
-    let expect = format!("{version}.{group}");
-    if meta::name(object) != expect {
-        let detail = format!("must be `spec.version+\".\"+spec.group`: {expect:?}");
+    let spec = shown(object, "spec");
+    let path = Path::new("spec");
+    let group = text(&spec, "group");
+    let version = text(&spec, "version");
+
+    let expected_name = format!("{version}.{group}");
+    if meta::name(object) != expected_name {
+        let detail = format!("must be `spec.version+\".\"+spec.group`: {expected_name:?}");
         errs.push(FieldError::invalid("metadata.name", meta::name(object), detail));
     }
+
     if group.is_empty() && version != "v1" {
         let detail = "only v1 may have an empty group and it better be legacy kube";
         errs.push(FieldError::required(path.child("group"), detail));
@@ -26,12 +30,14 @@ pub(crate) fn all(errs: &mut Errors, object: &Value) {
         invalid_all(errs, &path.child("group"), group, names::dns1123_subdomain(group));
     }
     invalid_all(errs, &path.child("version"), version, names::dns1035_label(version));
+
     for (key, max) in [("groupPriorityMinimum", GROUP_PRIORITY_MAX), ("versionPriority", VERSION_PRIORITY_MAX)] {
         let priority = int(&spec, key).unwrap_or_default();
         if !(1..=max).contains(&priority) {
             errs.push(FieldError::invalid(path.child(key), priority, format!("must be positive and less than {max}")));
         }
     }
+
     match some(&spec, "service") {
         Some(service) => remote(errs, &spec, service, &path),
         None => local(errs, &spec, &path),

@@ -25,8 +25,10 @@ const SOURCES: [(&str, &str); 5] = [
 
 /// Validates an HPA in its `v2` form.
 pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"));
-    let (min, max) = (int(spec, "minReplicas"), int(spec, "maxReplicas").unwrap_or(0));
+    let spec = obj.get("spec").unwrap_or(&Value::Null);
+    let path = Path::new("spec");
+    let min = int(spec, "minReplicas");
+    let max = int(spec, "maxReplicas").unwrap_or(0);
     if let Some(min) = min.filter(|m| *m < 1) {
         errs.push(FieldError::invalid(path.child("minReplicas"), min, "must be greater than or equal to 1"));
     }
@@ -37,21 +39,24 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
         let detail = "must be greater than or equal to `minReplicas`";
         errs.push(FieldError::invalid(path.child("maxReplicas"), max, detail));
     }
+
     reference(errs, spec.get("scaleTargetRef"), &path.child("scaleTargetRef"));
-    let (target, at) = (field(spec, "scaleTargetRef"), path.child("scaleTargetRef.apiVersion"));
+    let target = field(spec, "scaleTargetRef");
+    let at = path.child("scaleTargetRef.apiVersion");
     let (group, _) = crate::kinds::split_api_version(text(target, "apiVersion"));
     if group.is_empty() && text(target, "kind") != "ReplicationController" {
         errs.push(FieldError::invalid(at, text(target, "apiVersion"), "apiVersion must specify API group"));
     }
-    if min == Some(0)
-        && !list(spec, "metrics").iter().any(|metric| matches!(text(metric, "type"), "Object" | "External"))
-    {
+
+    let is_off_pod = |metric: &Value| matches!(text(metric, "type"), "Object" | "External");
+    if min == Some(0) && !list(spec, "metrics").iter().any(is_off_pod) {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
         errs.push(FieldError::forbidden(path.child("metrics"), detail));
     }
     for (n, metric) in list(spec, "metrics").iter().enumerate() {
         source(errs, metric, &path.child("metrics").index(n));
     }
+
     for direction in ["scaleUp", "scaleDown"] {
         if let Some(rules) = some(spec, "behavior").and_then(|behavior| some(behavior, direction)) {
             scaling(errs, rules, &path.child("behavior").child(direction));
@@ -68,11 +73,8 @@ fn reference(errs: &mut Errors, of: Option<&Value>, at: &Path) {
         }
     }
     if text(of, "apiVersion").matches('/').count() > 1 {
-        errs.push(FieldError::invalid(
-            at.child("apiVersion"),
-            text(of, "apiVersion"),
-            "must be a group and a version, such as apps/v1",
-        ));
+        let detail = "must be a group and a version, such as apps/v1";
+        errs.push(FieldError::invalid(at.child("apiVersion"), text(of, "apiVersion"), detail));
     }
 }
 
@@ -85,6 +87,7 @@ fn source(errs: &mut Errors, metric: &Value, at: &Path) {
     if known.is_none() {
         errs.push(FieldError::not_supported(at.child("type"), kind, &SOURCES.map(|(name, _)| name)));
     }
+
     let own = known.map(|(_, field)| *field);
     let given: Vec<&str> = ["object", "external", "pods", "resource", "containerResource"]
         .into_iter()
@@ -119,34 +122,44 @@ fn metric_source(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
             super::pod::resources::resource_name(errs, text(source, "name"), &at.child("name"));
         }
     }
+
     if !is_resource {
-        let (metric, at) = (source.get("metric").unwrap_or(&Value::Null), at.child("metric"));
+        let metric = source.get("metric").unwrap_or(&Value::Null);
+        let at = at.child("metric");
         match text(metric, "name") {
             "" => errs.push(FieldError::required(at.child("name"), "must specify a metric name")),
             name => invalid_all(errs, &at.child("name"), name, names::path_segment(name)),
         }
     }
-    let (target, at) = (source.get("target").unwrap_or(&Value::Null), at.child("target"));
+
+    let target = source.get("target").unwrap_or(&Value::Null);
+    let at = at.child("target");
     metric_target(errs, target, &at);
     let has = |key: &str| some(target, key).is_some();
-    let (value, average, utilization) = (has("value"), has("averageValue"), has("averageUtilization"));
+    let has_value = has("value");
+    let has_average = has("averageValue");
+    let has_utilization = has("averageUtilization");
+
     let missing = match field {
-        "object" if !value && !average => Some(("averageValue", "must set either a target value or averageValue")),
-        "external" if !value && !average => {
+        "object" if !has_value && !has_average => {
+            Some(("averageValue", "must set either a target value or averageValue"))
+        }
+        "external" if !has_value && !has_average => {
             Some(("averageValue", "must set either a target value for metric or a per-pod target"))
         }
-        "pods" if !average => Some(("averageValue", "must specify a positive target averageValue")),
-        _ if is_resource && !average && !utilization => {
+        "pods" if !has_average => Some(("averageValue", "must specify a positive target averageValue")),
+        _ if is_resource && !has_average && !has_utilization => {
             Some(("averageUtilization", "must set either a target raw value or a target utilization"))
         }
         _ => None,
     };
     errs.extend(missing.map(|(key, detail)| FieldError::required(at.child(key), detail)));
-    if field == "external" && value && average {
+
+    if field == "external" && has_value && has_average {
         let detail = "may not set both a target value for metric and a per-pod target";
         errs.push(FieldError::forbidden(at.child("value"), detail));
     }
-    if is_resource && average && utilization {
+    if is_resource && has_average && has_utilization {
         let detail = "may not set both a target raw value and a target utilization";
         errs.push(FieldError::forbidden(at.child("averageValue"), detail));
     }
@@ -187,6 +200,7 @@ fn scaling(errs: &mut Errors, rules: &Value, at: &Path) {
     if let Some(tolerance) = quantity(rules, "tolerance").filter(|tolerance| *tolerance < Quantity::ZERO) {
         errs.push(FieldError::invalid(at.child("tolerance"), tolerance.to_string(), NEGATIVE));
     }
+
     let policies = list(rules, "policies");
     if policies.is_empty() {
         errs.push(FieldError::required(at.child("policies"), "must specify at least one Policy"));

@@ -31,7 +31,8 @@ fn is_indexed(spec: &Value) -> bool {
 }
 
 pub(crate) fn job(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = (spec_of(obj), Path::new("spec"));
+    let spec = spec_of(obj);
+    let path = Path::new("spec");
     generated_selector(errs, obj, spec, &path);
     spec_with_selector(errs, spec, &path);
     if let Some(completions) = int(spec, "completions").filter(|n| *n > 0 && is_indexed(spec)) {
@@ -46,9 +47,11 @@ pub(crate) fn job(errs: &mut Errors, obj: &Value) {
 /// A generated selector must match only the Job's own pods.
 fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path) {
     let Some(selector) = some(spec, "selector").filter(|_| !flag(spec, "manualSelector")) else { return };
+
     let labels = meta::map_at(spec, &["template", "metadata", "labels"]);
     let at = path.child("template").child("metadata").child("labels");
-    let (uid, name) = (meta::uid(obj), meta::name(obj));
+    let uid = meta::uid(obj);
+    let name = meta::name(obj);
     let expected = [
         ("batch.kubernetes.io/controller-uid", uid),
         ("batch.kubernetes.io/job-name", name),
@@ -64,8 +67,9 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
             Some(_) => {}
         }
     }
-    let of_the_server = |key: &str| expected.iter().find(|(k, _)| *k == key).map(|(_, v)| *v);
-    if parsed_selector(&mut Errors::new(), selector, path).is_some_and(|s| !s.matches_with(of_the_server)) {
+
+    let generated_label = |key: &str| expected.iter().find(|(k, _)| *k == key).map(|(_, v)| *v);
+    if parsed_selector(&mut Errors::new(), selector, path).is_some_and(|s| !s.matches_with(generated_label)) {
         errs.push(FieldError::invalid(path.child("selector"), sorted(selector), "`selector` not auto-generated"));
     }
 }
@@ -105,12 +109,14 @@ fn job_spec(errs: &mut Errors, spec: &Value, path: &Path) {
             errs.push(FieldError::required(path.child("backoffLimitPerIndex"), detail));
         }
     }
+
     if let Some(manager) = some(spec, "managedBy").and_then(Value::as_str) {
         invalid_all(errs, &path.child("managedBy"), manager, names::domain_prefixed_path(manager));
         if manager.len() > MANAGER_LEN_MAX {
             errs.push(FieldError::too_long(path.child("managedBy"), MANAGER_LEN_MAX));
         }
     }
+
     completion(errs, spec, path);
     if let Some(policy) = some(spec, "podFailurePolicy") {
         failure_policy(errs, spec, policy, &path.child("podFailurePolicy"));
@@ -123,12 +129,13 @@ fn job_spec(errs: &mut Errors, spec: &Value, path: &Path) {
         }
     }
     if let Some(policy) = some(spec, "podReplacementPolicy").and_then(Value::as_str) {
-        let failure = some(spec, "podFailurePolicy").is_some();
-        let allowed: &[&str] = if failure { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
+        let has_failure_policy = some(spec, "podFailurePolicy").is_some();
+        let allowed: &[&str] = if has_failure_policy { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
         if !allowed.contains(&policy) {
             errs.push(FieldError::not_supported(path.child("podReplacementPolicy"), policy, allowed));
         }
     }
+
     let at = path.child("template");
     pod::template(errs, spec.get("template").unwrap_or(&Value::Null), &at);
     restart_policy(errs, spec, &at.child("spec").child("restartPolicy"));
@@ -161,28 +168,29 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
         }
         return;
     }
+
     if some(spec, "completions").is_none() {
         errs.push(FieldError::required(path.child("completions"), "when completion mode is Indexed"));
     }
-    if let Some(many) = int(spec, "parallelism").filter(|n| *n > PARALLELISM_MAX) {
+    if let Some(parallelism) = int(spec, "parallelism").filter(|n| *n > PARALLELISM_MAX) {
         let detail = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
-        errs.push(FieldError::invalid(path.child("parallelism"), many, detail));
+        errs.push(FieldError::invalid(path.child("parallelism"), parallelism, detail));
     }
-    if let (Some(failed), Some(all)) = (int(spec, "maxFailedIndexes"), int(spec, "completions"))
-        && failed > all
+    if let (Some(failed), Some(completions)) = (int(spec, "maxFailedIndexes"), int(spec, "completions"))
+        && failed > completions
     {
         let detail = "must be less than or equal to completions";
         errs.push(FieldError::invalid(path.child("maxFailedIndexes"), failed, detail));
     }
+
     // The status lists the failed indexes and must remain small.
     let is_large =
         int(spec, "completions").is_some_and(|n| n > PARALLELISM_MAX) && some(spec, "backoffLimitPerIndex").is_some();
     if is_large && some(spec, "maxFailedIndexes").is_none() {
-        errs.push(FieldError::required(
-            path.child("maxFailedIndexes"),
-            format!("must be specified when completions is above {PARALLELISM_MAX}"),
-        ));
+        let detail = format!("must be specified when completions is above {PARALLELISM_MAX}");
+        errs.push(FieldError::required(path.child("maxFailedIndexes"), detail));
     }
+
     let limits: &[(&str, i64)] = if is_large {
         &[("parallelism", 10_000), ("maxFailedIndexes", 10_000)]
     } else {
@@ -222,10 +230,12 @@ fn failure_rule(errs: &mut Errors, spec: &Value, rule: &Value, containers: &[&st
     } else if !ACTIONS.contains(&action) {
         errs.push(FieldError::not_supported(at, action, &ACTIONS));
     }
+
     let codes = some(rule, "onExitCodes");
     if let Some(codes) = codes {
         exit_codes(errs, codes, containers, &path.child("onExitCodes"));
     }
+
     let conditions = list(rule, "onPodConditions");
     let at = path.child("onPodConditions");
     if conditions.len() > RULES_MAX {
@@ -237,6 +247,7 @@ fn failure_rule(errs: &mut Errors, spec: &Value, rule: &Value, containers: &[&st
         invalid_all(errs, &at.child("type"), kind, names::qualified_name(kind));
         super::check::required_one_of(errs, condition, "status", &at, &["False", "True", "Unknown"]);
     }
+
     match (codes.is_some(), conditions.is_empty()) {
         (true, false) => {
             let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
@@ -258,6 +269,7 @@ fn exit_codes(errs: &mut Errors, codes: &Value, containers: &[&str], path: &Path
         let detail = "must be one of the container or initContainer names in the pod template";
         errs.push(FieldError::invalid(path.child("containerName"), name, detail));
     }
+
     let values: Vec<i64> = list(codes, "values").iter().filter_map(Value::as_i64).collect();
     let at = path.child("values");
     if values.is_empty() {
@@ -265,6 +277,7 @@ fn exit_codes(errs: &mut Errors, codes: &Value, containers: &[&str], path: &Path
     } else if values.len() > EXIT_CODES_MAX {
         errs.push(FieldError::too_many(&at, values.len(), EXIT_CODES_MAX));
     }
+
     let mut seen = HashSet::new();
     for (i, value) in values.iter().enumerate() {
         if *value == 0 && text(codes, "operator") == "In" {
@@ -288,19 +301,23 @@ fn success_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) 
     } else if rules.len() > RULES_MAX {
         errs.push(FieldError::too_many(&at, rules.len(), RULES_MAX));
     }
+
     let completions = int(spec, "completions").unwrap_or(0);
     for (i, rule) in rules.iter().enumerate() {
         let at = at.index(i);
-        let (indexes, count) = (some(rule, "succeededIndexes").and_then(Value::as_str), int(rule, "succeededCount"));
+        let indexes = some(rule, "succeededIndexes").and_then(Value::as_str);
+        let count = int(rule, "succeededCount");
         if indexes.is_none() && count.is_none() {
             let detail = "at least one of succeededCount or succeededIndexes must be specified";
             errs.push(FieldError::required(&at, detail));
         }
+
         let total = indexes.map(|indexes| (indexes, count_indexes(indexes, completions)));
         if let Some((indexes, Err(error))) = &total {
             let detail = format!("error parsing succeededIndexes: {error}");
             errs.push(FieldError::invalid(at.child("succeededIndexes"), *indexes, detail));
         }
+
         let Some(count) = count else { continue };
         non_negative(errs, rule, "succeededCount", &at);
         if count > completions {
@@ -325,15 +342,19 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
 
 /// The first and last index of each interval in a list such as `0,2-4`.
 pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
-    let (mut ranges, mut last) = (Vec::new(), None);
+    let mut ranges = Vec::new();
+    let mut last = None;
     let number = |part: &str| {
         let n: i64 = part.parse().map_err(|_| format!("cannot convert string to integer for index: {part:?}"))?;
         if n >= completions { Err(format!("too large index: {part:?}")) } else { Ok(n) }
     };
-    let rising = |before: Option<i64>, now: i64| match before {
-        Some(before) if before >= now => Err(format!("non-increasing order, previous: {before}, current: {now}")),
+    let check_increasing = |before: Option<i64>, current: i64| match before {
+        Some(before) if before >= current => {
+            Err(format!("non-increasing order, previous: {before}, current: {current}"))
+        }
         _ => Ok(()),
     };
+
     for interval in text.split(',').filter(|_| !text.is_empty()) {
         let parts: Vec<&str> = interval.split('-').collect();
         if parts.len() > 2 {
@@ -342,12 +363,13 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
                  separated by '-'"
             ));
         }
+
         let first = number(parts[0])?;
-        rising(last, first)?;
+        check_increasing(last, first)?;
         let end = match parts.get(1) {
             Some(part) => {
                 let end = number(part)?;
-                rising(Some(first), end)?;
+                check_increasing(Some(first), end)?;
                 end
             }
             None => first,
@@ -360,27 +382,34 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
 
 /// Checks a Job's immutable fields. Scheduling fields may change while it is suspended and has not started.
 pub(crate) fn job_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let (spec, was, path) = (spec_of(new), spec_of(old), Path::new("spec"));
+    let spec = spec_of(new);
+    let old_spec = spec_of(old);
+    let path = Path::new("spec");
     spec_with_selector(errs, spec, &path);
-    let (completions, before) = (some(spec, "completions"), some(was, "completions"));
+
+    let completions = some(spec, "completions");
+    let before = some(old_spec, "completions");
     if completions != before {
         if !is_indexed(spec) {
-            immutable(errs, spec, was, "completions", &path);
+            immutable(errs, spec, old_spec, "completions", &path);
         } else if completions != some(spec, "parallelism") {
             let detail = "can only be modified in tandem with spec.parallelism";
             errs.push(FieldError::invalid(path.child("completions"), shown(spec, "completions"), detail));
         }
     }
-    if some(spec, "selector") != some(was, "selector") {
+
+    if some(spec, "selector") != some(old_spec, "selector") {
         let found = sorted(&shown(spec, "selector"));
         errs.push(FieldError::invalid(path.child("selector"), found, super::check::IMMUTABLE));
     }
-    let waiting = flag(was, "suspend") && meta::at(old, &["status", "startTime"]).is_none_or(Value::is_null);
-    if fixed_template(spec, waiting) != fixed_template(was, waiting) {
+
+    let is_unstarted = flag(old_spec, "suspend") && meta::at(old, &["status", "startTime"]).is_none_or(Value::is_null);
+    if fixed_template(spec, is_unstarted) != fixed_template(old_spec, is_unstarted) {
         errs.push(FieldError::invalid(path.child("template"), shown(spec, "template"), super::check::IMMUTABLE));
     }
+
     for key in ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"] {
-        immutable(errs, spec, was, key, &path);
+        immutable(errs, spec, old_spec, key, &path);
     }
 }
 
@@ -406,7 +435,8 @@ fn fixed_template(spec: &Value, waiting: bool) -> Value {
 }
 
 pub(crate) fn cron_job(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = (spec_of(obj), Path::new("spec"));
+    let spec = spec_of(obj);
+    let path = Path::new("spec");
     if required(errs, spec, "schedule", &path) {
         let schedule = text(spec, "schedule");
         if schedule.contains("TZ") {
@@ -416,9 +446,11 @@ pub(crate) fn cron_job(errs: &mut Errors, obj: &Value) {
             errs.push(FieldError::invalid(path.child("schedule"), schedule, error));
         }
     }
+
     non_negative(errs, spec, "startingDeadlineSeconds", &path);
     time_zone(errs, spec, &path.child("timeZone"));
     super::check::required_one_of(errs, spec, "concurrencyPolicy", &path, &["Allow", "Forbid", "Replace"]);
+
     let at = path.child("jobTemplate").child("spec");
     let job = meta::at(spec, &["jobTemplate", "spec"]).unwrap_or(&Value::Null);
     job_spec(errs, job, &at);
@@ -428,6 +460,7 @@ pub(crate) fn cron_job(errs: &mut Errors, obj: &Value) {
     if flag(job, "manualSelector") {
         errs.push(FieldError::not_supported(at.child("manualSelector"), true, &["false"]));
     }
+
     non_negative(errs, spec, "successfulJobsHistoryLimit", &path);
     non_negative(errs, spec, "failedJobsHistoryLimit", &path);
 }

@@ -13,14 +13,17 @@ const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 /// Validates an update through `approval` (`is_approval` is true) or `status`.
 pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: bool) {
     let null = Value::Null;
-    let (status, before) = (new.get("status").unwrap_or(&null), old.get("status").unwrap_or(&null));
+    let status = new.get("status").unwrap_or(&null);
+    let before = old.get("status").unwrap_or(&null);
     let path = Path::new("status");
     let conditions = list(status, "conditions");
+
     let is_approved = conditions.iter().any(|c| text(c, "type") == "Approved");
     let mut seen = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.child("conditions").index(i);
-        let (kind, value) = (text(condition, "type"), text(condition, "status"));
+        let kind = text(condition, "type");
+        let value = text(condition, "status");
         if kind.is_empty() {
             errs.push(FieldError::required(at.child("type"), ""));
         }
@@ -36,39 +39,38 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: b
             errs.push(FieldError::duplicate(at.child("type"), kind));
         }
         if kind == "Denied" && is_approved {
-            errs.push(FieldError::invalid(
-                at.child("type"),
-                kind,
-                "Approved and Denied conditions are mutually exclusive",
-            ));
+            let detail = "Approved and Denied conditions are mutually exclusive";
+            errs.push(FieldError::invalid(at.child("type"), kind, detail));
         }
     }
+
     for kind in FINAL {
         let of = |status: &Value| list(status, "conditions").iter().find(|c| text(c, "type") == kind).cloned();
-        let (was, is) = (of(before), of(status));
+        let old_condition = of(before);
+        let new_condition = of(status);
         let may_write = is_approval || kind == "Failed";
-        let forbidden = |what: &str| {
+        let forbidden = |verb: &str| {
             FieldError::forbidden(
                 path.child("conditions"),
-                format!("updates may not {what} a condition of type {kind:?}"),
+                format!("updates may not {verb} a condition of type {kind:?}"),
             )
         };
-        match (was, is) {
-            (Some(was), Some(is)) if was != is && !may_write => errs.push(forbidden("modify")),
+        match (old_condition, new_condition) {
+            (Some(old), Some(new)) if old != new && !may_write => errs.push(forbidden("modify")),
             (Some(_), None) => errs.push(forbidden("remove")),
             (None, Some(_)) if !may_write => errs.push(forbidden("add")),
             _ => {}
         }
     }
-    let (issued, now) = (text(before, "certificate"), text(status, "certificate"));
-    if issued != now && !now.is_empty() {
-        certificates(errs, now, &path.child("certificate"));
+
+    let issued = text(before, "certificate");
+    let certificate = text(status, "certificate");
+    if issued != certificate && !certificate.is_empty() {
+        certificates(errs, certificate, &path.child("certificate"));
     }
-    if !issued.is_empty() && issued != now {
-        errs.push(FieldError::forbidden(
-            path.child("certificate"),
-            "updates may not modify or remove a certificate that was issued",
-        ));
+    if !issued.is_empty() && issued != certificate {
+        let detail = "updates may not modify or remove a certificate that was issued";
+        errs.push(FieldError::forbidden(path.child("certificate"), detail));
     }
 }
 

@@ -21,17 +21,15 @@ pub(crate) fn node(errs: &mut Errors, obj: &Value) {
     let families: HashSet<bool> =
         strings(spec, "podCIDRs").filter(|cidr| cidr.contains('/')).map(|cidr| cidr.contains(':')).collect();
     if list(spec, "podCIDRs").len() > families.len().max(1) {
-        errs.push(FieldError::invalid(
-            at,
-            shown(spec, "podCIDRs"),
-            "may specify no more than one CIDR for each IP family",
-        ));
+        let detail = "may specify no more than one CIDR for each IP family";
+        errs.push(FieldError::invalid(at, shown(spec, "podCIDRs"), detail));
     }
     node_status(errs, obj);
 }
 
 pub(crate) fn node_status(errs: &mut Errors, obj: &Value) {
-    let (status, path) = (field(obj, "status"), Path::new("status"));
+    let status = field(obj, "status");
+    let path = Path::new("status");
     for key in ["capacity", "allocatable"] {
         for (name, amount) in entries(status, key) {
             super::pod::resources::amount(errs, name, amount, &path.child(key).child(name));
@@ -62,11 +60,13 @@ fn taints(errs: &mut Errors, spec: &Value, path: &Path) {
         if !problems.is_empty() {
             errs.push(FieldError::invalid(at.child("value"), text(taint, "value"), problems.join(";")));
         }
+
         if text(taint, "effect").is_empty() {
             errs.push(FieldError::required(at.child("effect"), ""));
         } else {
             one_of(errs, taint, "effect", &at, &["NoSchedule", "PreferNoSchedule", "NoExecute"]);
         }
+
         if !seen.insert((key, text(taint, "effect"))) {
             let value = json!({"Key": key, "Value": text(taint, "value"), "Effect": text(taint, "effect"), "TimeAdded": shown(taint, "timeAdded")});
             let mut error = FieldError::duplicate(&at, value);
@@ -78,20 +78,20 @@ fn taints(errs: &mut Errors, spec: &Value, path: &Path) {
 
 pub(crate) fn node_update(errs: &mut Errors, new: &Value, old: &Value) {
     let of = |obj: &Value, key: &str| meta::at(obj, &["spec", key]).cloned().unwrap_or(Value::Null);
-    let (was, now) = (of(old, "podCIDRs"), of(new, "podCIDRs"));
-    if !was.is_null() && was != now {
-        errs.push(FieldError::forbidden(
-            "spec.podCIDRs",
-            "node updates may not change podCIDR except from \"\" to valid",
-        ));
+    let before = of(old, "podCIDRs");
+    let after = of(new, "podCIDRs");
+    if !before.is_null() && before != after {
+        let detail = "node updates may not change podCIDR except from \"\" to valid";
+        errs.push(FieldError::forbidden("spec.podCIDRs", detail));
     }
-    let (was, now) = (of(old, "providerID"), of(new, "providerID"));
-    if !was.is_null() && was != now {
-        errs.push(FieldError::forbidden(
-            "spec.providerID",
-            "node updates may not change providerID except from \"\" to valid",
-        ));
+
+    let before = of(old, "providerID");
+    let after = of(new, "providerID");
+    if !before.is_null() && before != after {
+        let detail = "node updates may not change providerID except from \"\" to valid";
+        errs.push(FieldError::forbidden("spec.providerID", detail));
     }
+
     if of(old, "externalID") != of(new, "externalID") {
         errs.push(FieldError::forbidden("spec.externalID", "may not be updated"));
     }
@@ -115,17 +115,19 @@ fn decoded_len(text: &str) -> usize {
 
 pub(crate) fn config_map(errs: &mut Errors, obj: &Value) {
     let binary = meta::map_at(obj, &["binaryData"]);
-    let mut both: Vec<&String> = meta::map_at(obj, &["data"])
+    let mut duplicates: Vec<&String> = meta::map_at(obj, &["data"])
         .into_iter()
         .flat_map(Map::keys)
         .filter(|k| binary.is_some_and(|b| b.contains_key(*k)))
         .collect();
-    both.sort();
+    duplicates.sort();
+
     let mut size = data_keys(errs, obj, "data");
-    for key in both {
+    for key in duplicates {
         let detail = "duplicate of key present in binaryData";
         errs.push(FieldError::invalid(Path::new("data").key(key), key.clone(), detail));
     }
+
     let mut wrapped = Map::new();
     if let Some(binary) = binary {
         wrapped.insert("type".into(), "".into());
@@ -158,9 +160,10 @@ pub(crate) fn secret(errs: &mut Errors, obj: &Value) {
     if size > DATA_MAX {
         errs.push(FieldError::too_long("data", DATA_MAX));
     }
+
     let at = |key: &str| Path::new("data").key(key);
-    let held = |key: &str| meta::at(obj, &["data", key]).and_then(Value::as_str);
-    let decoded = |key: &str| held(key).and_then(skiff_types::base64::decode);
+    let encoded = |key: &str| meta::at(obj, &["data", key]).and_then(Value::as_str);
+    let decoded = |key: &str| encoded(key).and_then(skiff_types::base64::decode);
     match text(obj, "type") {
         "kubernetes.io/service-account-token"
             if meta::annotation(obj, "kubernetes.io/service-account.name").unwrap_or("").is_empty() =>
@@ -169,21 +172,22 @@ pub(crate) fn secret(errs: &mut Errors, obj: &Value) {
             errs.push(FieldError::required(at, ""));
         }
         "kubernetes.io/dockercfg" => {
-            json_config(errs, ".dockercfg", held(".dockercfg").is_some(), decoded(".dockercfg"))
+            json_config(errs, ".dockercfg", encoded(".dockercfg").is_some(), decoded(".dockercfg"))
         }
         "kubernetes.io/dockerconfigjson" => {
-            json_config(errs, ".dockerconfigjson", held(".dockerconfigjson").is_some(), decoded(".dockerconfigjson"));
+            let key = ".dockerconfigjson";
+            json_config(errs, key, encoded(key).is_some(), decoded(key));
         }
-        "kubernetes.io/basic-auth" if held("username").is_none() && held("password").is_none() => {
+        "kubernetes.io/basic-auth" if encoded("username").is_none() && encoded("password").is_none() => {
             errs.push(FieldError::required(at("username"), ""));
             errs.push(FieldError::required(at("password"), ""));
         }
-        "kubernetes.io/ssh-auth" if held("ssh-privatekey").unwrap_or("").is_empty() => {
+        "kubernetes.io/ssh-auth" if encoded("ssh-privatekey").unwrap_or("").is_empty() => {
             errs.push(FieldError::required(at("ssh-privatekey"), ""));
         }
         "kubernetes.io/tls" => {
             for key in ["tls.crt", "tls.key"] {
-                if held(key).is_none() {
+                if encoded(key).is_none() {
                     errs.push(FieldError::required(at(key), ""));
                 }
             }

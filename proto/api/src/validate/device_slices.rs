@@ -18,31 +18,34 @@ const VALUE_BYTES_MAX: usize = 64;
 const NODE_FIELDS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
 
 pub(crate) fn slice(errs: &mut Errors, object: &Value) {
-    let (spec, at) = (field(object, "spec"), Path::new("spec"));
+    let spec = field(object, "spec");
+    let at = Path::new("spec");
     driver(errs, spec, &at);
-    let (pool, of_pool) = (field(spec, "pool"), at.child("pool"));
+
+    let pool = field(spec, "pool");
+    let of_pool = at.child("pool");
     required_formatted(errs, pool, "name", &of_pool, pool_name);
     non_negative(errs, pool, "generation", &of_pool);
     let slices = int(pool, "resourceSliceCount").unwrap_or(0);
     if slices <= 0 {
         errs.push(FieldError::invalid(of_pool.child("resourceSliceCount"), slices, "must be greater than zero"));
     }
+
     nodes(errs, spec, &NODE_FIELDS, &at);
     if some(spec, "nodeSelector").is_some_and(|selector| list(selector, "nodeSelectorTerms").len() > 1) {
-        errs.push(FieldError::invalid_without_value(
-            at.child("nodeSelector.nodeSelectorTerms"),
-            "must have exactly one node selector term",
-        ));
+        let detail = "must have exactly one node selector term";
+        errs.push(FieldError::invalid_without_value(at.child("nodeSelector.nodeSelectorTerms"), detail));
     }
-    for (one, at) in named(errs, spec, "devices", DEVICES_MAX, &at) {
+
+    for (entry, at) in named(errs, spec, "devices", DEVICES_MAX, &at) {
         if flag(spec, "perDeviceNodeSelection") {
-            nodes(errs, one, &NODE_FIELDS[..3], &at);
-        } else if NODE_FIELDS.iter().any(|key| some(one, key).is_some()) {
+            nodes(errs, entry, &NODE_FIELDS[..3], &at);
+        } else if NODE_FIELDS.iter().any(|key| some(entry, key).is_some()) {
             let detail =
                 "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is true";
             errs.push(FieldError::invalid(&at, Value::Null, detail));
         }
-        device(errs, one, &at);
+        device(errs, entry, &at);
     }
     for (set, at) in named(errs, spec, "sharedCounters", ITEMS_MAX, &at) {
         counters(errs, set, &at);
@@ -59,12 +62,14 @@ fn nodes(errs: &mut Errors, of: &Value, keys: &[&str], at: &Path) {
             count += 1;
         }
     }
+
     let detail = || format!("exactly one of `{}` is required", keys.join("`, `"));
     match count {
         0 => errs.push(FieldError::required(at, detail())),
         1 => {}
         _ => errs.push(FieldError::invalid(at, Value::Null, format!("{}, but multiple fields are set", detail()))),
     }
+
     formatted_or_empty(errs, of, "nodeName", at, names::dns1123_subdomain);
     if let Some(selector) = some(of, "nodeSelector") {
         node_selector(errs, selector, &at.child("nodeSelector"));
@@ -73,7 +78,8 @@ fn nodes(errs: &mut Errors, of: &Value, keys: &[&str], at: &Path) {
 
 /// The path of a map entry. A key that is too long is shortened, as upstream does.
 fn entry_path(path: &Path, key: &str, max: usize) -> Path {
-    let (head, tail) = ((max - 2) / 2, (max - 3) / 2);
+    let head = (max - 2) / 2;
+    let tail = (max - 3) / 2;
     match key.get(..head).zip(key.get(key.len().saturating_sub(tail)..)) {
         Some((head, tail)) if key.len() > max => path.key(&format!("{head}...{tail}")),
         _ => path.key(key),
@@ -93,14 +99,13 @@ fn device(errs: &mut Errors, device: &Value, path: &Path) {
             }
         }
     }
+
     let count = entries(device, "attributes").count() + entries(device, "capacity").count();
     if count > ITEMS_MAX {
-        errs.push(FieldError::invalid(
-            path,
-            count,
-            format!("the total number of attributes and capacities must not exceed {ITEMS_MAX}"),
-        ));
+        let detail = format!("the total number of attributes and capacities must not exceed {ITEMS_MAX}");
+        errs.push(FieldError::invalid(path, count, detail));
     }
+
     for (taint, at) in bounded(errs, device, "taints", TAINTS_MAX, path) {
         formatted(errs, taint, "key", &at, names::qualified_name);
         formatted(errs, taint, "value", &at, names::label_value);
@@ -110,6 +115,7 @@ fn device(errs: &mut Errors, device: &Value, path: &Path) {
         required_formatted(errs, consumption, "counterSet", &at, names::dns1123_label);
         counters(errs, consumption, &at);
     }
+
     let mut seen = HashSet::new();
     for (key, other) in
         [("bindingConditions", "bindingFailureConditions"), ("bindingFailureConditions", "bindingConditions")]
@@ -153,7 +159,9 @@ fn counters(errs: &mut Errors, of: &Value, at: &Path) {
 
 pub(crate) fn slice_change(errs: &mut Errors, new: &Value, old: &Value) {
     let spec = |object: &Value| object.get("spec").cloned().unwrap_or_default();
-    let (new, old, at) = (spec(new), spec(old), Path::new("spec"));
+    let new = spec(new);
+    let old = spec(old);
+    let at = Path::new("spec");
     for key in ["driver", "nodeName"] {
         immutable(errs, &new, &old, key, &at);
     }

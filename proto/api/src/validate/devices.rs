@@ -46,7 +46,8 @@ pub(super) fn named<'a>(
     max: usize,
     at: &Path,
 ) -> Vec<(&'a Value, Path)> {
-    let (items, mut seen) = (bounded(errs, of, key, max, at), HashSet::new());
+    let items = bounded(errs, of, key, max, at);
+    let mut seen = HashSet::new();
     for (item, at) in &items {
         formatted(errs, item, "name", at, names::dns1123_label);
         if !seen.insert(text(item, "name")) {
@@ -123,6 +124,7 @@ fn device_request(errs: &mut Errors, request: &Value, at: &Path) {
     required_formatted(errs, request, "deviceClassName", at, names::dns1123_subdomain);
     selectors(errs, request, at);
     one_of_if_set(errs, request, "allocationMode", at, &["All", "ExactCount"]);
+
     let count = int(request, "count");
     match text(request, "allocationMode") {
         "All" if count.is_some_and(|count| count != 0) => {
@@ -134,15 +136,13 @@ fn device_request(errs: &mut Errors, request: &Value, at: &Path) {
         }
         _ => {}
     }
+
     for (toleration, at) in bounded(errs, request, "tolerations", TOLERATIONS_MAX, at) {
         formatted_or_empty(errs, toleration, "key", &at, names::qualified_name);
         match text(toleration, "operator") {
             "Exists" if !text(toleration, "value").is_empty() => {
-                errs.push(FieldError::invalid(
-                    at.child("value"),
-                    text(toleration, "value"),
-                    "must be empty for operator `Exists`",
-                ));
+                let detail = "must be empty for operator `Exists`";
+                errs.push(FieldError::invalid(at.child("value"), text(toleration, "value"), detail));
             }
             "Equal" => formatted(errs, toleration, "value", &at, names::label_value),
             _ => required_one_of(errs, toleration, "operator", &at, &["Equal", "Exists"]),
@@ -162,7 +162,7 @@ fn requests(claim: &Value) -> Requests<'_> {
 
 fn request_reference(errs: &mut Errors, name: &str, known: &Requests<'_>, at: &Path) {
     let (request, alternative) = name.split_once('/').map_or((name, None), |(request, other)| (request, Some(other)));
-    let is_known = known.get(request).is_some_and(|all| alternative.is_none_or(|one| all.contains(one)));
+    let is_known = known.get(request).is_some_and(|all| alternative.is_none_or(|subrequest| all.contains(subrequest)));
     if !is_known {
         let detail =
             "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
@@ -181,7 +181,8 @@ fn request_references(errs: &mut Errors, of: &Value, known: &Requests<'_>, at: &
 }
 
 fn devices(errs: &mut Errors, spec: &Value, at: &Path) {
-    let (claim, at) = (field(spec, "devices"), at.child("devices"));
+    let claim = field(spec, "devices");
+    let at = at.child("devices");
     for (request, at) in named(errs, claim, "requests", ITEMS_MAX, &at) {
         let detail = "exactly one of `exactly` or `firstAvailable` is required";
         match (some(request, "exactly"), list(request, "firstAvailable")) {
@@ -198,6 +199,7 @@ fn devices(errs: &mut Errors, spec: &Value, at: &Path) {
             device_request(errs, exactly, &at.child("exactly"));
         }
     }
+
     let known = requests(claim);
     for (constraint, at) in bounded(errs, claim, "constraints", ITEMS_MAX, &at) {
         request_references(errs, constraint, &known, &at);
@@ -221,7 +223,9 @@ pub(crate) fn claim(errs: &mut Errors, object: &Value) {
 
 /// An allocation may be set or cleared, but not modified.
 pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
-    let (status, was, at) = (field(new, "status"), field(old, "status"), Path::new("status"));
+    let status = field(new, "status");
+    let was = field(old, "status");
+    let at = Path::new("status");
     let mut seen = HashSet::new();
     for (user, at) in bounded(errs, status, "reservedFor", USERS_MAX, &at) {
         for key in ["resource", "name", "uid"] {
@@ -231,12 +235,11 @@ pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
             errs.push(FieldError::duplicate(at, text(user, "uid")));
         }
     }
+
     match (some(status, "allocation"), some(was, "allocation")) {
         (None, _) if !list(status, "reservedFor").is_empty() => {
-            errs.push(FieldError::forbidden(
-                at.child("reservedFor"),
-                "may not be specified when `allocated` is not set",
-            ));
+            let detail = "may not be specified when `allocated` is not set";
+            errs.push(FieldError::forbidden(at.child("reservedFor"), detail));
         }
         (Some(_), Some(_)) => immutable(errs, status, was, "allocation", &at),
         (Some(given), None) => {
@@ -244,6 +247,7 @@ pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
         }
         (None, _) => {}
     }
+
     let allocated = allocated(new);
     let mut seen = HashSet::new();
     for (device, at) in indexed(status, "devices", &at) {
@@ -278,7 +282,8 @@ fn device_identity(errs: &mut Errors, device: &Value, at: &Path) {
 }
 
 fn allocation(errs: &mut Errors, allocation: &Value, known: &Requests<'_>, path: &Path) {
-    let (devices, at) = (field(allocation, "devices"), path.child("devices"));
+    let devices = field(allocation, "devices");
+    let at = path.child("devices");
     for (result, at) in bounded(errs, devices, "results", ITEMS_MAX, &at) {
         request_reference(errs, text(result, "request"), known, &at.child("request"));
         device_identity(errs, result, &at);
@@ -300,7 +305,9 @@ fn device_status(errs: &mut Errors, device: &Value, at: &Path) {
     if some(device, "data").is_some() {
         document(errs, device, "data", at);
     }
-    let (network, at, mut seen) = (field(device, "networkData"), at.child("networkData"), HashSet::new());
+    let network = field(device, "networkData");
+    let at = at.child("networkData");
+    let mut seen = HashSet::new();
     max_bytes(errs, network, "interfaceName", &at, 256);
     max_bytes(errs, network, "hardwareAddress", &at, 128);
     for (ip, at) in bounded(errs, network, "ips", 16, &at) {
@@ -312,13 +319,15 @@ fn device_status(errs: &mut Errors, device: &Value, at: &Path) {
 }
 
 pub(crate) fn template(errs: &mut Errors, object: &Value) {
-    let (spec, at) = (field(object, "spec"), Path::new("spec"));
+    let spec = field(object, "spec");
+    let at = Path::new("spec");
     super::metadata::of_template(errs, spec, &at);
     devices(errs, field(spec, "spec"), &at.child("spec"));
 }
 
 pub(crate) fn class(errs: &mut Errors, object: &Value) {
-    let (spec, at) = (field(object, "spec"), Path::new("spec"));
+    let spec = field(object, "spec");
+    let at = Path::new("spec");
     selectors(errs, spec, &at);
     for (config, at) in bounded(errs, spec, "config", ITEMS_MAX, &at) {
         opaque(errs, config, &at);

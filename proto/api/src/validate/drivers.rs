@@ -32,14 +32,13 @@ pub(crate) fn driver(errs: &mut Errors, object: &Value) {
             errs.push(FieldError::not_supported(at, mode.clone(), &["Ephemeral", "Persistent"]));
         }
     }
+
     one_of_if_set(errs, spec, "fsGroupPolicy", &at, &["File", "None", "ReadWriteOnceWithFSType"]);
     if let Some(seconds) = int(spec, "nodeAllocatableUpdatePeriodSeconds").filter(|seconds| *seconds < 10) {
-        errs.push(FieldError::invalid(
-            at.child("nodeAllocatableUpdatePeriodSeconds"),
-            seconds,
-            "must be greater than or equal to 10 seconds",
-        ));
+        let detail = "must be greater than or equal to 10 seconds";
+        errs.push(FieldError::invalid(at.child("nodeAllocatableUpdatePeriodSeconds"), seconds, detail));
     }
+
     let mut audiences = HashSet::new();
     for (i, request) in list(spec, "tokenRequests").iter().enumerate() {
         let at = at.child("tokenRequests").index(i);
@@ -57,7 +56,8 @@ pub(crate) fn driver(errs: &mut Errors, object: &Value) {
 }
 
 pub(crate) fn driver_change(errs: &mut Errors, new: &Value, old: &Value) {
-    let ((new, at), (old, _)) = (spec(new), spec(old));
+    let (new, at) = spec(new);
+    let (old, _) = spec(old);
     if some(new, "attachRequired") != some(old, "attachRequired") {
         // The misspelled field name matches upstream.
         errs.push(FieldError::invalid(at.child("attachedRequired"), shown(new, "attachRequired"), IMMUTABLE));
@@ -68,22 +68,24 @@ pub(crate) fn driver_change(errs: &mut Errors, new: &Value, old: &Value) {
 pub(crate) fn node(errs: &mut Errors, object: &Value) {
     let (spec, at) = spec(object);
     let mut seen = HashSet::new();
-    for (i, one) in list(spec, "drivers").iter().enumerate() {
-        let (at, name) = (at.child("drivers").index(i), text(one, "name"));
-        if required(errs, one, "name", &at) {
+    for (i, entry) in list(spec, "drivers").iter().enumerate() {
+        let at = at.child("drivers").index(i);
+        let name = text(entry, "name");
+        if required(errs, entry, "name", &at) {
             driver_name(errs, name, &at.child("name"));
         }
-        if required(errs, one, "nodeID", &at) && text(one, "nodeID").len() > NODE_ID_BYTES_MAX {
+        if required(errs, entry, "nodeID", &at) && text(entry, "nodeID").len() > NODE_ID_BYTES_MAX {
             let detail = format!("must be {NODE_ID_BYTES_MAX} characters or less");
-            errs.push(FieldError::invalid(at.child("nodeID"), text(one, "nodeID"), detail));
+            errs.push(FieldError::invalid(at.child("nodeID"), text(entry, "nodeID"), detail));
         }
-        if let Some(count) = meta::i64_at(one, &["allocatable", "count"]).filter(|count| *count < 0) {
+        if let Some(count) = meta::i64_at(entry, &["allocatable", "count"]).filter(|count| *count < 0) {
             errs.push(FieldError::invalid(at.child("allocatable").child("count"), count, super::check::NEGATIVE));
         }
         if !seen.insert(name) {
             errs.push(FieldError::duplicate(at.child("name"), name));
         }
-        let keys: Vec<&str> = list(one, "topologyKeys").iter().map(|key| key.as_str().unwrap_or_default()).collect();
+
+        let keys: Vec<&str> = list(entry, "topologyKeys").iter().map(|key| key.as_str().unwrap_or_default()).collect();
         let mut seen = HashSet::new();
         for key in &keys {
             if !seen.insert(key) {
@@ -101,7 +103,8 @@ pub(crate) fn node_change(errs: &mut Errors, new: &Value, old: &Value) {
         driver.as_object_mut().map(|fields| fields.shift_remove("allocatable"));
         driver
     };
-    let ((new, at), (old, _)) = (spec(new), spec(old));
+    let (new, at) = spec(new);
+    let (old, _) = spec(old);
     let old: HashMap<_, _> = list(old, "drivers").iter().map(|driver| (text(driver, "name"), fixed(driver))).collect();
     for driver in list(new, "drivers") {
         if old.get(text(driver, "name")).is_some_and(|before| *before != fixed(driver)) {
@@ -136,7 +139,8 @@ pub(crate) fn capacity_change(errs: &mut Errors, new: &Value, old: &Value) {
 pub(crate) fn attachment(errs: &mut Errors, object: &Value) {
     let (spec, at) = spec(object);
     required(errs, spec, "attacher", &at);
-    let (source, from) = (spec.get("source").unwrap_or(&Value::Null), at.child("source"));
+    let source = spec.get("source").unwrap_or(&Value::Null);
+    let from = at.child("source");
     match (some(source, "persistentVolumeName").and_then(Value::as_str), some(source, "inlineVolumeSpec")) {
         (Some(""), None) => errs.push(FieldError::required(
             from.child("persistentVolumeName"),
@@ -170,7 +174,8 @@ pub(crate) fn attachment_names(errs: &mut Errors, object: &Value) {
 
 pub(crate) fn attachment_status(errs: &mut Errors, object: &Value) {
     for key in ["attachError", "detachError"] {
-        let (error, at) = (field(field(object, "status"), key), Path::new("status").child(key));
+        let error = field(field(object, "status"), key);
+        let at = Path::new("status").child(key);
         max_bytes(errs, error, "message", &at, 256 * 1024);
         in_range(errs, error, "errorCode", &at, 0..=i64::from(i32::MAX));
     }

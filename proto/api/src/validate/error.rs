@@ -127,6 +127,7 @@ impl FieldError {
                     | FieldErrorKind::TooLong
                     | FieldErrorKind::Internal
             );
+
         let mut text = head.to_string();
         if shows_value {
             text.push_str(": ");

@@ -9,16 +9,21 @@ use skiff_types::meta::{self, names};
 
 /// Rules common to both APIs. `controller` is the API's field name for the reporting controller.
 pub(crate) fn common(errs: &mut Errors, event: &Value, controller: &str) {
-    let (of, namespace) = (meta::str_at(event, &["involvedObject", "namespace"]), meta::namespace(event));
+    let object_namespace = meta::str_at(event, &["involvedObject", "namespace"]);
+    let namespace = meta::namespace(event);
     let is_timed = some(event, "eventTime").is_some();
-    let fits =
-        if of.is_empty() { matches!(namespace, "" | "default" | "kube-system") } else { is_timed || of == namespace };
+    let fits = if object_namespace.is_empty() {
+        matches!(namespace, "" | "default" | "kube-system")
+    } else {
+        is_timed || object_namespace == namespace
+    };
     if !fits {
-        errs.push(FieldError::invalid("involvedObject.namespace", of, "does not match event.namespace"));
+        errs.push(FieldError::invalid("involvedObject.namespace", object_namespace, "does not match event.namespace"));
     }
     if !is_timed {
         return;
     }
+
     match text(event, "reportingComponent") {
         "" => errs.push(FieldError::required(controller, "")),
         name => invalid_all(errs, &Path::new(controller), name, names::qualified_name(name)),
@@ -76,7 +81,9 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
         "reportingComponent",
         "reportingInstance",
     ];
-    let (new, old) = (&core_form(new), &core_form(old));
+
+    let new = &core_form(new);
+    let old = &core_form(old);
     common(errs, new, "reportingController");
     series(errs, new);
     for key in FIXED.into_iter().filter(|key| value(new, key) != value(old, key)) {

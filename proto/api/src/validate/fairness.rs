@@ -21,6 +21,7 @@ fn fixed(errs: &mut Errors, object: &Value, all: &[Value], changes: Option<&str>
     if !fairness::is_mandatory(name) {
         return;
     }
+
     let without = |object: &Value| {
         let mut spec = shown(object, "spec");
         if let (Some(spec), Some(key)) = (spec.as_object_mut(), changes) {
@@ -28,16 +29,19 @@ fn fixed(errs: &mut Errors, object: &Value, all: &[Value], changes: Option<&str>
         }
         spec
     };
-    if all.iter().any(|one| meta::name(one) == name && without(one) != without(object)) {
-        let but = changes.map(|key| format!(" except the 'spec.{key}' field")).unwrap_or_default();
-        let detail = format!("spec of '{name}'{but} must equal the fixed value");
+    if all.iter().any(|builtin| meta::name(builtin) == name && without(builtin) != without(object)) {
+        let exception = changes.map(|key| format!(" except the 'spec.{key}' field")).unwrap_or_default();
+        let detail = format!("spec of '{name}'{exception} must equal the fixed value");
         errs.push(FieldError::invalid("spec", shown(object, "spec"), detail));
     }
 }
 
 pub(crate) fn flow_schema(errs: &mut Errors, object: &Value) {
-    let (spec, path) = (shown(object, "spec"), Path::new("spec"));
-    let (precedence, at) = (int(&spec, "matchingPrecedence").unwrap_or(0), path.child("matchingPrecedence"));
+    let spec = shown(object, "spec");
+    let path = Path::new("spec");
+
+    let precedence = int(&spec, "matchingPrecedence").unwrap_or(0);
+    let at = path.child("matchingPrecedence");
     if precedence <= 0 {
         errs.push(FieldError::invalid(&at, precedence, "must be a positive value"));
     }
@@ -48,18 +52,21 @@ pub(crate) fn flow_schema(errs: &mut Errors, object: &Value) {
         let detail = "only the schema named 'exempt' may have matchingPrecedence 1";
         errs.push(FieldError::invalid(&at, precedence, detail));
     }
+
     if let Some(method) = some(&spec, "distinguisherMethod")
         && !["ByNamespace", "ByUser"].contains(&text(method, "type"))
     {
         let at = path.child("distinguisherMethod").child("type");
         errs.push(FieldError::not_supported(at, method.clone(), &["ByNamespace", "ByUser"]));
     }
+
     let level = meta::str_at(&spec, &["priorityLevelConfiguration", "name"]);
     let at = path.child("priorityLevelConfiguration").child("name");
     match level {
         "" => errs.push(FieldError::required(at, "must reference a priority level")),
         level => invalid_all(errs, &at, level, names::dns1123_subdomain(level)),
     }
+
     for (i, rule) in list(&spec, "rules").iter().enumerate() {
         policy_rule(errs, rule, &path.child("rules").index(i));
     }
@@ -72,19 +79,21 @@ fn policy_rule(errs: &mut Errors, rule: &Value, path: &Path) {
     if subjects.is_empty() {
         errs.push(FieldError::required(path.child("subjects"), "subjects must contain at least one value"));
     }
-    for (i, one) in subjects.iter().enumerate() {
-        subject(errs, one, &path.child("subjects").index(i));
+    for (i, entry) in subjects.iter().enumerate() {
+        subject(errs, entry, &path.child("subjects").index(i));
     }
-    let (resources, paths) = (list(rule, "resourceRules"), list(rule, "nonResourceRules"));
+
+    let resources = list(rule, "resourceRules");
+    let paths = list(rule, "nonResourceRules");
     if resources.is_empty() && paths.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errs.push(FieldError::required(path, detail));
     }
-    for (i, one) in resources.iter().enumerate() {
-        resource_rule(errs, one, &path.child("resourceRules").index(i));
+    for (i, entry) in resources.iter().enumerate() {
+        resource_rule(errs, entry, &path.child("resourceRules").index(i));
     }
-    for (i, one) in paths.iter().enumerate() {
-        path_rule(errs, one, &path.child("nonResourceRules").index(i));
+    for (i, entry) in paths.iter().enumerate() {
+        path_rule(errs, entry, &path.child("nonResourceRules").index(i));
     }
 }
 
@@ -95,12 +104,14 @@ fn subject(errs: &mut Errors, subject: &Value, path: &Path) {
         errs.push(FieldError::not_supported(path.child("kind"), kind, &KINDS.map(|(name, _)| name)));
         return;
     };
+
     match some(subject, own) {
         None => {
             errs.push(FieldError::required(path.child(own), format!("{own} is required when subject kind is '{kind}'")))
         }
         Some(named) => subject_name(errs, named, *own == "serviceAccount", &path.child(own)),
     }
+
     // Upstream's order: service account, user, group.
     for at in [1, 2, 0] {
         let (other, field) = KINDS[at];
@@ -132,12 +143,12 @@ fn subject_name(errs: &mut Errors, named: &Value, is_account: bool, path: &Path)
 /// error.
 fn wildcard(errs: &mut Errors, rule: &Value, key: &str, others: &str, path: &Path) -> bool {
     let all = list(rule, key);
-    let has = all.iter().any(|one| one == "*");
-    if has && all.len() > 1 {
+    let has_wildcard = all.iter().any(|entry| entry == "*");
+    if has_wildcard && all.len() > 1 {
         let detail = format!("if '*' is present, must not specify other {others}");
         errs.push(FieldError::invalid(path.child(key), json!(all), detail));
     }
-    has
+    has_wildcard
 }
 
 fn verbs(errs: &mut Errors, rule: &Value, path: &Path) {
@@ -153,13 +164,14 @@ fn verbs(errs: &mut Errors, rule: &Value, path: &Path) {
 
 fn resource_rule(errs: &mut Errors, rule: &Value, path: &Path) {
     verbs(errs, rule, path);
-    for (key, one, others) in [("apiGroups", "api group", "api groups"), ("resources", "resource", "resources")] {
+    for (key, noun, others) in [("apiGroups", "api group", "api groups"), ("resources", "resource", "resources")] {
         if list(rule, key).is_empty() {
-            errs.push(FieldError::required(path.child(key), format!("resource rules must supply at least one {one}")));
+            errs.push(FieldError::required(path.child(key), format!("resource rules must supply at least one {noun}")));
         } else {
             wildcard(errs, rule, key, others, path);
         }
     }
+
     let namespaces = list(rule, "namespaces");
     if namespaces.is_empty() && !flag(rule, "clusterScope") {
         let detail = "resource rules that are not cluster scoped must supply at least one namespace";
@@ -176,14 +188,15 @@ fn resource_rule(errs: &mut Errors, rule: &Value, path: &Path) {
 
 fn path_rule(errs: &mut Errors, rule: &Value, path: &Path) {
     verbs(errs, rule, path);
-    let (all, key) = (list(rule, "nonResourceURLs"), "nonResourceURLs");
+    let all = list(rule, "nonResourceURLs");
+    let key = "nonResourceURLs";
     if all.is_empty() {
         errs.push(FieldError::required(path.child(key), "nonResourceURLs must contain at least one value"));
     } else if !wildcard(errs, rule, key, "non-resource URLs", path) {
-        for (i, one) in all.iter().enumerate() {
-            let one = one.as_str().unwrap_or_default();
-            if let Some(detail) = path_problem(one) {
-                errs.push(FieldError::invalid(path.child(key).index(i), one, detail));
+        for (i, url) in all.iter().enumerate() {
+            let url = url.as_str().unwrap_or_default();
+            if let Some(detail) = path_problem(url) {
+                errs.push(FieldError::invalid(path.child(key).index(i), url, detail));
             }
         }
     }
@@ -207,7 +220,8 @@ pub(crate) fn conditions(errs: &mut Errors, object: &Value) {
     let path = Path::new("status").child("conditions");
     let mut seen = HashSet::new();
     for (i, condition) in meta::list_at(object, &["status", "conditions"]).iter().enumerate() {
-        let (kind, at) = (text(condition, "type"), path.index(i).child("type"));
+        let kind = text(condition, "type");
+        let at = path.index(i).child("type");
         if !seen.insert(kind) {
             errs.push(FieldError::duplicate(&at, kind));
         }
@@ -218,13 +232,17 @@ pub(crate) fn conditions(errs: &mut Errors, object: &Value) {
 }
 
 pub(crate) fn level(errs: &mut Errors, object: &Value) {
-    let (spec, path) = (shown(object, "spec"), Path::new("spec"));
-    let (name, kind) = (meta::name(object), text(&spec, "type"));
+    let spec = shown(object, "spec");
+    let path = Path::new("spec");
+    let name = meta::name(object);
+    let kind = text(&spec, "type");
     if (name == "exempt") != (kind == "Exempt") {
         let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
         errs.push(FieldError::invalid(path.child("type"), kind, detail));
     }
-    let (exempt, limited) = (some(&spec, "exempt"), some(&spec, "limited"));
+
+    let exempt = some(&spec, "exempt");
+    let limited = some(&spec, "limited");
     match kind {
         "Exempt" => {
             if limited.is_some() {
@@ -246,6 +264,7 @@ pub(crate) fn level(errs: &mut Errors, object: &Value) {
         "" => errs.push(FieldError::required(path.child("type"), "")),
         other => errs.push(FieldError::not_supported(path.child("type"), other, &["Exempt", "Limited"])),
     }
+
     fixed(errs, object, &fairness::levels(), (name == "exempt").then_some("exempt"));
     conditions(errs, object);
 }
@@ -257,11 +276,8 @@ fn shares(errs: &mut Errors, spec: &Value, path: &Path) {
 
 fn nominal(errs: &mut Errors, spec: &Value, path: &Path) {
     if let Some(shares) = int(spec, "nominalConcurrencyShares").filter(|shares| *shares < 0) {
-        errs.push(FieldError::invalid(
-            path.child("nominalConcurrencyShares"),
-            shares,
-            "must be a non-negative integer",
-        ));
+        let detail = "must be a non-negative integer";
+        errs.push(FieldError::invalid(path.child("nominalConcurrencyShares"), shares, detail));
     }
 }
 
@@ -300,7 +316,8 @@ fn limit_response(errs: &mut Errors, response: &Value, path: &Path) {
 
 fn queuing(errs: &mut Errors, spec: &Value, path: &Path) {
     let number = |key: &str| int(spec, key).unwrap_or(0);
-    let (queues, hand) = (number("queues"), number("handSize"));
+    let queues = number("queues");
+    let hand = number("handSize");
     for (key, max) in [("queueLengthLimit", i64::MAX), ("queues", QUEUES_MAX)] {
         if number(key) <= 0 {
             errs.push(FieldError::invalid(path.child(key), number(key), "must be positive"));
@@ -308,6 +325,7 @@ fn queuing(errs: &mut Errors, spec: &Value, path: &Path) {
             errs.push(FieldError::invalid(path.child(key), number(key), format!("must not be greater than {max}")));
         }
     }
+
     let bits = || (0..hand).map(|dealt| ((queues - dealt) as f64).log2()).sum::<f64>().ceil();
     let detail = if hand <= 0 {
         "must be positive".to_owned()

@@ -19,8 +19,10 @@ fn is_condition_true(status: &Value, kind: &str) -> bool {
 }
 
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
-    let (spec, status, was, path) =
-        (field(new, "spec"), field(new, "status"), field(old, "status"), Path::new("status"));
+    let spec = field(new, "spec");
+    let status = field(new, "status");
+    let was = field(old, "status");
+    let path = Path::new("status");
     counts(errs, spec, status, was, &path);
     conditions(errs, status, was, &path.child("conditions"));
     times(errs, spec, status, was, &path);
@@ -32,7 +34,9 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &P
     for key in ["active", "succeeded", "failed", "ready", "terminating"] {
         non_negative(errs, status, key, path);
     }
-    let (uncounted, at) = (field(status, "uncountedTerminatedPods"), path.child("uncountedTerminatedPods"));
+
+    let uncounted = field(status, "uncountedTerminatedPods");
+    let at = path.child("uncountedTerminatedPods");
     let mut seen = HashSet::new();
     for (uid, at) in ["succeeded", "failed"].into_iter().flat_map(|key| indexed(uncounted, key, &at)) {
         if uid == "" {
@@ -41,6 +45,7 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &P
             errs.push(FieldError::duplicate(at, uid.clone()));
         }
     }
+
     if is_condition_true(status, COMPLETE) || is_condition_true(status, FAILED) {
         for key in ["active", "terminating"].into_iter().filter(|key| count(status, key) > 0) {
             errs.push(FieldError::invalid(path.child(key), count(status, key), "must be 0 for a finished job"));
@@ -50,23 +55,18 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &P
         }
     }
     if int(status, "ready").is_some_and(|ready| ready > count(status, "active")) {
-        errs.push(FieldError::invalid(
-            path.child("ready"),
-            count(status, "ready"),
-            "cannot set more ready pods than active",
-        ));
+        let detail = "cannot set more ready pods than active";
+        errs.push(FieldError::invalid(path.child("ready"), count(status, "ready"), detail));
     }
+
     // An indexed Job that is scaled down loses the indexes that are out of range.
     let may_shrink = text(spec, "completionMode") == "Indexed"
         && (int(spec, "completions") == int(spec, "parallelism")
             || index_ranges(text(was, "completedIndexes"), int(spec, "completions").unwrap_or(0)).is_err());
     for key in ["failed", "succeeded"] {
         if count(status, key) < count(was, key) && !(key == "succeeded" && may_shrink) {
-            errs.push(FieldError::invalid(
-                path.child(key),
-                count(status, key),
-                format!("cannot decrease the {key} counter"),
-            ));
+            let detail = format!("cannot decrease the {key} counter");
+            errs.push(FieldError::invalid(path.child(key), count(status, key), detail));
         }
     }
 }
@@ -94,7 +94,8 @@ fn conditions(errs: &mut Errors, status: &Value, was: &Value, path: &Path) {
 
 fn times(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Path) {
     let time = |of: &Value, key: &str| meta::time_at(of, &[key]);
-    let (start, end) = (time(status, "startTime"), time(status, "completionTime"));
+    let start = time(status, "startTime");
+    let end = time(status, "completionTime");
     let problem = match (end, is_condition_true(status, COMPLETE)) {
         (None, true) => Some("is required when the Complete condition is true"),
         (Some(_), false) => Some("cannot be set unless the Complete condition is true"),
@@ -120,6 +121,7 @@ fn indexes(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     if some(spec, "backoffLimitPerIndex").is_none() && some(status, "failedIndexes").is_some() {
         reject("failedIndexes", "requires backoffLimitPerIndex");
     }
+
     let Some(completions) = int(spec, "completions") else { return };
     let mut ranges = Vec::new();
     for key in ["completedIndexes", "failedIndexes"] {
@@ -128,6 +130,7 @@ fn indexes(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
             Err(error) => reject(key, &format!("error parsing {key}: {error}")),
         }
     }
+
     ranges.sort_unstable();
     if ranges.windows(2).any(|pair| pair[1].0 <= pair[0].1) {
         reject("failedIndexes", "must not overlap with completedIndexes");

@@ -34,12 +34,14 @@ pub(crate) fn create(errs: &mut Errors, is_namespaced: bool, obj: &Value, rule: 
     if !generate.is_empty() {
         invalid_all(errs, &path.child("generateName"), generate, rule(generate, true));
     }
+
     let name = meta::name(obj);
     if name.is_empty() {
         errs.push(FieldError::required(path.child("name"), "name or generateName is required"));
     } else {
         invalid_all(errs, &path.child("name"), name, rule(name, false));
     }
+
     let namespace = meta::namespace(obj);
     if is_namespaced {
         if namespace.is_empty() {
@@ -50,6 +52,7 @@ pub(crate) fn create(errs: &mut Errors, is_namespaced: bool, obj: &Value, rule: 
     } else if !namespace.is_empty() {
         errs.push(FieldError::forbidden(path.child("namespace"), "not allowed on this type"));
     }
+
     if meta::generation(obj) < 0 {
         errs.push(FieldError::invalid(path.child("generation"), meta::generation(obj), NEGATIVE));
     }
@@ -108,13 +111,16 @@ pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
             errs.push(FieldError::forbidden(path.child("finalizers"), detail));
         }
     }
+
     for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        let (was, is) = (meta::at(old, &["metadata", key]), meta::at(new, &["metadata", key]));
+        let before = meta::at(old, &["metadata", key]);
+        let after = meta::at(new, &["metadata", key]);
         let set = |v: Option<&Value>| v.filter(|v| !v.is_null() && v.as_str() != Some("")).cloned();
-        if set(was) != set(is) {
-            errs.push(FieldError::invalid(path.child(key), is.cloned().unwrap_or(Value::Null), IMMUTABLE));
+        if set(before) != set(after) {
+            errs.push(FieldError::invalid(path.child(key), after.cloned().unwrap_or(Value::Null), IMMUTABLE));
         }
     }
+
     labels(errs, meta::labels(new), &path.child("labels"));
     annotations(errs, meta::annotations(new), &path.child("annotations"));
     owners(errs, new, &path.child("ownerReferences"));
@@ -149,17 +155,15 @@ fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
     for owner in all {
         let (group, version) = crate::kinds::split_api_version(text(owner, "apiVersion"));
         if version.is_empty() || text(owner, "apiVersion").matches('/').count() > 1 {
-            errs.push(FieldError::invalid(
-                path.child("apiVersion"),
-                text(owner, "apiVersion"),
-                "version must not be empty",
-            ));
+            let detail = "version must not be empty";
+            errs.push(FieldError::invalid(path.child("apiVersion"), text(owner, "apiVersion"), detail));
         }
         for key in ["kind", "name", "uid"] {
             if text(owner, key).is_empty() {
                 errs.push(FieldError::invalid(path.child(key), "", "must not be empty"));
             }
         }
+
         if group.is_empty() && version == "v1" && text(owner, "kind") == "Event" {
             let detail = "/v1, Kind=Event is disallowed from being an owner";
             errs.push(FieldError::invalid(path, owner.clone(), detail));
@@ -191,7 +195,8 @@ fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
 }
 
 fn finalizer_domains(errs: &mut Errors, obj: &Value) {
-    let (all, path) = (meta::finalizers(obj), Path::new("metadata.finalizers"));
+    let all = meta::finalizers(obj);
+    let path = Path::new("metadata.finalizers");
     let (group, _) = crate::kinds::split_api_version(meta::api_version(obj));
     // Custom kinds have legacy finalizers without a domain, and so does CRD cleanup.
     let requires_domain = crate::schema::is_builtin_group(group) && !ANY_FINALIZER.contains(&group);
@@ -208,11 +213,8 @@ pub(crate) fn namespace_finalizer(errs: &mut Errors, name: &Value, path: &Path) 
     let name = name.as_str().unwrap_or_default();
     invalid_all(errs, path, name, names::qualified_name(name));
     if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
-        errs.push(FieldError::invalid(
-            path,
-            name,
-            "name is neither a standard finalizer name nor is it fully qualified",
-        ));
+        let detail = "name is neither a standard finalizer name nor is it fully qualified";
+        errs.push(FieldError::invalid(path, name, detail));
     }
 }
 

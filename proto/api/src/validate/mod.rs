@@ -69,16 +69,19 @@ fn ratchet(kind: &Kind, new: &Value, old: &Value, validate: impl Fn(&mut Errors,
         validate(&mut errs, new, old);
         errs
     };
+
     let errs = run(new, old);
     if errs.is_empty() || !kind.is_builtin() {
         return errs;
     }
+
     let mut defaulted = old.clone();
     crate::defaults::apply_defaults(kind, &mut defaulted);
     // A status write retains the stored spec, without the newer defaults.
     let keeps_spec = new.get("spec") == old.get("spec");
     let (mut errs, old) =
         if keeps_spec || defaulted == *old { (errs, old) } else { (run(new, &defaulted), &defaulted) };
+
     let existing: HashSet<String> = run(old, old).iter().map(ToString::to_string).collect();
     if !existing.is_empty() {
         errs.retain(|error| !existing.contains(&error.to_string()));

@@ -14,7 +14,8 @@ const CONTROLLER_LEN_MAX: usize = 250;
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 pub(crate) fn network_policy(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"));
+    let spec = obj.get("spec").unwrap_or(&Value::Null);
+    let path = Path::new("spec");
     label_selector(errs, spec.get("podSelector").unwrap_or(&Value::Null), &path.child("podSelector"));
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
         for (i, rule) in list(spec, direction).iter().enumerate() {
@@ -27,6 +28,7 @@ pub(crate) fn network_policy(errs: &mut Errors, obj: &Value) {
             }
         }
     }
+
     let types = list(spec, "policyTypes");
     let at = path.child("policyTypes");
     if types.len() > 2 {
@@ -50,6 +52,7 @@ fn policy_port(errs: &mut Errors, port: &Value, path: &Path) {
         }
         return;
     };
+
     if let (Some(_), Some(end)) = (first.as_str(), end) {
         let detail = "may not be specified when `port` is non-numeric";
         errs.push(FieldError::invalid(path.child("endPort"), end, detail));
@@ -92,13 +95,14 @@ fn ip_block(errs: &mut Errors, block: &Value, path: &Path) {
     if !problems.is_empty() {
         return invalid_all(errs, &path.child("cidr"), cidr, problems);
     }
+
     for (i, except) in list(block, "except").iter().enumerate() {
         let at = path.child("except").index(i);
         let except = except.as_str().unwrap_or_default();
         let problems = names::cidr(except);
-        let fine = problems.is_empty();
+        let is_valid = problems.is_empty();
         invalid_all(errs, &at, except, problems);
-        if fine && !is_strictly_inside(except, cidr) {
+        if is_valid && !is_strictly_inside(except, cidr) {
             errs.push(FieldError::invalid(at, except, format!("must be a strict subset of `{}`", "cidr")));
         }
     }
@@ -110,7 +114,8 @@ fn is_strictly_inside(inner: &str, outer: &str) -> bool {
 }
 
 pub(crate) fn ingress(errs: &mut Errors, obj: &Value, is_new: bool) {
-    let (spec, path) = (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"));
+    let spec = obj.get("spec").unwrap_or(&Value::Null);
+    let path = Path::new("spec");
     let rules = list(spec, "rules");
     let backend = some(spec, "defaultBackend");
     if rules.is_empty() && backend.is_none() {
@@ -120,9 +125,11 @@ pub(crate) fn ingress(errs: &mut Errors, obj: &Value, is_new: bool) {
     if let Some(backend) = backend {
         ingress_backend(errs, backend, &path.child("defaultBackend"));
     }
+
     for (i, rule) in rules.iter().enumerate() {
         ingress_rule(errs, rule, &path.child("rules").index(i));
     }
+
     for (i, tls) in list(spec, "tls").iter().enumerate() {
         for (j, host) in list(tls, "hosts").iter().enumerate() {
             let host = host.as_str().unwrap_or_default();
@@ -134,11 +141,15 @@ pub(crate) fn ingress(errs: &mut Errors, obj: &Value, is_new: bool) {
             invalid_all(errs, &at, secret, names::dns1123_subdomain(secret));
         }
     }
+
     let class = some(spec, "ingressClassName").and_then(Value::as_str);
     if let Some(class) = class {
         invalid_all(errs, &path.child("ingressClassName"), class, names::dns1123_subdomain(class));
     }
-    if let (true, Some(_), Some(old)) = (is_new, class, meta::annotation(obj, CLASS_ANNOTATION)) {
+    if is_new
+        && class.is_some()
+        && let Some(old) = meta::annotation(obj, CLASS_ANNOTATION)
+    {
         let at = Path::new("annotations").child(CLASS_ANNOTATION);
         errs.push(FieldError::invalid(at, old, "can not be set when the class field is also set"));
     }
@@ -179,14 +190,14 @@ fn ingress_path(errs: &mut Errors, entry: &Value, path: &Path) {
             if !target.starts_with('/') {
                 errs.push(FieldError::invalid(&at, target, "must be an absolute path"));
             }
-            for odd in ["//", "/./", "/../", "%2f", "%2F"] {
-                if target.contains(odd) {
-                    errs.push(FieldError::invalid(&at, target, format!("must not contain '{odd}'")));
+            for sequence in ["//", "/./", "/../", "%2f", "%2F"] {
+                if target.contains(sequence) {
+                    errs.push(FieldError::invalid(&at, target, format!("must not contain '{sequence}'")));
                 }
             }
-            for odd in ["/..", "/."] {
-                if target.ends_with(odd) {
-                    errs.push(FieldError::invalid(&at, target, format!("cannot end with '{odd}'")));
+            for sequence in ["/..", "/."] {
+                if target.ends_with(sequence) {
+                    errs.push(FieldError::invalid(&at, target, format!("cannot end with '{sequence}'")));
                 }
             }
         }
@@ -204,7 +215,8 @@ fn ingress_path(errs: &mut Errors, entry: &Value, path: &Path) {
 }
 
 fn ingress_backend(errs: &mut Errors, backend: &Value, path: &Path) {
-    let (resource, service) = (some(backend, "resource"), some(backend, "service"));
+    let resource = some(backend, "resource");
+    let service = some(backend, "service");
     match (resource, service) {
         (Some(_), Some(_)) => {
             errs.push(FieldError::invalid(path, "", "cannot set both resource and service backends"));
@@ -217,8 +229,10 @@ fn ingress_backend(errs: &mut Errors, backend: &Value, path: &Path) {
             if required(errs, service, "name", &at) {
                 invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
             }
+
             let port = service.get("port").unwrap_or(&Value::Null);
-            let (name, number) = (text(port, "name"), int(port, "number").unwrap_or(0));
+            let name = text(port, "name");
+            let number = int(port, "number").unwrap_or(0);
             let at = at.child("port");
             match (name.is_empty(), number) {
                 (true, 0) => errs.push(FieldError::required(path, "port name or number is required")),
@@ -244,17 +258,15 @@ pub(crate) fn ingress_status(errs: &mut Errors, obj: &Value) {
         formatted_or_empty(errs, entry, "ip", &at, names::ip);
         formatted_or_empty(errs, entry, "hostname", &at, names::dns1123_subdomain);
         if text(entry, "hostname").parse::<IpAddr>().is_ok() {
-            errs.push(FieldError::invalid(
-                at.child("hostname"),
-                text(entry, "hostname"),
-                "must be a DNS name, not an IP address",
-            ));
+            let detail = "must be a DNS name, not an IP address";
+            errs.push(FieldError::invalid(at.child("hostname"), text(entry, "hostname"), detail));
         }
     }
 }
 
 pub(crate) fn ingress_class(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"));
+    let spec = obj.get("spec").unwrap_or(&Value::Null);
+    let path = Path::new("spec");
     let controller = text(spec, "controller");
     if controller.len() > CONTROLLER_LEN_MAX {
         errs.push(FieldError::too_long(path.child("controller"), CONTROLLER_LEN_MAX));
@@ -262,6 +274,7 @@ pub(crate) fn ingress_class(errs: &mut Errors, obj: &Value) {
     if required(errs, spec, "controller", &path) {
         invalid_all(errs, &path.child("controller"), controller, names::domain_prefixed_path(controller));
     }
+
     let Some(parameters) = some(spec, "parameters") else { return };
     let at = path.child("parameters");
     typed_reference(errs, parameters, &at);
@@ -313,7 +326,8 @@ pub(crate) fn parent_reference_update(errs: &mut Errors, new: &Value, old: &Valu
 
 /// A ServiceCIDR has one range, or one per IP family.
 pub(crate) fn service_ranges(errs: &mut Errors, obj: &Value) {
-    let (path, ranges) = (Path::new("spec").child("cidrs"), meta::list_at(obj, &["spec", "cidrs"]));
+    let path = Path::new("spec").child("cidrs");
+    let ranges = meta::list_at(obj, &["spec", "cidrs"]);
     if ranges.is_empty() {
         errs.push(FieldError::required(path, "at least one CIDR required"));
         return;
@@ -323,18 +337,20 @@ pub(crate) fn service_ranges(errs: &mut Errors, obj: &Value) {
         errs.push(FieldError::invalid(path, spec, "may only hold up to 2 values"));
         return;
     }
+
     for (i, range) in ranges.iter().enumerate() {
         let range = range.as_str().unwrap_or_default();
         invalid_all(errs, &path.index(i), range, names::cidr(range));
     }
+
     let families: Vec<bool> = ranges
         .iter()
         .filter_map(Value::as_str)
         .filter(|range| names::cidr(range).is_empty())
         .map(|range| range.contains(':'))
         .collect();
-    if let [one, other] = families[..]
-        && one == other
+    if let [first, second] = families[..]
+        && first == second
     {
         let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
         errs.push(FieldError::invalid(path, json!(ranges), detail));
@@ -344,7 +360,8 @@ pub(crate) fn service_ranges(errs: &mut Errors, obj: &Value) {
 /// Existing ranges are immutable, but a range of the other IP family may be added.
 pub(crate) fn service_ranges_update(errs: &mut Errors, new: &Value, old: &Value) {
     let path = Path::new("spec").child("cidrs");
-    let (ranges, had) = (meta::list_at(new, &["spec", "cidrs"]), meta::list_at(old, &["spec", "cidrs"]));
+    let ranges = meta::list_at(new, &["spec", "cidrs"]);
+    let had = meta::list_at(old, &["spec", "cidrs"]);
     let added = had.len() == 1 && ranges.len() == 2;
     if ranges.len() != had.len() && !added {
         errs.push(FieldError::invalid(path, json!(ranges), IMMUTABLE));

@@ -150,11 +150,14 @@ fn scope_selector(errs: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path: 
     if conflict(&scopes) {
         invalid_among(errs, &at, expressions, "conflicting scopes");
     }
+
     for expression in expressions {
-        let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
+        let scope = text(expression, "scopeName");
+        let operator = text(expression, "operator");
         if !SCOPES.contains(&scope) {
             errs.push(FieldError::invalid(at.child("scopeName"), scope, "unsupported scope"));
         }
+
         let values = list(expression, "values");
         if !["PriorityClass", "VolumeAttributesClass"].contains(&scope)
             && operator != "Exists"
@@ -220,6 +223,7 @@ pub(crate) fn limit_range(errs: &mut Errors, obj: &Value) {
         if !seen.insert(kind) {
             errs.push(FieldError::duplicate(at.child("type"), kind));
         }
+
         if kind == "Pod" {
             for key in ["default", "defaultRequest"] {
                 if meta::map_at(limit, &[key]).is_some_and(|m| !m.is_empty()) {
@@ -232,6 +236,7 @@ pub(crate) fn limit_range(errs: &mut Errors, obj: &Value) {
             let detail = "either minimum or maximum storage value is required, but neither was provided";
             errs.push(FieldError::required(at.child("limits"), detail));
         }
+
         limit_names(errs, limit, &at);
         limit_amounts(errs, limit, &at);
     }
@@ -263,7 +268,11 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
         .collect();
     for name in keys {
         let of = |key: &str| meta::at(limit, &[key, name.as_str()]).and_then(Quantity::from_value);
-        let (min, max, default, request) = (of("min"), of("max"), of("default"), of("defaultRequest"));
+        let min = of("min");
+        let max = of("max");
+        let default = of("default");
+        let request = of("defaultRequest");
+
         // Each entry: field, reported value, lesser, greater, and their names.
         let pairs = [
             ("min", &min, &min, &max, "min", "max"),
@@ -281,21 +290,24 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
                 errs.push(FieldError::invalid(path.child(field).key(name), value.to_string(), detail));
             }
         }
-        if let (Some(default), Some(request), false) = (default, request, resources::can_overcommit(name))
+
+        if let (Some(default), Some(request)) = (default, request)
+            && !resources::can_overcommit(name)
             && default != request
         {
             let detail = format!("default value {default} must equal to defaultRequest value {request} in {name}");
             errs.push(FieldError::invalid(path.child("defaultRequest").key(name), request.to_string(), detail));
         }
+
         let Some(ratio) = of("maxLimitRequestRatio") else { continue };
         let at = path.child("maxLimitRequestRatio").key(name);
         if ratio < Quantity::from_units(1, ratio.format()) {
             errs.push(FieldError::invalid(&at, ratio.to_string(), format!("ratio {ratio} is less than 1")));
         }
         if let (Some(min), Some(max)) = (&min, &max) {
-            let most = max.ratio(min);
-            if ratio.milli_value() as f64 / 1000.0 > most {
-                let detail = format!("ratio {ratio} is greater than max/min = {most:.6}");
+            let max_ratio = max.ratio(min);
+            if ratio.milli_value() as f64 / 1000.0 > max_ratio {
+                let detail = format!("ratio {ratio} is greater than max/min = {max_ratio:.6}");
                 errs.push(FieldError::invalid(&at, ratio.to_string(), detail));
             }
         }

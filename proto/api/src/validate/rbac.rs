@@ -11,14 +11,13 @@ pub(crate) fn role(errs: &mut Errors, obj: &Value, namespaced: bool) {
     for (i, rule) in list(obj, "rules").iter().enumerate() {
         policy_rule(errs, rule, namespaced, &Path::new("rules").index(i));
     }
+
     if let Some(aggregation) = some(obj, "aggregationRule") {
         let selectors = list(aggregation, "clusterRoleSelectors");
         let at = Path::new("aggregationRule").child("clusterRoleSelectors");
         if selectors.is_empty() {
-            errs.push(FieldError::required(
-                &at,
-                "at least one clusterRoleSelector required if aggregationRule is non-nil",
-            ));
+            let detail = "at least one clusterRoleSelector required if aggregationRule is non-nil";
+            errs.push(FieldError::required(&at, detail));
         }
         for (i, selector) in selectors.iter().enumerate() {
             if super::selectors::parsed_selector(errs, selector, &at.index(i)).is_none() {
@@ -32,6 +31,7 @@ fn policy_rule(errs: &mut Errors, rule: &Value, namespaced: bool, path: &Path) {
     if list(rule, "verbs").is_empty() {
         errs.push(FieldError::required(path.child("verbs"), "verbs must contain at least one value"));
     }
+
     let urls = list(rule, "nonResourceURLs");
     if !urls.is_empty() {
         let shown = Value::Array(urls.to_vec());
@@ -46,6 +46,7 @@ fn policy_rule(errs: &mut Errors, rule: &Value, namespaced: bool, path: &Path) {
         }
         return;
     }
+
     if list(rule, "apiGroups").is_empty() {
         errs.push(FieldError::required(path.child("apiGroups"), "resource rules must supply at least one api group"));
     }
@@ -76,7 +77,8 @@ pub(crate) fn binding(errs: &mut Errors, obj: &Value, namespaced: bool) {
 
 fn role_subject(errs: &mut Errors, subject: &Value, namespaced: bool, path: &Path) {
     required(errs, subject, "name", path);
-    let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
+    let name = text(subject, "name");
+    let group = text(subject, "apiGroup");
     match text(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {

@@ -7,16 +7,15 @@ use skiff_json::{Value, json};
 
 /// Validates an access review. `namespace` is the URL namespace of a LocalSubjectAccessReview.
 pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<FieldError> {
-    let (spec, mut errs) = (field(review, "spec"), Errors::new());
-    let (resource, other) = (some(spec, "resourceAttributes"), some(spec, "nonResourceAttributes"));
+    let spec = field(review, "spec");
+    let mut errs = Errors::new();
+    let resource = some(spec, "resourceAttributes");
+    let other = some(spec, "nonResourceAttributes");
     match (resource, other) {
         (Some(_), Some(other)) => {
             let value = json!({"Path": text(other, "path"), "Verb": text(other, "verb")});
-            errs.push(FieldError::invalid(
-                "spec.nonResourceAttributes",
-                value,
-                "cannot be specified in combination with resourceAttributes",
-            ));
+            let detail = "cannot be specified in combination with resourceAttributes";
+            errs.push(FieldError::invalid("spec.nonResourceAttributes", value, detail));
         }
         (None, None) => {
             let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
@@ -24,6 +23,7 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
         }
         _ => {}
     }
+
     if !is_self && text(spec, "user").is_empty() && list(spec, "groups").is_empty() {
         errs.push(FieldError::invalid("spec.user", "", "at least one of user or group must be specified"));
     }
@@ -32,6 +32,7 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
             selector(&mut errs, given, key == "labelSelector", &Path::new("spec.resourceAttributes").child(key));
         }
     }
+
     let is_set = |(key, value): (&str, &Value)| !matches!(key, "managedFields" | "namespace") && !value.is_null();
     if entries(review, "metadata").any(is_set) {
         errs.push(FieldError::invalid_without_value("metadata", "must be empty"));
@@ -41,11 +42,8 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
             errs.push(FieldError::invalid("spec.resourceAttributes.namespace", given, "must match metadata.namespace"));
         }
         if let Some(other) = other {
-            errs.push(FieldError::invalid(
-                "spec.nonResourceAttributes",
-                other.clone(),
-                "disallowed on this kind of request",
-            ));
+            let detail = "disallowed on this kind of request";
+            errs.push(FieldError::invalid("spec.nonResourceAttributes", other.clone(), detail));
         }
     }
     errs
@@ -63,6 +61,7 @@ fn selector(errs: &mut Errors, selector: &Value, is_of_labels: bool, path: &Path
             "may not be specified together with requirements",
         )),
     }
+
     for (requirement, at) in indexed(selector, "requirements", path) {
         let mut found = Errors::new();
         label_requirement(&mut found, requirement, &at);

@@ -21,10 +21,8 @@ pub(crate) fn label_requirement(errs: &mut Errors, term: &Value, at: &Path) {
     match text(term, "operator") {
         "In" | "NotIn" => {
             if values.is_empty() {
-                errs.push(FieldError::required(
-                    at.child("values"),
-                    "must be specified when `operator` is 'In' or 'NotIn'",
-                ));
+                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+                errs.push(FieldError::required(at.child("values"), detail));
             }
         }
         "Exists" | "DoesNotExist" => {
@@ -35,6 +33,7 @@ pub(crate) fn label_requirement(errs: &mut Errors, term: &Value, at: &Path) {
         }
         other => errs.push(FieldError::invalid(at.child("operator"), other, "not a valid selector operator")),
     }
+
     let key = text(term, "key");
     invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
     for (j, value) in values.iter().enumerate() {
@@ -68,6 +67,7 @@ pub(crate) fn node_selector_term(errs: &mut Errors, term: &Value, path: &Path) {
         let key = text(requirement, "key");
         invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
     }
+
     for (i, requirement) in list(term, "matchFields").iter().enumerate() {
         let at = path.child("matchFields").index(i);
         let values = list(requirement, "values");
@@ -80,6 +80,7 @@ pub(crate) fn node_selector_term(errs: &mut Errors, term: &Value, path: &Path) {
             }
             other => errs.push(FieldError::invalid(at.child("operator"), other, "not a valid selector operator")),
         }
+
         let key = text(requirement, "key");
         if key != "metadata.name" {
             errs.push(FieldError::invalid(at.child("key"), key, "not a valid field selector key"));
@@ -96,10 +97,8 @@ fn requirement_shape(errs: &mut Errors, requirement: &Value, at: &Path) {
     match text(requirement, "operator") {
         "In" | "NotIn" => {
             if values.is_empty() {
-                errs.push(FieldError::required(
-                    at.child("values"),
-                    "must be specified when `operator` is 'In' or 'NotIn'",
-                ));
+                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+                errs.push(FieldError::required(at.child("values"), detail));
             }
         }
         "Exists" | "DoesNotExist" => {

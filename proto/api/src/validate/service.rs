@@ -18,8 +18,9 @@ pub(crate) fn service(errs: &mut Errors, obj: &Value) {
     let spec = obj.get("spec").unwrap_or(&null);
     let path = Path::new("spec");
     let kind = text(spec, "type");
-    let headless = text(spec, "clusterIP") == "None";
-    if list(spec, "ports").is_empty() && !headless && kind != "ExternalName" {
+    let is_headless = text(spec, "clusterIP") == "None";
+
+    if list(spec, "ports").is_empty() && !is_headless && kind != "ExternalName" {
         errs.push(FieldError::required(path.child("ports"), ""));
     }
     match kind {
@@ -27,30 +28,31 @@ pub(crate) fn service(errs: &mut Errors, obj: &Value) {
             for (i, port) in list(spec, "ports").iter().enumerate() {
                 if int(port, "port") == Some(10250) {
                     let at = path.child("ports").index(i);
-                    errs.push(FieldError::invalid(
-                        at,
-                        10250,
-                        "may not expose port 10250 externally since it is used by kubelet",
-                    ));
+                    let detail = "may not expose port 10250 externally since it is used by kubelet";
+                    errs.push(FieldError::invalid(at, 10250, detail));
                 }
             }
-            headless_forbidden(errs, headless, "LoadBalancer", &path);
+            headless_forbidden(errs, is_headless, "LoadBalancer", &path);
         }
-        "NodePort" => headless_forbidden(errs, headless, "NodePort", &path),
+        "NodePort" => headless_forbidden(errs, is_headless, "NodePort", &path),
         "ExternalName" => external_name(errs, spec, &path),
         _ => {}
     }
+
     ports(errs, spec, &path.child("ports"));
     metadata::labels(errs, meta::map_at(spec, &["selector"]), &path.child("selector"));
     affinity(errs, spec, &path);
+
     for (i, ip) in list(spec, "externalIPs").iter().enumerate() {
-        let (ip, at) = (ip.as_str().unwrap_or_default(), path.child("externalIPs").index(i));
+        let ip = ip.as_str().unwrap_or_default();
+        let at = path.child("externalIPs").index(i);
         let problems = names::ip(ip);
         if problems.is_empty() {
             non_special_ip(errs, ip, &at);
         }
         invalid_all(errs, &at, ip, problems);
     }
+
     required_one_of(errs, spec, "type", &path, &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]);
     node_ports(errs, spec, &path);
     load_balancer(errs, spec, &path);
@@ -104,6 +106,7 @@ fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
                 errs.push(FieldError::duplicate(at.child("name"), name));
             }
         }
+
         let number = int(port, "port").unwrap_or(0);
         invalid_all(errs, &at.child("port"), number, names::port_number(number));
         required_one_of(errs, port, "protocol", &at, &["SCTP", "TCP", "UDP"]);
@@ -112,6 +115,7 @@ fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
             invalid_all(errs, &at.child("appProtocol"), protocol, names::qualified_name(protocol));
         }
     }
+
     let mut seen = HashSet::new();
     for (i, port) in all.iter().enumerate() {
         if !seen.insert((text(port, "protocol"), int(port, "port"))) {
@@ -155,6 +159,7 @@ fn non_special_ip(errs: &mut Errors, ip: &str, path: &Path) {
         IpAddr::V4(v4) => v4.octets()[..3] == [224, 0, 0],
         IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
     };
+
     let mut reject_if = |bad: bool, detail: &str| {
         if bad {
             errs.push(FieldError::invalid(path, ip, detail));
@@ -184,10 +189,10 @@ fn node_ports(errs: &mut Errors, spec: &Value, path: &Path) {
 }
 
 fn load_balancer(errs: &mut Errors, spec: &Value, path: &Path) {
-    let balanced = text(spec, "type") == "LoadBalancer";
+    let is_load_balancer = text(spec, "type") == "LoadBalancer";
     if !list(spec, "loadBalancerSourceRanges").is_empty() {
         let at = path.child("LoadBalancerSourceRanges");
-        if !balanced {
+        if !is_load_balancer {
             errs.push(FieldError::forbidden(&at, "may only be used when `type` is 'LoadBalancer'"));
         }
         for (i, range) in list(spec, "loadBalancerSourceRanges").iter().enumerate() {
@@ -195,16 +200,18 @@ fn load_balancer(errs: &mut Errors, spec: &Value, path: &Path) {
             invalid_all(errs, &at.index(i), range, names::cidr(range.trim()));
         }
     }
-    if some(spec, "allocateLoadBalancerNodePorts").is_none() && balanced {
+
+    if some(spec, "allocateLoadBalancerNodePorts").is_none() && is_load_balancer {
         errs.push(FieldError::required(path.child("allocateLoadBalancerNodePorts"), ""));
     }
-    if some(spec, "allocateLoadBalancerNodePorts").is_some() && !balanced {
+    if some(spec, "allocateLoadBalancerNodePorts").is_some() && !is_load_balancer {
         let at = path.child("allocateLoadBalancerNodePorts");
         errs.push(FieldError::forbidden(at, "may only be used when `type` is 'LoadBalancer'"));
     }
+
     if let Some(class) = some(spec, "loadBalancerClass").and_then(Value::as_str) {
         let at = path.child("loadBalancerClass");
-        if balanced {
+        if is_load_balancer {
             invalid_all(errs, &at, class, names::qualified_name(class));
         } else {
             errs.push(FieldError::forbidden(at, "may only be used when `type` is 'LoadBalancer'"));
@@ -215,19 +222,21 @@ fn load_balancer(errs: &mut Errors, spec: &Value, path: &Path) {
 fn external_traffic(errs: &mut Errors, spec: &Value, path: &Path) {
     let policy = text(spec, "externalTrafficPolicy");
     let kind = text(spec, "type");
-    let reachable =
+    let is_external =
         matches!(kind, "NodePort" | "LoadBalancer") || (kind == "ClusterIP" && !list(spec, "externalIPs").is_empty());
     let health_port = int(spec, "healthCheckNodePort").unwrap_or(0);
+
     if policy.is_empty() {
-        if reachable {
+        if is_external {
             errs.push(FieldError::required(path.child("externalTrafficPolicy"), ""));
         }
-    } else if !reachable {
+    } else if !is_external {
         let detail = "may only be set for externally-accessible services";
         errs.push(FieldError::invalid(path.child("externalTrafficPolicy"), policy, detail));
     } else {
         one_of(errs, spec, "externalTrafficPolicy", path, &["Cluster", "Local"]);
     }
+
     if health_port < 0 {
         errs.push(FieldError::invalid(path.child("healthCheckNodePort"), health_port, NEGATIVE));
     } else if health_port > 0 && !(kind == "LoadBalancer" && policy == "Local") {
@@ -241,8 +250,10 @@ pub(super) fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
         return;
     }
     ip_families(errs, spec, path);
+
     let at = path.child("clusterIPs");
-    let (single, ips) = (text(spec, "clusterIP"), list(spec, "clusterIPs"));
+    let single = text(spec, "clusterIP");
+    let ips = list(spec, "clusterIPs");
     if ips.is_empty() {
         if !single.is_empty() {
             errs.push(FieldError::required(&at, ""));
@@ -250,6 +261,7 @@ pub(super) fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
     } else if ips[0].as_str().unwrap_or_default() != single {
         errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), "first value must match `clusterIP`"));
     }
+
     let families = list(spec, "ipFamilies");
     for (i, ip) in ips.iter().enumerate() {
         match ip.as_str().unwrap_or_default() {
@@ -261,13 +273,11 @@ pub(super) fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
             ip => cluster_ip(errs, &at, i, ip, families.get(i).and_then(Value::as_str)),
         }
     }
+
     let is_v6 = |ip: &Value| Some(ip.as_str()?.parse::<IpAddr>().ok()?.is_ipv6());
-    if matches!(ips, [one, other] if is_v6(one).is_some() && is_v6(one) == is_v6(other)) {
-        errs.push(FieldError::invalid(
-            &at,
-            shown(spec, "clusterIPs"),
-            "may specify no more than one IP for each IP family",
-        ));
+    if matches!(ips, [first, second] if is_v6(first).is_some() && is_v6(first) == is_v6(second)) {
+        let detail = "may specify no more than one IP for each IP family";
+        errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), detail));
     }
     if ips.len() > 2 {
         errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), "may only hold up to 2 values"));
@@ -308,28 +318,30 @@ fn cluster_ip(errs: &mut Errors, path: &Path, index: usize, ip: &str, family: Op
 
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     let null = Value::Null;
-    let (now, was) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));
+    let spec = new.get("spec").unwrap_or(&null);
+    let old_spec = old.get("spec").unwrap_or(&null);
     let path = Path::new("spec");
-    let had_ip = text(was, "type") != "ExternalName" && text(now, "type") != "ExternalName";
-    let (first_now, first_was) = (list(now, "clusterIPs").first(), list(was, "clusterIPs").first());
-    if had_ip && first_was.is_some() && first_now.is_some() && first_now != first_was {
-        errs.push(FieldError::invalid(
-            path.child("clusterIPs").index(0),
-            shown(now, "clusterIPs"),
-            "may not change once set",
-        ));
+
+    let had_ip = text(old_spec, "type") != "ExternalName" && text(spec, "type") != "ExternalName";
+    let first_ip = list(spec, "clusterIPs").first();
+    let old_first_ip = list(old_spec, "clusterIPs").first();
+    if had_ip && old_first_ip.is_some() && first_ip.is_some() && first_ip != old_first_ip {
+        let detail = "may not change once set";
+        errs.push(FieldError::invalid(path.child("clusterIPs").index(0), shown(spec, "clusterIPs"), detail));
     }
-    let both_balanced = text(now, "type") == "LoadBalancer" && text(was, "type") == "LoadBalancer";
-    if both_balanced && some(now, "loadBalancerClass") != some(was, "loadBalancerClass") {
-        errs.push(FieldError::invalid(
-            path.child("loadBalancerClass"),
-            shown(now, "loadBalancerClass"),
-            "may not change once set",
-        ));
+
+    let both_balanced = text(spec, "type") == "LoadBalancer" && text(old_spec, "type") == "LoadBalancer";
+    if both_balanced && some(spec, "loadBalancerClass") != some(old_spec, "loadBalancerClass") {
+        let detail = "may not change once set";
+        errs.push(FieldError::invalid(path.child("loadBalancerClass"), shown(spec, "loadBalancerClass"), detail));
     }
+
     let checks_health =
         |spec: &Value| text(spec, "type") == "LoadBalancer" && text(spec, "externalTrafficPolicy") == "Local";
-    if checks_health(now) && checks_health(was) && int(now, "healthCheckNodePort") != int(was, "healthCheckNodePort") {
+    if checks_health(spec)
+        && checks_health(old_spec)
+        && int(spec, "healthCheckNodePort") != int(old_spec, "healthCheckNodePort")
+    {
         errs.push(FieldError::forbidden(path.child("healthCheckNodePort"), IMMUTABLE));
     }
 }
@@ -341,9 +353,11 @@ pub(crate) fn status(errs: &mut Errors, obj: &Value) {
         errs.push(FieldError::forbidden(&path, "may only be used when `spec.type` is 'LoadBalancer'"));
         return;
     }
+
     for (i, entry) in ingress.iter().enumerate() {
         let at = path.index(i);
-        let (ip, host) = (text(entry, "ip"), text(entry, "hostname"));
+        let ip = text(entry, "ip");
+        let host = text(entry, "hostname");
         if !ip.is_empty() {
             invalid_all(errs, &at.child("ip"), ip, names::ip(ip));
         }
@@ -370,6 +384,7 @@ pub(crate) fn endpoints(errs: &mut Errors, obj: &Value) {
         if list(subset, "addresses").is_empty() && list(subset, "notReadyAddresses").is_empty() {
             errs.push(FieldError::required(&at, "must specify `addresses` or `notReadyAddresses`"));
         }
+
         for name in ["addresses", "notReadyAddresses"] {
             for (j, address) in list(subset, name).iter().enumerate() {
                 let at = at.child(name).index(j);
@@ -389,6 +404,7 @@ pub(crate) fn endpoints(errs: &mut Errors, obj: &Value) {
                 }
             }
         }
+
         let ports = list(subset, "ports");
         for (j, port) in ports.iter().enumerate() {
             let at = at.child("ports").index(j);
@@ -417,6 +433,7 @@ pub(crate) fn endpoint_slice(errs: &mut Errors, obj: &Value) {
     let family = text(obj, "addressType");
     let root = Path::new("");
     required_one_of(errs, obj, "addressType", &root, &["FQDN", "IPv4", "IPv6"]);
+
     let endpoints = list(obj, "endpoints");
     if endpoints.len() > SLICE_ENDPOINTS_MAX {
         errs.push(FieldError::too_many("endpoints", endpoints.len(), SLICE_ENDPOINTS_MAX));
@@ -432,6 +449,7 @@ pub(crate) fn endpoint_slice(errs: &mut Errors, obj: &Value) {
         for (j, address) in addresses.iter().enumerate() {
             slice_address(errs, address.as_str().unwrap_or_default(), family, &at.child("addresses"), j);
         }
+
         if let Some(node) = some(endpoint, "nodeName").and_then(Value::as_str) {
             invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
         }
@@ -476,11 +494,8 @@ fn slice_address(errs: &mut Errors, address: &str, family: &str, path: &Path, in
             let bare = address.strip_suffix('.').unwrap_or(address);
             invalid_all(errs, at, address, names::dns1123_subdomain(bare));
             if !bare.contains('.') {
-                errs.push(FieldError::invalid(
-                    at,
-                    address,
-                    "should be a domain with at least two segments separated by dots",
-                ));
+                let detail = "should be a domain with at least two segments separated by dots";
+                errs.push(FieldError::invalid(at, address, detail));
             }
         }
         _ => {}
@@ -493,6 +508,7 @@ fn slice_ports(errs: &mut Errors, obj: &Value) {
         errs.push(FieldError::too_many("ports", ports.len(), SLICE_PORTS_MAX));
         return;
     }
+
     let mut seen = HashSet::new();
     for (i, port) in ports.iter().enumerate() {
         let at = Path::new("ports").index(i);
@@ -503,6 +519,7 @@ fn slice_ports(errs: &mut Errors, obj: &Value) {
         if !seen.insert(name) {
             errs.push(FieldError::duplicate(at.child("name"), name));
         }
+
         required_one_of(errs, port, "protocol", &at, &["SCTP", "TCP", "UDP"]);
         if let Some(number) = int(port, "port") {
             invalid_all(errs, &at.child("port"), number, names::port_number(number));

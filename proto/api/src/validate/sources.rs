@@ -38,6 +38,7 @@ pub(crate) fn plain_source(errs: &mut Errors, kind: &str, source: &Value, path: 
             required(errs, secret, key, &at.child("secretRef"));
         }
     }
+
     match kind {
         "hostPath" if !text(source, "path").is_empty() => {
             no_backsteps(errs, text(source, "path"), &at.child("path"));
@@ -65,11 +66,8 @@ pub(crate) fn plain_source(errs: &mut Errors, kind: &str, source: &Value, path: 
             for (key, _) in entries(source, "options") {
                 let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
                 if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
-                    errs.push(FieldError::invalid(
-                        at.child("options").key(key),
-                        key,
-                        "kubernetes.io and k8s.io namespaces are reserved",
-                    ));
+                    let detail = "kubernetes.io and k8s.io namespaces are reserved";
+                    errs.push(FieldError::invalid(at.child("options").key(key), key, detail));
                 }
             }
         }
@@ -138,10 +136,8 @@ fn iscsi(errs: &mut Errors, source: &Value, at: &Path, is_persistent: bool) {
 fn fibre_channel(errs: &mut Errors, source: &Value, at: &Path) {
     let has_targets = !list(source, "targetWWNs").is_empty();
     if has_targets != list(source, "wwids").is_empty() {
-        errs.push(FieldError::required(
-            at.child("targetWWNs"),
-            "must specify either targetWWNs or wwids, but not both",
-        ));
+        let detail = "must specify either targetWWNs or wwids, but not both";
+        errs.push(FieldError::required(at.child("targetWWNs"), detail));
     }
     if has_targets && some(source, "lun").is_none() {
         errs.push(FieldError::required(at.child("lun"), "lun is required if targetWWNs is specified"));
@@ -170,25 +166,19 @@ fn quobyte(errs: &mut Errors, source: &Value, at: &Path) {
     if text(source, "tenant").len() > 64 {
         errs.push(FieldError::too_long(at.child("tenant"), 64));
     } else if !registry.split(',').all(has_port) {
-        errs.push(FieldError::invalid(
-            at.child("registry"),
-            registry,
-            "must be a host:port pair or multiple pairs separated by commas",
-        ));
+        let detail = "must be a host:port pair or multiple pairs separated by commas";
+        errs.push(FieldError::invalid(at.child("registry"), registry, detail));
     }
 }
 
 fn azure_disk(errs: &mut Errors, source: &Value, at: &Path) {
     one_of_if_set(errs, source, "cachingMode", at, &["None", "ReadOnly", "ReadWrite"]);
     one_of_if_set(errs, source, "kind", at, &["Dedicated", "Managed", "Shared"]);
-    let (uri, prefix) =
-        (text(source, "diskURI"), if text(source, "kind") == "Managed" { "/subscriptions/" } else { "https://" });
+    let uri = text(source, "diskURI");
+    let prefix = if text(source, "kind") == "Managed" { "/subscriptions/" } else { "https://" };
     if !uri.is_empty() && !uri.starts_with(prefix) {
-        errs.push(FieldError::invalid(
-            at.child("diskURI"),
-            uri,
-            format!("must start with {prefix} for this kind of disk"),
-        ));
+        let detail = format!("must start with {prefix} for this kind of disk");
+        errs.push(FieldError::invalid(at.child("diskURI"), uri, detail));
     }
 }
 

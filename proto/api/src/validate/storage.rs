@@ -37,6 +37,7 @@ pub(crate) fn claim_spec(errs: &mut Errors, spec: &Value, path: &Path) {
     if let Some(selector) = some(spec, "selector") {
         super::selectors::label_selector(errs, selector, &path.child("selector"));
     }
+
     let at = path.child("resources").key("storage");
     match meta::at(spec, &["resources", "requests", "storage"]).and_then(Quantity::from_value) {
         None => errs.push(FieldError::required(at, "")),
@@ -45,6 +46,7 @@ pub(crate) fn claim_spec(errs: &mut Errors, spec: &Value, path: &Path) {
         }
         Some(_) => {}
     }
+
     if let Some(class) = some(spec, "storageClassName").and_then(Value::as_str).filter(|c| !c.is_empty()) {
         invalid_all(errs, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
     }
@@ -56,15 +58,13 @@ pub(crate) fn claim_spec(errs: &mut Errors, spec: &Value, path: &Path) {
 fn data_sources(errs: &mut Errors, spec: &Value, path: &Path) {
     if let (Some(source), Some(reference)) = (some(spec, "dataSource"), some(spec, "dataSourceRef")) {
         if !text(reference, "namespace").is_empty() {
-            errs.push(FieldError::invalid(
-                path,
-                source.clone(),
-                "dataSource may not be specified when dataSourceRef.namespace is specified",
-            ));
+            let detail = "dataSource may not be specified when dataSourceRef.namespace is specified";
+            errs.push(FieldError::invalid(path, source.clone(), detail));
         } else if ["apiGroup", "kind", "name"].iter().any(|key| some(source, key) != some(reference, key)) {
             errs.push(FieldError::invalid(path, source.clone(), "dataSource must match dataSourceRef"));
         }
     }
+
     for source in ["dataSource", "dataSourceRef"] {
         if let Some(found) = some(spec, source) {
             let at = path.child(source);
@@ -86,50 +86,53 @@ pub(crate) fn claim(errs: &mut Errors, obj: &Value) {
 
 /// A PVC's volume and class can each be set once. A bound PVC may also change its size and attributes class.
 pub(crate) fn claim_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let (spec, was, status) = (field(new, "spec"), field(old, "spec"), field(old, "status"));
-    if ["dataSource", "dataSourceRef"].iter().any(|key| some(field(was, key), "apiGroup").is_some()) {
+    let spec = field(new, "spec");
+    let old_spec = field(old, "spec");
+    let status = field(old, "status");
+    if ["dataSource", "dataSourceRef"].iter().any(|key| some(field(old_spec, key), "apiGroup").is_some()) {
         // The group is immutable and may predate the rule for its format.
         errs.retain(|error| !error.field.ends_with(".apiGroup"));
     }
+
     let is_bound = text(status, "phase") == "Bound";
-    let fixed = |spec: &Value| {
+    let immutable_part = |spec: &Value| {
         let mut spec = spec.as_object().cloned().unwrap_or_default();
-        if text(was, "volumeName").is_empty() {
+        if text(old_spec, "volumeName").is_empty() {
             spec.shift_remove("volumeName");
         }
-        if some(was, "storageClassName").is_none() || skiff_types::volume_classes::is_permitted(new, old) {
+        if some(old_spec, "storageClassName").is_none() || skiff_types::volume_classes::is_permitted(new, old) {
             spec.shift_remove("storageClassName");
         }
         if is_bound {
             spec.shift_remove("volumeAttributesClassName");
             let requests = spec.get_mut("resources").and_then(|r| r.get_mut("requests")).and_then(Value::as_object_mut);
-            requests.map(|requests| requests.shift_remove("storage"));
+            if let Some(requests) = requests {
+                requests.shift_remove("storage");
+            }
         }
         spec
     };
-    if fixed(spec) != fixed(was) {
+    if immutable_part(spec) != immutable_part(old_spec) {
         let detail =
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
         errs.push(FieldError::forbidden("spec", detail));
     }
+
     // A request may be lowered again to recover from a failed expansion.
     let size = |spec: &Value| quantity(field(field(spec, "resources"), "requests"), "storage").unwrap_or_default();
-    if size(spec) < size(was) && size(spec) <= quantity(field(status, "capacity"), "storage").unwrap_or_default() {
-        errs.push(FieldError::forbidden(
-            "spec.resources.requests.storage",
-            "field can not be less than status.capacity",
-        ));
+    if size(spec) < size(old_spec) && size(spec) <= quantity(field(status, "capacity"), "storage").unwrap_or_default() {
+        let detail = "field can not be less than status.capacity";
+        errs.push(FieldError::forbidden("spec.resources.requests.storage", detail));
     }
-    immutable(errs, spec, was, "volumeMode", &Path::new(""));
+
+    immutable(errs, spec, old_spec, "volumeMode", &Path::new(""));
     let class = "volumeAttributesClassName";
-    if some(spec, class) != some(was, class)
+    if some(spec, class) != some(old_spec, class)
         && text(spec, class).is_empty()
         && some(status, "currentVolumeAttributesClassName").is_some()
     {
-        errs.push(FieldError::forbidden(
-            format!("spec.{class}"),
-            "may not be removed once status.currentVolumeAttributesClassName is set",
-        ));
+        let detail = "may not be removed once status.currentVolumeAttributesClassName is set";
+        errs.push(FieldError::forbidden(format!("spec.{class}"), detail));
     }
 }
 
@@ -141,7 +144,9 @@ pub(crate) fn claim_status(errs: &mut Errors, obj: &Value) {
         "NodeResizeInfeasible",
         "NodeResizePending",
     ];
-    let (status, path) = (field(obj, "status"), Path::new("status"));
+
+    let status = field(obj, "status");
+    let path = Path::new("status");
     let is_valid_name = |errs: &mut Errors, key: &str, name: &str| {
         let mut problems = names::qualified_name(name);
         if problems.is_empty() && name != "storage" && (!name.contains('/') || name.contains("kubernetes.io/")) {
@@ -151,6 +156,7 @@ pub(crate) fn claim_status(errs: &mut Errors, obj: &Value) {
         invalid_all(errs, &path.child(key), name, problems);
         is_valid
     };
+
     for key in ["capacity", "allocatedResources"] {
         for (name, amount) in entries(status, key) {
             let is_negative = Quantity::from_value(amount).is_some_and(|amount| amount.sign() == Ordering::Less);
@@ -171,8 +177,10 @@ pub(crate) fn claim_status(errs: &mut Errors, obj: &Value) {
 }
 
 pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = (field(obj, "spec"), Path::new("spec"));
+    let spec = field(obj, "spec");
+    let path = Path::new("spec");
     access_modes(errs, spec, &path);
+
     let capacity = meta::map_at(spec, &["capacity"]).cloned().unwrap_or_default();
     let at = path.child("capacity");
     if capacity.is_empty() {
@@ -187,11 +195,13 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
             errs.push(FieldError::invalid(at.key(name), amount.clone(), NOT_POSITIVE));
         }
     }
+
     one_of_if_set(errs, spec, "persistentVolumeReclaimPolicy", &path, &["Delete", "Recycle", "Retain"]);
     volume_source(errs, spec, &path);
     if some(spec, "iscsi").is_some_and(|iscsi| sources::is_iscsi_name_too_long(meta::name(obj), iscsi)) {
         errs.push(FieldError::invalid("spec.iscsi.targetportal", meta::name(obj), sources::ISCSI_NAME_TOO_LONG));
     }
+
     if let Some(affinity) = some(spec, "nodeAffinity") {
         match some(affinity, "required") {
             Some(required) => {
@@ -203,6 +213,7 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
             )),
         }
     }
+
     if !text(spec, "storageClassName").is_empty() {
         let class = text(spec, "storageClassName");
         invalid_all(errs, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
@@ -211,10 +222,8 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
     if some(spec, "volumeAttributesClassName").is_some() {
         required_formatted(errs, spec, "volumeAttributesClassName", &path, names::dns1123_subdomain);
         if some(spec, "csi").is_none() {
-            errs.push(FieldError::required(
-                path.child("csi"),
-                "has to be specified when using volumeAttributesClassName",
-            ));
+            let detail = "has to be specified when using volumeAttributesClassName";
+            errs.push(FieldError::required(path.child("csi"), detail));
         }
     }
 }
@@ -287,6 +296,7 @@ fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
             _ => errs.push(sources::extra_source_error(kind, path)),
         }
     }
+
     let path_is_root = meta::str_at(spec, &["hostPath", "path"]) == "/";
     if path_is_root && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
@@ -310,7 +320,10 @@ fn csi(errs: &mut Errors, source: &Value, at: &Path) {
 }
 
 pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let (spec, was, root) = (field(new, "spec"), field(old, "spec"), Path::new(""));
+    let spec = field(new, "spec");
+    let was = field(old, "spec");
+    let root = Path::new("");
+
     // The secret for expansion may be added later, because older volumes could not have one.
     let expand_secret = ["csi", "controllerExpandSecretRef"];
     let is_moved = skiff_types::volume_moves::is_switch(new, old);
@@ -322,11 +335,10 @@ pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
         (now, before) => now == before,
     };
     if !SOURCES.into_iter().all(is_same) {
-        errs.push(FieldError::forbidden(
-            "spec.persistentvolumesource",
-            "spec.persistentvolumesource is immutable after creation",
-        ));
+        let detail = "spec.persistentvolumesource is immutable after creation";
+        errs.push(FieldError::forbidden("spec.persistentvolumesource", detail));
     }
+
     immutable(errs, spec, was, "volumeMode", &root);
     if some(was, "nodeAffinity").is_some() && !is_moved {
         immutable(errs, spec, was, "nodeAffinity", &root);
@@ -373,7 +385,8 @@ pub(crate) fn storage_class_update(errs: &mut Errors, new: &Value, old: &Value) 
 fn topology_term<'a>(errs: &mut Errors, term: &'a Value, path: &Path) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
     let mut all = BTreeMap::new();
     for (requirement, at) in indexed(term, "matchLabelExpressions", path) {
-        let (key, mut values) = (text(requirement, "key"), BTreeSet::new());
+        let key = text(requirement, "key");
+        let mut values = BTreeSet::new();
         if list(requirement, "values").is_empty() {
             errs.push(FieldError::required(at.child("values"), ""));
         }

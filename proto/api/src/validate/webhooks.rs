@@ -21,7 +21,7 @@ pub(crate) fn all(errs: &mut Errors, object: &Value) {
     let mut seen = HashSet::new();
     for (i, webhook) in list(object, "webhooks").iter().enumerate() {
         let at = Path::new("webhooks").index(i);
-        one(errs, webhook, &at);
+        check_webhook(errs, webhook, &at);
         review_versions(errs, list(webhook, "admissionReviewVersions"), &at.child("admissionReviewVersions"));
         let name = text(webhook, "name");
         if !name.is_empty() && !seen.insert(name) {
@@ -30,11 +30,12 @@ pub(crate) fn all(errs: &mut Errors, object: &Value) {
     }
 }
 
-fn one(errs: &mut Errors, webhook: &Value, at: &Path) {
+fn check_webhook(errs: &mut Errors, webhook: &Value, at: &Path) {
     qualified_name(errs, text(webhook, "name"), &at.child("name"));
     for (i, rule) in list(webhook, "rules").iter().enumerate() {
         resource_rule(errs, rule, &at.child("rules").index(i));
     }
+
     one_of_if_set(errs, webhook, "failurePolicy", at, &["Fail", "Ignore"]);
     one_of_if_set(errs, webhook, "matchPolicy", at, &["Equivalent", "Exact"]);
     if some(webhook, "sideEffects").is_none() {
@@ -47,6 +48,7 @@ fn one(errs: &mut Errors, webhook: &Value, at: &Path) {
         let detail = "the timeout value must be between 1 and 30 seconds";
         errs.push(FieldError::invalid(at.child("timeoutSeconds"), seconds, detail));
     }
+
     for key in ["namespaceSelector", "objectSelector"] {
         if let Some(selector) = some(webhook, key) {
             label_selector(errs, selector, &at.child(key));
@@ -104,11 +106,13 @@ fn url(errs: &mut Errors, url: &str, at: &Path) {
     if !scheme.eq_ignore_ascii_case("https") {
         errs.push(FieldError::invalid(at, scheme, format!("'https' is the only allowed URL scheme{URL_FORM}")));
     }
+
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     // Without a scheme, the entire URL is a path.
     let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+
     if host.is_empty() {
         errs.push(FieldError::invalid(at, host, format!("host must be provided{URL_FORM}")));
     }
@@ -129,19 +133,23 @@ fn service(errs: &mut Errors, service: &Value, at: &Path) {
             errs.push(FieldError::required(at.child(key), format!("service {key} is required")));
         }
     }
+
     let port = int(service, "port").unwrap_or(443);
     let problems = names::port_number(port);
     if !problems.is_empty() {
         let detail = format!("port is not valid: {}", problems.join(", "));
         errs.push(FieldError::invalid(at.child("port"), port, detail));
     }
-    let (path, at) = (text(service, "path"), at.child("path"));
+
+    let path = text(service, "path");
+    let at = at.child("path");
     if matches!(path, "" | "/") {
         return;
     }
     if !path.starts_with('/') {
         errs.push(FieldError::invalid(&at, path, "must start with a '/'"));
     }
+
     let inner = path.get(1..).unwrap_or_default();
     for (i, segment) in inner.strip_suffix('/').unwrap_or(inner).split('/').enumerate() {
         if segment.is_empty() {

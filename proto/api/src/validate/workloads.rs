@@ -27,6 +27,7 @@ fn selector_of(errs: &mut Errors, spec: &Value, path: &Path, empty: &str) -> Opt
         errs.push(FieldError::required(at, ""));
         return Some(LabelSelector::nothing());
     };
+
     let parsed = parsed_selector(errs, selector, &at);
     let blank = |key: &str| {
         selector
@@ -51,6 +52,7 @@ fn template(errs: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &T
         errs.push(FieldError::invalid(at.child("metadata").child("labels"), labels, MISMATCH));
     }
     pod::template(errs, template, &at);
+
     let pod_spec = template.get("spec").unwrap_or(&null);
     let policy = text(pod_spec, "restartPolicy");
     let known = matches!(policy, "Always" | "Never" | "OnFailure");
@@ -73,6 +75,7 @@ pub(crate) fn deployment(errs: &mut Errors, obj: &Value) {
     if let Some(selector) = selector_of(errs, spec, &path, "empty selector is invalid for deployment") {
         template(errs, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart: &["Always"] }, &path);
     }
+
     strategy(errs, spec.get("strategy").unwrap_or(&Value::Null), &path.child("strategy"));
     non_negative(errs, spec, "minReadySeconds", &path);
     non_negative(errs, spec, "revisionHistoryLimit", &path);
@@ -80,11 +83,8 @@ pub(crate) fn deployment(errs: &mut Errors, obj: &Value) {
     if let Some(deadline) = int(spec, "progressDeadlineSeconds")
         && deadline <= int(spec, "minReadySeconds").unwrap_or(0)
     {
-        errs.push(FieldError::invalid(
-            path.child("progressDeadlineSeconds"),
-            deadline,
-            "must be greater than minReadySeconds",
-        ));
+        let detail = "must be greater than minReadySeconds";
+        errs.push(FieldError::invalid(path.child("progressDeadlineSeconds"), deadline, detail));
     }
 }
 
@@ -102,7 +102,8 @@ fn strategy(errs: &mut Errors, strategy: &Value, path: &Path) {
                 .push(FieldError::required(path.child("rollingUpdate"), "this should be defaulted and never be nil")),
             Some(update) => {
                 let at = path.child("rollingUpdate");
-                let (unavailable, surge) = (shown(update, "maxUnavailable"), shown(update, "maxSurge"));
+                let unavailable = shown(update, "maxUnavailable");
+                let surge = shown(update, "maxSurge");
                 int_or_percent(errs, &unavailable, &at.child("maxUnavailable"));
                 int_or_percent(errs, &surge, &at.child("maxSurge"));
                 if int_or_percent_value(&unavailable) == 0 && int_or_percent_value(&surge) == 0 {
@@ -154,13 +155,9 @@ pub(crate) fn daemon_set(errs: &mut Errors, obj: &Value) {
     if selector.as_ref().is_some_and(LabelSelector::is_everything) {
         errs.push(FieldError::invalid(&at, shown(spec, "selector"), "empty selector is invalid for daemonset"));
     }
-    template(
-        errs,
-        spec,
-        &selector.unwrap_or_else(LabelSelector::everything),
-        &TemplateRules { kind: "DaemonSet", restart: &["Always"] },
-        &path,
-    );
+
+    let selector = selector.unwrap_or_else(LabelSelector::everything);
+    template(errs, spec, &selector, &TemplateRules { kind: "DaemonSet", restart: &["Always"] }, &path);
     non_negative(errs, spec, "minReadySeconds", &path);
     daemon_strategy(errs, spec, &path.child("updateStrategy"));
     non_negative(errs, spec, "revisionHistoryLimit", &path);
@@ -176,11 +173,14 @@ fn daemon_strategy(errs: &mut Errors, spec: &Value, path: &Path) {
                 errs.push(FieldError::required(at, ""));
                 return;
             };
-            let (unavailable, surge) = (shown(update, "maxUnavailable"), shown(update, "maxSurge"));
+
+            let unavailable = shown(update, "maxUnavailable");
+            let surge = shown(update, "maxSurge");
             int_or_percent(errs, &unavailable, &at.child("maxUnavailable"));
             int_or_percent(errs, &surge, &at.child("maxSurge"));
             not_more_than_100_percent(errs, &unavailable, &at.child("maxUnavailable"));
             not_more_than_100_percent(errs, &surge, &at.child("maxSurge"));
+
             match (int_or_percent_value(&unavailable) != 0, int_or_percent_value(&surge) != 0) {
                 (true, true) => {
                     let detail = "may not be set when maxUnavailable is non-zero";
@@ -209,12 +209,14 @@ pub(crate) fn stateful_set(errs: &mut Errors, obj: &Value) {
             errs.push(FieldError::invalid(path.child("podManagementPolicy"), other, detail));
         }
     }
+
     stateful_strategy(errs, spec, &path.child("updateStrategy"));
     if let Some(policy) = some(spec, "persistentVolumeClaimRetentionPolicy") {
         let at = path.child("persistentVolumeClaimRetentionPolicy");
         one_of(errs, policy, "whenDeleted", &at, &["Retain", "Delete"]);
         one_of(errs, policy, "whenScaled", &at, &["Retain", "Delete"]);
     }
+
     non_negative(errs, spec, "replicas", &path);
     non_negative(errs, spec, "minReadySeconds", &path);
     if let Some(ordinals) = some(spec, "ordinals") {
@@ -224,6 +226,7 @@ pub(crate) fn stateful_set(errs: &mut Errors, obj: &Value) {
     if !service.is_empty() {
         invalid_all(errs, &path.child("serviceName"), service, names::dns1123_label(service));
     }
+
     let selector = selector_of(errs, spec, &path, "empty selector is invalid for statefulset");
     for (i, claim) in list(spec, "volumeClaimTemplates").iter().enumerate() {
         let at = path.child("volumeClaimTemplates").index(i);
@@ -308,7 +311,8 @@ pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
         "minReadySeconds",
         "maxUnavailable",
     ];
-    let rest = |obj: &Value| {
+
+    let immutable_part = |obj: &Value| {
         let mut spec = meta::map_at(obj, &["spec"]).cloned().unwrap_or_default();
         spec.retain(|key, _| !MAY_CHANGE.contains(&key.as_str()));
         for claim in spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -317,7 +321,8 @@ pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
         }
         spec
     };
-    if rest(new) != rest(old) {
+
+    if immutable_part(new) != immutable_part(old) {
         // Other errors in immutable fields are irrelevant.
         errs.retain(|error| !error.field.starts_with("spec.volumeClaimTemplates") && error.field != "spec.serviceName");
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -327,10 +332,12 @@ pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
 
 /// A workload's status counts must be non-negative and consistent.
 pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
-    let (status, path) = (field(obj, "status"), Path::new("status"));
+    let status = field(obj, "status");
+    let path = Path::new("status");
     for (key, _) in entries(obj, "status") {
         non_negative(errs, status, key, &path);
     }
+
     let count = |key: &str| int(status, key).unwrap_or(0);
     let own: &[&str] = match meta::kind(obj) {
         "Deployment" => &["updatedReplicas"],
@@ -343,12 +350,10 @@ pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
         }
     }
     if count("availableReplicas") > count("readyReplicas") {
-        errs.push(FieldError::invalid(
-            path.child("availableReplicas"),
-            count("availableReplicas"),
-            "cannot be greater than readyReplicas",
-        ));
+        let detail = "cannot be greater than readyReplicas";
+        errs.push(FieldError::invalid(path.child("availableReplicas"), count("availableReplicas"), detail));
     }
+
     if int(status, "collisionCount") < int(field(old, "status"), "collisionCount") {
         errs.push(FieldError::invalid(path.child("collisionCount"), count("collisionCount"), "cannot be decremented"));
     }

@@ -312,12 +312,15 @@ pub(super) fn call<'s>(name: &str, target: Option<&Type<'s>>, args: &[Type<'s>])
             Type::Dyn
         });
     }
+
     let Some(known) = FUNCTIONS.get(name) else { return Resolution::Unknown };
     let matching: Vec<&Function> = known.iter().filter(|function| function.accepts(target, args)).collect();
-    let mut given = matching.iter().map(|function| result(function.result, target.or(args.first()), args));
-    match given.next() {
+    let mut results = matching.iter().map(|function| result(function.result, target.or(args.first()), args));
+    match results.next() {
         None => Resolution::NoOverload,
-        Some(first) => Resolution::Returns(given.fold(first, |all, one| if all == one { all } else { Type::Dyn })),
+        Some(first) => {
+            Resolution::Returns(results.fold(first, |common, next| if common == next { common } else { Type::Dyn }))
+        }
     }
 }
 

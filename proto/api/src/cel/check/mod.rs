@@ -36,15 +36,17 @@ pub(super) fn check<'s>(
     if checker.errors.is_empty() {
         return Ok((found, checker.types));
     }
+
     checker.errors.sort_by_key(|(id, _)| source.offset_for(*id));
     checker.errors.dedup();
+
     let mut report = String::new();
     for (id, message) in &checker.errors {
         if report.len() > ERROR_BYTES_MAX {
             break;
         }
-        let end = if report.is_empty() { "" } else { "\n" };
-        report.push_str(&format!("{end}{}", format_error(source, *id, message)));
+        let separator = if report.is_empty() { "" } else { "\n" };
+        report.push_str(&format!("{separator}{}", format_error(source, *id, message)));
     }
     Err(report)
 }
@@ -111,7 +113,8 @@ impl<'s> Checker<'s> {
                 Type::list(if is_plain { item } else { Type::Dyn })
             }
             Expr::Map(map) => {
-                let (mut keys, mut values) = (Vec::new(), Vec::new());
+                let mut keys = Vec::new();
+                let mut values = Vec::new();
                 for entry in &map.entries {
                     if let EntryExpr::MapEntry(entry) = &entry.expr {
                         // No other type can be a key. This also prevents types from growing exponentially and
@@ -169,16 +172,18 @@ impl<'s> Checker<'s> {
     }
 
     fn call(&mut self, id: u64, call: &CallExpr) -> Type<'s> {
-        let space = call.target.as_deref().and_then(|target| match &target.expr {
+        let namespace = call.target.as_deref().and_then(|target| match &target.expr {
             Expr::Ident(name) if functions::is_namespace(name) && self.named(name).is_none() => Some(name.clone()),
             _ => None,
         });
-        let target = match (&call.target, &space) {
+        let target = match (&call.target, &namespace) {
             (Some(target), None) => Some(self.type_of(target)),
             _ => None,
         };
         let args: Vec<Type<'s>> = call.args.iter().map(|arg| self.type_of(arg)).collect();
-        let name = space.map_or_else(|| call.func_name.clone(), |space| format!("{space}.{}", call.func_name));
+        let name =
+            namespace.map_or_else(|| call.func_name.clone(), |namespace| format!("{namespace}.{}", call.func_name));
+
         if let Some(known) = self.operator(id, call, &args) {
             return known;
         }
@@ -188,6 +193,7 @@ impl<'s> Checker<'s> {
         {
             return self.report_error(*id, "invalid matches argument".into());
         }
+
         match functions::call(&name, target.as_ref(), &args) {
             Resolution::Returns(found) => found,
             Resolution::Unknown => self.report_error(id, format!("undeclared reference to '{name}' (in container '')")),
@@ -206,6 +212,7 @@ impl<'s> Checker<'s> {
         let is_bool = |kind: &Type<'s>| matches!(kind, Type::Bool | Type::Dyn);
         let is_number = |kind: &Type<'s>| matches!(kind, Type::Int | Type::Uint | Type::Double);
         let name = call.func_name.as_str();
+
         let (is_valid, found) = match (name, args) {
             (operators::CONDITIONAL, [condition, yes, no]) => {
                 (is_bool(condition) && yes.is_compatible(no), yes.clone().unify(no.clone()))
@@ -237,6 +244,7 @@ impl<'s> Checker<'s> {
             }
             _ => return None,
         };
+
         Some(if is_valid { found } else { self.no_overload(id, name, None, args) })
     }
 
@@ -253,6 +261,7 @@ impl<'s> Checker<'s> {
                 self.report_error(over.iter_range.id, message)
             }
         };
+
         let init = self.type_of(&over.accu_init);
         let depth = self.names.len();
         self.names.push((over.accu_var.clone(), init.clone()));
@@ -260,6 +269,7 @@ impl<'s> Checker<'s> {
         // A `cel.bind` variable has its initializer's type. A loop accumulator has the step's type.
         let binds = matches!(&over.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(goes_on)) if !*goes_on.inner());
         let step = if binds { init } else { self.type_of(&over.loop_step) };
+
         self.names.truncate(depth);
         self.names.push((over.accu_var.clone(), step));
         let found = self.type_of(&over.result);

@@ -121,7 +121,8 @@ fn is_text(kind: &Type<'_>) -> bool {
 }
 
 fn function(name: &str, call_args: &CallArgs<'_, '_>) -> CallEstimate {
-    let (first, second) = (call_args.arg(0), call_args.arg(1));
+    let first = call_args.arg(0);
+    let second = call_args.arg(1);
     match name {
         operators::LOGICAL_AND | operators::LOGICAL_OR => CallEstimate::costs(0),
         operators::CONDITIONAL => {
@@ -177,7 +178,8 @@ fn sum(call_args: &CallArgs<'_, '_>, size: Range) -> CallEstimate {
 }
 
 fn method(name: &str, target: &Estimate<'_>, kind: &Type<'_>, call_args: &CallArgs<'_, '_>) -> CallEstimate {
-    let (size, first) = (target.size(), call_args.arg(0));
+    let size = target.size();
+    let first = call_args.arg(0);
     match name {
         "check" => CallEstimate::costs(AUTHORIZATION_UNITS),
         "startsWith" | "endsWith" => CallEstimate::costs(scan_cost(first)),

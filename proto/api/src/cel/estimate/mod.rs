@@ -42,7 +42,7 @@ impl<'e, 's> Estimator<'e, 's> {
     }
 
     fn estimate(&mut self, expression: &'e IdedExpr) -> Estimate<'s> {
-        let mut known = match &expression.expr {
+        let mut estimate = match &expression.expr {
             Expr::Literal(value) => Estimate { size: Some(length(value)), ..Estimate::costs(0) },
             Expr::Ident(name) => self.name(name),
             Expr::Select(select) => self.select(select),
@@ -62,6 +62,7 @@ impl<'e, 's> Estimator<'e, 's> {
                 });
                 let entries: Vec<_> =
                     entries.map(|entry| (self.estimate(&entry.key), self.estimate(&entry.value))).collect();
+
                 let sizes = entries.iter().map(|(key, value)| (key.size(), value.size()));
                 let sizes = sizes.reduce(|a, b| (a.0.or(b.0), a.1.or(b.1))).unwrap_or((Range::ZERO, Range::ZERO));
                 let add = |all: u64, (key, value): &(Estimate<'_>, Estimate<'_>)| {
@@ -79,9 +80,10 @@ impl<'e, 's> Estimator<'e, 's> {
             }
             Expr::Unspecified => Estimate::costs(0),
         };
-        known.size =
-            known.size.or_else(|| self.declared_size(known.place)).or_else(|| typed_size(self.kind(expression)));
-        known
+
+        estimate.size =
+            estimate.size.or_else(|| self.declared_size(estimate.place)).or_else(|| typed_size(self.kind(expression)));
+        estimate
     }
 
     fn name(&self, name: &str) -> Estimate<'s> {
@@ -122,7 +124,7 @@ impl<'e, 's> Estimator<'e, 's> {
     }
 
     fn call(&mut self, call: &'e CallExpr) -> Estimate<'s> {
-        let space = call.target.as_deref().and_then(|target| match &target.expr {
+        let namespace = call.target.as_deref().and_then(|target| match &target.expr {
             // A namespace prefix is not a value, so it has no type.
             Expr::Ident(name) if !self.types.contains_key(&target.id) => Some(name),
             _ => None,
@@ -134,9 +136,11 @@ impl<'e, 's> Estimator<'e, 's> {
         {
             return only;
         }
-        let target = call.target.as_deref().filter(|_| space.is_none());
+
+        let target = call.target.as_deref().filter(|_| namespace.is_none());
         let target = target.map(|target| (self.estimate(target), self.kind(target)));
-        let name = space.map_or_else(|| call.func_name.clone(), |space| format!("{space}.{}", call.func_name));
+        let name =
+            namespace.map_or_else(|| call.func_name.clone(), |namespace| format!("{namespace}.{}", call.func_name));
         let call_args = functions::CallArgs {
             target: target.as_ref().map(|(known, kind)| (known, *kind)),
             args: &args,
@@ -144,7 +148,8 @@ impl<'e, 's> Estimator<'e, 's> {
             call,
         };
         let call_cost = functions::cost(&name, &call_args);
-        let before = match (name.as_str(), &args[..]) {
+
+        let operands_cost = match (name.as_str(), &args[..]) {
             // Only one branch is evaluated.
             (operators::CONDITIONAL, [condition, yes, no]) => condition.cost.saturating_add(yes.cost.max(no.cost)),
             _ => {
@@ -157,7 +162,7 @@ impl<'e, 's> Estimator<'e, 's> {
             _ => SchemaLocation::Computed,
         };
         Estimate {
-            cost: call_cost.cost.saturating_add(before),
+            cost: call_cost.cost.saturating_add(operands_cost),
             size: call_cost.size,
             entries: call_cost.entries,
             place,
@@ -168,21 +173,26 @@ impl<'e, 's> Estimator<'e, 's> {
         if matches!(&over.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(goes_on)) if !*goes_on.inner()) {
             return self.binding(over);
         }
-        let (range, init) = (self.estimate(&over.iter_range), self.estimate(&over.accu_init));
+        let range = self.estimate(&over.iter_range);
+        let init = self.estimate(&over.accu_init);
+
         let depth = self.names.len();
         self.names.push((&over.accu_var, init));
         let is_paired = over.iter_var == PAIR;
         let item = if is_paired { range } else { self.item(&over.iter_range, &range) };
         self.names.push((&over.iter_var, item));
-        let (condition, step) = (self.estimate(&over.loop_cond), self.estimate(&over.loop_step));
+        let condition = self.estimate(&over.loop_cond);
+        let step = self.estimate(&over.loop_step);
         self.names.truncate(depth + 1);
         let result = self.estimate(&over.result);
         self.names.truncate(depth);
+
         let is_accumulated = matches!(over.accu_init.expr, Expr::List(_) | Expr::Map(_));
-        let less = if is_paired && is_accumulated { PAIR_UNITS } else { 0 };
-        let iteration = condition.cost.saturating_add(step.cost).saturating_sub(less);
+        let discount = if is_paired && is_accumulated { PAIR_UNITS } else { 0 };
+        let iteration = condition.cost.saturating_add(step.cost).saturating_sub(discount);
         let iterations = range.size().max.saturating_mul(iteration);
         let cost = [range.cost, init.cost, result.cost, iterations].into_iter().fold(0, u64::saturating_add);
+
         let size = if is_accumulated { Some(range.size()) } else { init.size };
         Estimate { size, entries: step.entries.filter(|_| is_accumulated), ..Estimate::costs(cost) }
     }

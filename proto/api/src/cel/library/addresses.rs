@@ -15,36 +15,46 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     fn is_ip(value: &CelString<'_>) -> CelBool {
         address(value.inner()).is_some().into()
     }
+
     fn ip(value: &CelString<'_>) -> Result<Ip, ExecutionError> {
         address(value.inner()).map(Ip).ok_or_else(|| not_an_address(value))
     }
+
     fn is_canonical(value: &CelString<'_>) -> Result<CelBool, ExecutionError> {
         let ip = address(value.inner()).ok_or_else(|| not_an_address(value))?;
         Ok((ip.to_string() == value.inner()).into())
     }
+
     fn string(ip: &Ip) -> CelString<'static> {
         text(ip.0.to_string())
     }
+
     fn family(ip: &Ip) -> CelInt {
         CelInt::from(if ip.0.is_ipv4() { 4 } else { 6 })
     }
+
     fn is_unspecified(ip: &Ip) -> CelBool {
         ip.0.is_unspecified().into()
     }
+
     fn is_loopback(ip: &Ip) -> CelBool {
         ip.0.is_loopback().into()
     }
+
     fn is_link_local_multicast(ip: &Ip) -> CelBool {
         is_local_multicast(ip.0).into()
     }
+
     fn is_link_local_unicast(ip: &Ip) -> CelBool {
         is_local_unicast(ip.0).into()
     }
+
     fn is_global_unicast(ip: &Ip) -> CelBool {
         let is_broadcast = matches!(ip.0, IpAddr::V4(ip) if ip.is_broadcast());
         let is_special = ip.0.is_unspecified() || ip.0.is_loopback() || ip.0.is_multicast() || is_local_unicast(ip.0);
         (!is_broadcast && !is_special).into()
     }
+
     add_overload!(env, fn is_ip: (CelString) -> CelBool, name = "isIP")?;
     add_overload!(env, fn ip: (CelString) -> Result<Ip>)?;
     add_overload!(env, fn is_canonical: (CelString) -> Result<CelBool>, name = "ip.isCanonical")?;
@@ -62,33 +72,43 @@ fn ranges(env: &mut Env) -> Result<(), DeclarationError> {
     fn is_cidr(value: &CelString<'_>) -> CelBool {
         split_cidr(value.inner()).is_some().into()
     }
+
     fn cidr(value: &CelString<'_>) -> Result<Cidr, ExecutionError> {
         range(value).map(Cidr)
     }
+
     fn string(range: &Cidr) -> CelString<'static> {
         text(format!("{}/{}", range.0.0, range.0.1))
     }
+
     fn ip(range: &Cidr) -> Ip {
         Ip(range.0.0)
     }
+
     fn masked(range: &Cidr) -> Cidr {
         Cidr((first(range.0), range.0.1))
     }
+
     fn prefix_length(range: &Cidr) -> CelInt {
         CelInt::from(i64::from(range.0.1))
     }
+
     fn contains_ip(range: &Cidr, ip: &CelString<'_>) -> Result<CelBool, ExecutionError> {
         Ok(range_contains(range.0, address(ip.inner()).ok_or_else(|| not_an_address(ip))?).into())
     }
+
     fn contains_that_ip(range: &Cidr, ip: &Ip) -> CelBool {
         range_contains(range.0, ip.0).into()
     }
+
     fn contains_cidr(outer: &Cidr, inner: &CelString<'_>) -> Result<CelBool, ExecutionError> {
         Ok(range_contains_range(outer.0, range(inner)?).into())
     }
+
     fn contains_that_cidr(outer: &Cidr, inner: &Cidr) -> CelBool {
         range_contains_range(outer.0, inner.0).into()
     }
+
     add_overload!(env, fn is_cidr: (CelString) -> CelBool, name = "isCIDR")?;
     add_overload!(env, fn cidr: (CelString) -> Result<Cidr>)?;
     add_overload!(env, fn string: (Cidr) -> CelString)?;

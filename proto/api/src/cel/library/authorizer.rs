@@ -90,9 +90,11 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         let path = non_empty("path", path)?;
         Ok(PathCheck((authorizer_value.0.clone(), AccessCheck { path: Some(path), ..AccessCheck::default() })))
     }
+
     fn group(authorizer_value: &Asker, group: &CelString<'_>) -> GroupCheck {
         GroupCheck((authorizer_value.0.clone(), AccessCheck { group: group.inner().into(), ..AccessCheck::default() }))
     }
+
     fn service_account(
         authorizer_value: &Asker,
         namespace: &CelString<'_>,
@@ -107,10 +109,12 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         let subject = Subject::ServiceAccount { namespace: namespace.inner().into(), name: name.inner().into() };
         Ok(Asker(AuthorizerContext { subject, ..authorizer_value.0.clone() }))
     }
+
     fn resource(group: &GroupCheck, resource: &CelString<'_>) -> Result<ResourceCheck, ExecutionError> {
         let resource = non_empty("resource", resource)?;
         Ok(ResourceCheck((group.0.0.clone(), AccessCheck { resource, ..group.0.1.clone() })))
     }
+
     add_member_overload!(env, fn path: (Asker, CelString) -> Result<PathCheck>)?;
     add_member_overload!(env, fn group: (Asker, CelString) -> GroupCheck)?;
     add_member_overload!(env, fn service_account: (Asker, CelString, CelString) -> Result<Asker>)?;
@@ -132,21 +136,27 @@ fn narrowing(env: &mut Env) -> Result<(), DeclarationError> {
         change(&mut check.0.1);
         check
     }
+
     fn subresource(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
         with(check, |check| check.subresource = value.inner().into())
     }
+
     fn namespace(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
         with(check, |check| check.namespace = value.inner().into())
     }
+
     fn name(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
         with(check, |check| check.name = value.inner().into())
     }
+
     fn field_selector(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
         with(check, |check| check.field_selector = value.inner().into())
     }
+
     fn label_selector(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
         with(check, |check| check.label_selector = value.inner().into())
     }
+
     add_member_overload!(env, fn subresource: (ResourceCheck, CelString) -> ResourceCheck)?;
     add_member_overload!(env, fn namespace: (ResourceCheck, CelString) -> ResourceCheck)?;
     add_member_overload!(env, fn name: (ResourceCheck, CelString) -> ResourceCheck)?;
@@ -159,15 +169,19 @@ fn decisions(env: &mut Env) -> Result<(), DeclarationError> {
         let check = AccessCheck { verb: verb.inner().into(), ..check.clone() };
         Decision(context.authorizer.authorize(&context.subject, &check))
     }
+
     fn check_path(check: &PathCheck, verb: &CelString<'_>) -> Decision {
         decide(&check.0, verb)
     }
+
     fn check_resource(check: &ResourceCheck, verb: &CelString<'_>) -> Decision {
         decide(&check.0, verb)
     }
+
     fn allowed(decision: &Decision) -> CelBool {
         decision.0.is_allowed.into()
     }
+
     fn reason(decision: &Decision) -> CelString<'static> {
         text(&*decision.0.reason)
     }
@@ -175,9 +189,11 @@ fn decisions(env: &mut Env) -> Result<(), DeclarationError> {
     fn errored(_: &Decision) -> CelBool {
         false.into()
     }
+
     fn error(_: &Decision) -> CelString<'static> {
         text("")
     }
+
     add_member_overload!(env, fn check_path: (PathCheck, CelString) -> Decision, name = "check")?;
     add_member_overload!(env, fn check_resource: (ResourceCheck, CelString) -> Decision, name = "check")?;
     add_member_overload!(env, fn allowed: (Decision) -> CelBool)?;

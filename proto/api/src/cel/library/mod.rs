@@ -98,6 +98,7 @@ pub(super) fn to_owned_val(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionErr
     fn like<T: StaticVal + Clone>(value: &dyn Val) -> Option<Box<dyn Val>> {
         value.downcast_ref::<T>().map(|value| Box::new(value.clone()) as Box<dyn Val>)
     }
+
     if let Some(value) = value.downcast_ref::<CelString<'_>>() {
         return Ok(Box::new(text(value.inner())));
     }
@@ -109,11 +110,14 @@ pub(super) fn to_owned_val(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionErr
         return Ok(Box::new(CelList::from(items)));
     }
     if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
-        let one = |(key, member): (&cel::common::types::CelMapKey<'_>, &Item<'_>)| {
+        let copy_member = |(key, member): (&cel::common::types::CelMapKey<'_>, &Item<'_>)| {
             Ok((key.clone().into_static(), to_owned_val(&**member)?))
         };
-        let members =
-            members.inner().iter().map(one).collect::<Result<std::collections::HashMap<_, _>, ExecutionError>>()?;
+        let members = members
+            .inner()
+            .iter()
+            .map(copy_member)
+            .collect::<Result<std::collections::HashMap<_, _>, ExecutionError>>()?;
         return Ok(Box::new(CelMap::from(members)));
     }
     if let Some(value) = value.downcast_ref::<CelOptional<'_>>() {
@@ -127,7 +131,8 @@ pub(super) fn to_owned_val(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionErr
         }
         return Ok(Box::new(copy));
     }
-    let known = [
+
+    let copiers = [
         like::<urls::Url>,
         like::<quantities::Amount>,
         like::<addresses::Ip>,
@@ -146,7 +151,8 @@ pub(super) fn to_owned_val(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionErr
         like::<cel::common::types::CelTimestamp>,
         like::<cel::common::types::CelType>,
     ];
+
     let unknown =
         || function_error("variables", format!("a value of type {} cannot be a variable", name_of(value.get_type())));
-    known.iter().find_map(|like| like(value)).ok_or_else(unknown)
+    copiers.iter().find_map(|like| like(value)).ok_or_else(unknown)
 }

@@ -28,13 +28,13 @@ struct Pattern {
 static CACHE: LazyLock<Mutex<HashMap<String, Pattern>>> = LazyLock::new(Mutex::default);
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
-    let one = || vec![STRING_TYPE, DYN_TYPE];
-    let some = vec![STRING_TYPE, INT_TYPE, DYN_TYPE];
+    let pattern_args = || vec![STRING_TYPE, DYN_TYPE];
+    let limited_args = vec![STRING_TYPE, INT_TYPE, DYN_TYPE];
     env.add_overload("@matches", "@matches", vec![STRING_TYPE, STRING_TYPE, DYN_TYPE], matches)?;
-    env.add_member_overload("@matches", "string.@matches", STRING_TYPE, one(), matches)?;
-    env.add_member_overload("@find", "string.@find", STRING_TYPE, one(), find)?;
-    env.add_member_overload("@findAll", "string.@findAll", STRING_TYPE, one(), find_all)?;
-    env.add_member_overload("@findAll", "string.@findAll_n", STRING_TYPE, some, find_some)
+    env.add_member_overload("@matches", "string.@matches", STRING_TYPE, pattern_args(), matches)?;
+    env.add_member_overload("@find", "string.@find", STRING_TYPE, pattern_args(), find)?;
+    env.add_member_overload("@findAll", "string.@findAll", STRING_TYPE, pattern_args(), find_all)?;
+    env.add_member_overload("@findAll", "string.@findAll_n", STRING_TYPE, limited_args, find_some)
 }
 
 fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
@@ -74,26 +74,30 @@ fn all<'b, 'v>(
 /// Returns the compiled pattern and charges for matching it against `value`.
 fn pattern(
     value: &CowVal<'_, '_>,
-    by: &CowVal<'_, '_>,
+    source: &CowVal<'_, '_>,
     budget: &CowVal<'_, '_>,
 ) -> Result<Arc<GoRegex>, ExecutionError> {
-    let (length, by) = (string(value)?.len() as u64, string(by)?);
+    let length = string(value)?.len() as u64;
+    let source = string(source)?;
+
     let mut cache = CACHE.lock();
-    let known = match cache.get(by) {
-        Some(known) => known.clone(),
+    let compiled = match cache.get(source) {
+        Some(compiled) => compiled.clone(),
         None => {
-            let read = read(by).map_err(|error| function_error("matches", format!("error parsing regexp: {error}")))?;
+            let read =
+                read(source).map_err(|error| function_error("matches", format!("error parsing regexp: {error}")))?;
             if cache.len() >= CACHE_MAX {
                 cache.clear();
             }
-            cache.insert(by.to_string(), read.clone());
+            cache.insert(source.to_string(), read.clone());
             read
         }
     };
     drop(cache);
+
     // Compilation is always charged, so that the cost does not depend on the cache.
-    charge(&**budget, (length / 10 + 1).saturating_mul(known.size / 4 + 1).saturating_add(known.size))?;
-    Ok(known.regex)
+    charge(&**budget, (length / 10 + 1).saturating_mul(compiled.size / 4 + 1).saturating_add(compiled.size))?;
+    Ok(compiled.regex)
 }
 
 /// Whether the text parses as a pattern, regardless of size.

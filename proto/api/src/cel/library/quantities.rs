@@ -16,18 +16,23 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     fn is_quantity(value: &CelString<'_>) -> CelBool {
         Quantity::parse(value.inner()).is_ok().into()
     }
+
     fn quantity(value: &CelString<'_>) -> Result<Amount, ExecutionError> {
         Quantity::parse(value.inner()).map(Amount).map_err(|error| function_error("quantity", error))
     }
+
     fn compare_to(a: &Amount, b: &Amount) -> CelInt {
         CelInt::from(a.0.cmp(&b.0) as i64)
     }
+
     fn is_greater_than(a: &Amount, b: &Amount) -> CelBool {
         (a.0 > b.0).into()
     }
+
     fn is_less_than(a: &Amount, b: &Amount) -> CelBool {
         (a.0 < b.0).into()
     }
+
     add_overload!(env, fn is_quantity: (CelString) -> CelBool)?;
     add_overload!(env, fn quantity: (CelString) -> Result<Amount>)?;
     add_member_overload!(env, fn compare_to: (Amount, Amount) -> CelInt)?;
@@ -40,28 +45,36 @@ fn numbers(env: &mut Env) -> Result<(), DeclarationError> {
     fn sign(amount: &Amount) -> CelInt {
         CelInt::from(amount.0.sign() as i64)
     }
+
     fn is_integer(amount: &Amount) -> CelBool {
         amount.0.is_integer().into()
     }
+
     fn as_integer(amount: &Amount) -> Result<CelInt, ExecutionError> {
         let integer = amount.0.is_integer().then(|| amount.0.value().into());
         integer.ok_or_else(|| function_error("asInteger", "cannot convert value to integer"))
     }
+
     fn as_approximate_float(amount: &Amount) -> CelDouble {
         CelDouble::from(amount.0.ratio(&Quantity::from_units(1, Format::Decimal)))
     }
+
     fn add(a: &Amount, b: &Amount) -> Amount {
         Amount(a.0 + b.0)
     }
+
     fn add_int(a: &Amount, b: &CelInt) -> Amount {
         Amount(a.0 + Quantity::from_units(*b.inner(), Format::Decimal))
     }
+
     fn sub(a: &Amount, b: &Amount) -> Amount {
         Amount(a.0 - b.0)
     }
+
     fn sub_int(a: &Amount, b: &CelInt) -> Amount {
         Amount(a.0 - Quantity::from_units(*b.inner(), Format::Decimal))
     }
+
     add_member_overload!(env, fn sign: (Amount) -> CelInt)?;
     add_member_overload!(env, fn is_integer: (Amount) -> CelBool)?;
     add_member_overload!(env, fn as_integer: (Amount) -> Result<CelInt>)?;

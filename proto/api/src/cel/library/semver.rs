@@ -36,11 +36,13 @@ impl Version {
             text.split_once('-').map_or((text, None), |(text, pre_release)| (text, Some(pre_release)));
         let parts: Vec<&str> = numbers.split('.').collect();
         let [major, minor, patch] = parts[..] else { return Err("No Major.Minor.Patch elements found".into()) };
+
         let is_word = |word: &&str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        if let Some(odd) = build.into_iter().flat_map(|build| build.split('.')).find(|word| !is_word(word)) {
-            return Err(format!("Invalid character(s) found in build meta data {odd:?}"));
+        if let Some(invalid) = build.into_iter().flat_map(|build| build.split('.')).find(|word| !is_word(word)) {
+            return Err(format!("Invalid character(s) found in build meta data {invalid:?}"));
         }
-        let one = |word: &str| match word.bytes().all(|b| b.is_ascii_digit()) {
+
+        let identifier = |word: &str| match word.bytes().all(|b| b.is_ascii_digit()) {
             true if !word.is_empty() => number(word).map(Identifier::Number),
             _ if is_word(&word) => Ok(Identifier::Word(word.to_string())),
             _ => Err(format!("Invalid character(s) found in prerelease {word:?}")),
@@ -48,8 +50,9 @@ impl Version {
         let pre_release = pre_release
             .into_iter()
             .flat_map(|pre_release| pre_release.split('.'))
-            .map(one)
+            .map(identifier)
             .collect::<Result<_, _>>()?;
+
         Ok(Version { numbers: [number(major)?, number(minor)?, number(patch)?], pre_release })
     }
 
@@ -96,18 +99,23 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         let read = if tolerant { Version::parse_tolerantly(text.inner()) } else { Version::parse(text.inner()) };
         read.map(Semver)
     }
+
     fn semver(text: &CelString<'_>) -> Result<Semver, ExecutionError> {
         read(text, false).map_err(|error| function_error("semver", error))
     }
+
     fn semver_of(text: &CelString<'_>, tolerant: &CelBool) -> Result<Semver, ExecutionError> {
         read(text, *tolerant.inner()).map_err(|error| function_error("semver", error))
     }
+
     fn is_semver(text: &CelString<'_>) -> CelBool {
         read(text, false).is_ok().into()
     }
+
     fn is_semver_of(text: &CelString<'_>, tolerant: &CelBool) -> CelBool {
         read(text, *tolerant.inner()).is_ok().into()
     }
+
     add_overload!(env, fn semver: (CelString) -> Result<Semver>)?;
     add_overload!(env, fn semver_of: (CelString, CelBool) -> Result<Semver>, name = "semver")?;
     add_overload!(env, fn is_semver: (CelString) -> CelBool)?;
@@ -119,24 +127,31 @@ fn members(env: &mut Env) -> Result<(), DeclarationError> {
     fn part(version: &Semver, at: usize) -> CelInt {
         CelInt::from(i64::try_from(version.0.numbers[at]).unwrap_or(i64::MAX))
     }
+
     fn major(version: &Semver) -> CelInt {
         part(version, 0)
     }
+
     fn minor(version: &Semver) -> CelInt {
         part(version, 1)
     }
+
     fn patch(version: &Semver) -> CelInt {
         part(version, 2)
     }
+
     fn compare_to(a: &Semver, b: &Semver) -> CelInt {
         CelInt::from(a.0.order(&b.0) as i64)
     }
+
     fn is_greater_than(a: &Semver, b: &Semver) -> CelBool {
         a.0.order(&b.0).is_gt().into()
     }
+
     fn is_less_than(a: &Semver, b: &Semver) -> CelBool {
         a.0.order(&b.0).is_lt().into()
     }
+
     add_member_overload!(env, fn major: (Semver) -> CelInt)?;
     add_member_overload!(env, fn minor: (Semver) -> CelInt)?;
     add_member_overload!(env, fn patch: (Semver) -> CelInt)?;

@@ -9,7 +9,8 @@ use cel::common::value::CowVal;
 use cel::{DeclarationError, Env, ExecutionError};
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
-    let (replace, join) = ("@replace", "@join");
+    let replace = "@replace";
+    let join = "@join";
     env.add_member_overload(replace, "@replace", STRING_TYPE, vec![STRING_TYPE, STRING_TYPE, DYN_TYPE], replace_all)?;
     let some = vec![STRING_TYPE, STRING_TYPE, INT_TYPE, DYN_TYPE];
     env.add_member_overload(replace, "@replace_n", STRING_TYPE, some, replace_some)?;
@@ -35,7 +36,9 @@ fn replace_some<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Exe
 
 fn replaced<'b, 'v>(args: [&CowVal<'b, 'v>; 4], limit: i64) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [value, from, to, budget] = args;
-    let (value, from, to) = (string(value)?, string(from)?, string(to)?);
+    let value = string(value)?;
+    let from = string(from)?;
+    let to = string(to)?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let found = value.matches(from).take(limit).count();
     charge(&**budget, (found as u64).saturating_mul(to.len() as u64) / 10)?;
@@ -59,9 +62,11 @@ fn joined<'b, 'v>(
 ) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let list: &CelList<'_> = list.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;
     charge(&**budget, (list.inner().len() as u64).saturating_mul(separator.len() as u64) / 10)?;
-    let one = |item: &Item<'v>| match item.downcast_ref::<CelString<'_>>() {
+
+    let as_string = |item: &Item<'v>| match item.downcast_ref::<CelString<'_>>() {
         Some(item) => Ok(item.inner().to_string()),
         None => Err(ExecutionError::no_such_member_overload("join", vec!["list".into()])),
     };
-    Ok(CowVal::owned(text(list.inner().iter().map(one).collect::<Result<Vec<_>, _>>()?.join(separator))))
+    let parts = list.inner().iter().map(as_string).collect::<Result<Vec<_>, _>>()?;
+    Ok(CowVal::owned(text(parts.join(separator))))
 }

@@ -15,27 +15,34 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     fn is_url(value: &CelString<'_>) -> CelBool {
         split_url(value.inner()).is_some().into()
     }
+
     fn url(value: &CelString<'_>) -> Result<Url, ExecutionError> {
         split_url(value.inner()).map(Url).ok_or_else(|| {
             function_error("url", format!("URL parse error during conversion from string: {}", value.inner()))
         })
     }
+
     fn get_scheme(url: &Url) -> CelString<'static> {
         text(&*url.0[0])
     }
+
     fn get_hostname(url: &Url) -> CelString<'static> {
         text(url.0[1].trim_matches(['[', ']']))
     }
+
     fn get_host(url: &Url) -> CelString<'static> {
         let [_, host, port, ..] = &url.0;
         text(if port.is_empty() { host.clone() } else { format!("{host}:{port}") })
     }
+
     fn get_port(url: &Url) -> CelString<'static> {
         text(&*url.0[2])
     }
+
     fn get_escaped_path(url: &Url) -> CelString<'static> {
         text(&*url.0[3])
     }
+
     /// Maps each query parameter to all of its values.
     fn get_query(url: &Url) -> CelMap<'static> {
         let mut all: HashMap<CelMapKey<'static>, Vec<String>> = HashMap::new();
@@ -43,12 +50,10 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             all.entry(decoded(name).into()).or_default().push(decoded(value));
         }
-        CelMap::from(
-            all.into_iter()
-                .map(|(name, values)| (name, Box::new(texts(values)) as Box<dyn Val>))
-                .collect::<HashMap<_, _>>(),
-        )
+        let entries = all.into_iter().map(|(name, values)| (name, Box::new(texts(values)) as Box<dyn Val>));
+        CelMap::from(entries.collect::<HashMap<_, _>>())
     }
+
     add_overload!(env, fn is_url: (CelString) -> CelBool, name = "isURL")?;
     add_overload!(env, fn url: (CelString) -> Result<Url>)?;
     add_member_overload!(env, fn get_scheme: (Url) -> CelString)?;
@@ -64,25 +69,29 @@ pub(super) fn split_url(text: &str) -> Option<[String; 5]> {
     if text.is_empty() || text.contains(|c: char| c.is_control() || c == ' ') {
         return None;
     }
+
     let (scheme, rest) = match text.split_once(':') {
         Some((scheme, rest)) if !text.starts_with('/') => {
-            let letters = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-            (scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.chars().all(letters))
+            let is_scheme_char = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+            (scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.chars().all(is_scheme_char))
                 .then_some((scheme, rest))?
         }
         _ => text.starts_with('/').then_some(("", text))?,
     };
+
     let rest = rest.split('#').next().unwrap_or_default();
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = match rest.strip_prefix("//") {
         Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
         None => ("", rest),
     };
+
     let host = authority.rsplit('@').next().unwrap_or_default();
     let (host, port) = match host.rsplit_once(':') {
         Some((name, port)) if !port.contains(']') => (name, port),
         _ => (host, ""),
     };
+
     port.bytes().all(|b| b.is_ascii_digit()).then(|| [scheme, host, port, path, query].map(String::from))
 }
 

@@ -133,12 +133,13 @@ fn inner(schema: &Value, depth: usize) -> Option<Declared> {
 }
 
 fn object(schema: &Value, is_object: bool, depth: usize) -> Declared {
-    let own = if is_object && !is_identified(schema) { identity().into() } else { BTreeMap::new() };
+    let identity_fields = if is_object && !is_identified(schema) { identity().into() } else { BTreeMap::new() };
     let required: Vec<&str> = meta::list_at(schema, &["required"]).iter().filter_map(Value::as_str).collect();
     let properties = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
-    let properties = properties.filter(|(name, _)| !own.contains_key(*name));
+    let properties = properties.filter(|(name, _)| !identity_fields.contains_key(*name));
     // A field with a default may be omitted.
     let is_sent = |property: &Value| property.get("default").is_none_or(Value::is_null);
+
     let mut fields = BTreeMap::new();
     let mut bytes_min = 2;
     let mut add = |name: &str, field: Declared, is_sent: bool| {
@@ -152,7 +153,8 @@ fn object(schema: &Value, is_object: bool, depth: usize) -> Declared {
             add(name, field, is_sent(property));
         }
     }
-    own.into_iter().for_each(|(name, field)| add(&name, field, true));
+    identity_fields.into_iter().for_each(|(name, field)| add(&name, field, true));
+
     Declared { shape: Shape::Object(fields), size_max: 0, bytes_min }
 }
 

@@ -128,6 +128,7 @@ fn metrics(obj: &Value) -> String {
     if specs.is_empty() {
         return NONE.into();
     }
+
     let current = meta::list_at(obj, &["status", "currentMetrics"]);
     let mut shown: Vec<String> = Vec::new();
     for (i, spec) in specs.iter().enumerate() {
@@ -142,7 +143,8 @@ fn metrics(obj: &Value) -> String {
                 continue;
             }
         };
-        let now = current.get(i).and_then(|c| c.get(source)).and_then(|c| c.get("current"));
+
+        let status = current.get(i).and_then(|c| c.get(source)).and_then(|c| c.get("current"));
         let target = spec.get(source).and_then(|s| s.get("target")).cloned().unwrap_or_default();
         let percent = |v: Option<&Value>| {
             v.and_then(|v| v.get("averageUtilization")).and_then(Value::as_i64).map(|n| format!("{n}%"))
@@ -151,15 +153,17 @@ fn metrics(obj: &Value) -> String {
             let held = v.and_then(|v| v.get("averageValue").or_else(|| v.get("value")));
             held.and_then(Quantity::from_value).map(|q| q.to_string())
         };
-        let average = target.get("averageValue").is_some() && matches!(source, "object" | "external");
-        let (have, want) = match percent(Some(&target)) {
-            Some(want) => (percent(now), want),
-            None => (amount(now), amount(Some(&target)).unwrap_or_else(|| "<auto>".into())),
+        let is_average = target.get("averageValue").is_some() && matches!(source, "object" | "external");
+
+        let (current_text, target_text) = match percent(Some(&target)) {
+            Some(target_text) => (percent(status), target_text),
+            None => (amount(status), amount(Some(&target)).unwrap_or_else(|| "<auto>".into())),
         };
-        let have = have.unwrap_or_else(|| "<unknown>".into());
+        let current_text = current_text.unwrap_or_else(|| "<unknown>".into());
         let name = if name_path.is_empty() { String::new() } else { format!("{}: ", meta::str_at(spec, name_path)) };
-        shown.push(format!("{name}{have}/{want}{}", if average { " (avg)" } else { "" }));
+        shown.push(format!("{name}{current_text}/{target_text}{}", if is_average { " (avg)" } else { "" }));
     }
+
     let more = shown.len().saturating_sub(2);
     shown.truncate(2);
     let text = shown.join(", ");
@@ -172,8 +176,10 @@ fn fill(map: &mut Map, version: &str) {
         if version != "v2" {
             return;
         }
+
         let cpu = json!([{"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}}]);
         or(spec, "metrics", cpu);
+
         with(spec, "behavior", |behavior| {
             or(behavior, "scaleUp", empty());
             with(behavior, "scaleUp", |rules| {
@@ -186,6 +192,7 @@ fn fill(map: &mut Map, version: &str) {
                     ]),
                 );
             });
+
             or(behavior, "scaleDown", empty());
             with(behavior, "scaleDown", |rules| {
                 scaling_rules(rules, json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]))

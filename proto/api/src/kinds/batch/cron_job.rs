@@ -55,6 +55,7 @@ impl Rules for CronJob {
             Some(_) => since(obj, &["status", "lastScheduleTime"], now),
             None => NONE.into(),
         };
+
         vec![
             text(obj, &["spec", "schedule"]),
             text_or(obj, &["spec", "timeZone"], NONE),

@@ -68,6 +68,7 @@ impl Rules for Job {
                 (None, _) => String::new(),
                 (Some(start), end) => human_duration(end.unwrap_or(now).duration_since(start).as_secs()),
             };
+
         vec![
             job_status(obj).into(),
             completions.into(),
@@ -109,7 +110,9 @@ fn create(obj: &mut Value) {
     if meta::bool_at(obj, &["spec", "manualSelector"]) {
         return;
     }
-    let (uid, name) = (meta::uid(obj).to_string(), meta::name(obj).to_string());
+
+    let uid = meta::uid(obj).to_string();
+    let name = meta::name(obj).to_string();
     let labels = [
         ("batch.kubernetes.io/controller-uid", &uid),
         ("batch.kubernetes.io/job-name", &name),
@@ -117,6 +120,7 @@ fn create(obj: &mut Value) {
         ("job-name", &name),
     ];
     let Some(spec) = obj.get_mut("spec").and_then(Value::as_object_mut) else { return };
+
     if let Some(template) = spec.get_mut("template") {
         for (key, value) in labels {
             // An existing label with a different value is left alone. Validation then reports the selector mismatch.
@@ -125,6 +129,7 @@ fn create(obj: &mut Value) {
             }
         }
     }
+
     let selector = spec.entry("selector").or_insert_with(|| Value::Object(Map::new()));
     if !selector.is_object() {
         *selector = json!({});
@@ -137,6 +142,7 @@ fn create(obj: &mut Value) {
             wanted.insert("batch.kubernetes.io/controller-uid".into(), uid.clone().into());
         }
     }
+
     // A Job without labels gets its pod template's labels.
     if meta::labels(obj).is_none_or(Map::is_empty)
         && let Some(labels) = obj.pointer("/spec/template/metadata/labels").cloned()
@@ -146,20 +152,21 @@ fn create(obj: &mut Value) {
 }
 
 fn job_status(obj: &Value) -> &'static str {
-    let holds = |name: &str| {
+    let is_true = |name: &str| {
         let mut all = meta::list_at(obj, &["status", "conditions"]).iter();
         all.any(|c| meta::str_at(c, &["type"]) == name && meta::str_at(c, &["status"]) == "True")
     };
-    for (condition, word) in [("Complete", "Complete"), ("Failed", "Failed")] {
-        if holds(condition) {
-            return word;
+
+    for condition in ["Complete", "Failed"] {
+        if is_true(condition) {
+            return condition;
         }
     }
     if meta::is_being_deleted(obj) {
         return "Terminating";
     }
     for condition in ["Suspended", "FailureTarget", "SuccessCriteriaMet"] {
-        if holds(condition) {
+        if is_true(condition) {
             return condition;
         }
     }

@@ -83,6 +83,7 @@ impl Rules for CertificateSigningRequest {
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let duration = meta::i64_at(obj, &["spec", "expirationSeconds"]).map_or(NONE.to_string(), human_duration);
+
         let mut states = Vec::new();
         for condition in ["Approved", "Denied", "Failed"] {
             if meta::list_at(obj, &["status", "conditions"]).iter().any(|c| meta::str_at(c, &["type"]) == condition) {
@@ -95,6 +96,7 @@ impl Rules for CertificateSigningRequest {
         if !meta::str_at(obj, &["status", "certificate"]).is_empty() {
             states.push("Issued");
         }
+
         vec![
             age(obj, now),
             text(obj, &["spec", "signerName"]),
@@ -108,12 +110,14 @@ impl Rules for CertificateSigningRequest {
 fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
     let spec = obj.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
+
     let request = validate::check::text(spec, "request");
     let pem = skiff_types::base64::decode(request).unwrap_or_default();
     if !String::from_utf8_lossy(&pem).trim_start().starts_with("-----BEGIN CERTIFICATE REQUEST-----") {
         let detail = "PEM block type must be CERTIFICATE REQUEST";
         errs.push(FieldError::invalid(path.child("request"), shown(spec, "request"), detail));
     }
+
     let usages = list(spec, "usages");
     if usages.is_empty() {
         errs.push(FieldError::required(path.child("usages"), ""));
@@ -127,10 +131,12 @@ fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
             errs.push(FieldError::duplicate(at, usage.clone()));
         }
     }
+
     if let Some(seconds) = int(spec, "expirationSeconds").filter(|seconds| *seconds < EXPIRATION_SECONDS_MIN) {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
         errs.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
     }
+
     if validate::check::text(spec, "signerName") == "kubernetes.io/legacy-unknown" {
         let detail = "the legacy signerName is not allowed via this API version";
         errs.push(FieldError::invalid(path.child("signerName"), validate::check::text(spec, "signerName"), detail));

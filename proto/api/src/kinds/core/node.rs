@@ -87,6 +87,7 @@ impl Rules for Node {
         if meta::bool_at(obj, &["spec", "unschedulable"]) {
             status.push_str(",SchedulingDisabled");
         }
+
         let mut roles: Vec<&str> = Vec::new();
         for (key, value) in meta::labels(obj).into_iter().flatten() {
             match key.strip_prefix("node-role.kubernetes.io/") {
@@ -97,6 +98,7 @@ impl Rules for Node {
         }
         roles.sort_unstable();
         roles.dedup();
+
         let address = |kind: &str| {
             let found =
                 meta::list_at(obj, &["status", "addresses"]).iter().find(|a| meta::str_at(a, &["type"]) == kind);

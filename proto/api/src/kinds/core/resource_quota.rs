@@ -37,7 +37,8 @@ impl Rules for ResourceQuota {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let mut hard: Vec<(&String, &Value)> = meta::map_at(obj, &["status", "hard"]).into_iter().flatten().collect();
         hard.sort_by_key(|(name, _)| *name);
-        let (mut requests, mut limits) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut limits = Vec::new();
         for (name, allowed) in hard {
             let used = meta::str_at(obj, &["status", "used", name]);
             let cell = format!(

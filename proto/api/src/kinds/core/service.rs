@@ -75,7 +75,8 @@ impl Rules for Service {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let first = meta::list_at(obj, &["spec", "clusterIPs"]).first().and_then(Value::as_str);
         let ports = meta::list_at(obj, &["spec", "ports"]).iter().map(|port| {
-            let (number, protocol) = (meta::i64_at(port, &["port"]).unwrap_or(0), meta::str_at(port, &["protocol"]));
+            let number = meta::i64_at(port, &["port"]).unwrap_or(0);
+            let protocol = meta::str_at(port, &["protocol"]);
             match meta::i64_at(port, &["nodePort"]).unwrap_or(0) {
                 0 => format!("{number}/{protocol}"),
                 node_port => format!("{number}:{node_port}/{protocol}"),

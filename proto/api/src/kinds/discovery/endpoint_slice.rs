@@ -49,12 +49,14 @@ impl Rules for EndpointSlice {
                 None => meta::str_at(p, &["name"]).into(),
             })
             .collect();
+
         let endpoints = meta::list_at(obj, &["endpoints"]).iter();
         let addresses: Vec<String> = endpoints
             .flat_map(|e| meta::list_at(e, &["addresses"]))
             .filter_map(Value::as_str)
             .map(str::to_string)
             .collect();
+
         vec![
             text(obj, &["addressType"]),
             first_three(&ports, UNSET).into(),

@@ -17,7 +17,8 @@ impl Rules for PodMetrics {
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let sum = |name: &str| {
             let containers = meta::list_at(object, &["containers"]).iter();
-            let amounts = containers.filter_map(|one| Quantity::from_value(meta::at(one, &["usage", name])?));
+            let amounts =
+                containers.filter_map(|container| Quantity::from_value(meta::at(container, &["usage", name])?));
             amounts.fold(0_i64, |sum, amount| sum.saturating_add(amount.milli_value()))
         };
         let memory = format!("{}Ki", sum("memory") / 1000 / 1024);

@@ -46,7 +46,8 @@ impl Rules for ResourceClaim {
     /// Also removes the status of deallocated devices: the client that deallocates them may not know that field.
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         strategy::keep_user_metadata(new, old);
-        let (before, after) = (allocated(old), allocated(new));
+        let before = allocated(old);
+        let after = allocated(new);
         let mut devices = meta::list_at(new, &["status", "devices"]).to_vec();
         devices.retain(|device| !before.contains(&identity(device)) || after.contains(&identity(device)));
         strategy::set_member(new, "status", "devices", Some(devices).filter(|all| !all.is_empty()).map(Value::from));
@@ -55,8 +56,8 @@ impl Rules for ResourceClaim {
 
 /// `pending`, `allocated,reserved`, `deleted,allocated`.
 fn state(object: &Value) -> String {
-    let (deleted, is_allocated) =
-        (meta::is_being_deleted(object), meta::at(object, &["status", "allocation"]).is_some());
+    let deleted = meta::is_being_deleted(object);
+    let is_allocated = meta::at(object, &["status", "allocation"]).is_some();
     let states = [
         (deleted, "deleted"),
         (!deleted && !is_allocated, "pending"),

@@ -41,7 +41,7 @@ impl Rules for ResourceSlice {
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         let mut taints =
-            meta::list_at(object, &["spec", "devices"]).iter().flat_map(|one| meta::list_at(one, &["taints"]));
+            meta::list_at(object, &["spec", "devices"]).iter().flat_map(|device| meta::list_at(device, &["taints"]));
         if taints.any(|taint| taint["effect"] == "NoExecute") {
             warnings::no_effect::on_main_resource(
                 out,

@@ -60,10 +60,11 @@ impl Rules for PriorityClass {
 fn priority_class(errs: &mut Vec<FieldError>, obj: &Value) {
     let name = meta::name(obj);
     let value = int(obj, "value").unwrap_or(0);
-    let system =
+    let is_system_class =
         matches!((name, value), ("system-cluster-critical", 2_000_000_000) | ("system-node-critical", 2_000_001_000));
+
     if name.starts_with("system-") {
-        if !system {
+        if !is_system_class {
             let detail = format!(
                 "priority class names with 'system-' prefix are reserved for system use only. error: {name} is not a known system priority class"
             );

@@ -35,19 +35,26 @@ impl Rules for CSIDriver {
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let attach_required = meta::at(object, &["spec", "attachRequired"]) != Some(&Value::Bool(false));
+        let audiences: Value = match meta::list_at(object, &["spec", "tokenRequests"]) {
+            [] => UNSET.into(),
+            requests => {
+                let audiences = requests.iter().map(|request| meta::str_at(request, &["audience"]));
+                audiences.collect::<Vec<_>>().join(",").into()
+            }
+        };
+        let modes: Value = match meta::list_at(object, &["spec", "volumeLifecycleModes"]) {
+            [] => NONE.into(),
+            modes => modes.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",").into(),
+        };
+
         vec![
-            (meta::at(object, &["spec", "attachRequired"]) != Some(&Value::Bool(false))).into(),
+            attach_required.into(),
             meta::bool_at(object, &["spec", "podInfoOnMount"]).into(),
             meta::bool_at(object, &["spec", "storageCapacity"]).into(),
-            match meta::list_at(object, &["spec", "tokenRequests"]) {
-                [] => UNSET.into(),
-                all => all.iter().map(|one| meta::str_at(one, &["audience"])).collect::<Vec<_>>().join(",").into(),
-            },
+            audiences,
             meta::bool_at(object, &["spec", "requiresRepublish"]).into(),
-            match meta::list_at(object, &["spec", "volumeLifecycleModes"]) {
-                [] => NONE.into(),
-                all => all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",").into(),
-            },
+            modes,
             age(object, now),
         ]
     }

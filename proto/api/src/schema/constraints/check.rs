@@ -64,6 +64,7 @@ impl Walk {
         if self.steps >= STEPS_MAX || value.is_null() && want.nullable || old == Some(value) {
             return;
         }
+
         self.kind(want, value, at);
         if let Some(composed) = &want.composed {
             self.composed(composed, value, at);
@@ -78,6 +79,7 @@ impl Walk {
             Value::Array(items) => self.items(want, items, old, at),
             _ => {}
         }
+
         if !want.enumeration.is_empty() && !want.enumeration.contains(value) {
             let shown: Vec<String> = want.enumeration.iter().map(plain).collect();
             let supported: Vec<&str> = shown.iter().map(String::as_str).collect();
@@ -96,7 +98,8 @@ impl Walk {
             Some(kind) => (type_of(value) == kind.name(), kind.name()),
         };
         if !fits {
-            let (path, is) = (path(at), type_of(value));
+            let path = path(at);
+            let is = type_of(value);
             let detail = format!("{path} in body must be of type {wanted}: \"{is}\"");
             self.found.schema.push(FieldError::type_invalid(path, is, detail));
         }
@@ -105,6 +108,7 @@ impl Walk {
     fn text(&mut self, want: &Constraints, text: &str, at: Location<'_>) {
         let errs = &mut self.found.schema;
         let length = || text.chars().count();
+
         if let Some(max) = want.size.max
             && text.len() > max
             && length() > max
@@ -136,7 +140,8 @@ impl Walk {
             }
         }
         self.size(want, items.len(), "items", at);
-        let (mut seen, mut reported) = (HashSet::new(), HashSet::new());
+        let mut seen = HashSet::new();
+        let mut reported = HashSet::new();
         for (index, item) in items.iter().enumerate() {
             let Some(same) = want.uniqueness.identity(item) else { return };
             if !seen.insert(same.to_string()) && reported.insert(same.to_string()) {
@@ -149,6 +154,7 @@ impl Walk {
     fn members(&mut self, want: &Constraints, members: &Map, old: Option<&Value>, at: Location<'_>) {
         let before = |key: &str| old.and_then(|old| old.get(key));
         self.size(want, members.len(), "properties", at);
+
         if let Some(inner) = &want.additional {
             for (key, member) in members.iter().filter(|(key, _)| want.property(key).is_none()) {
                 self.value(inner, member, before(key), Some(&Trail { parent: at, step: Step::Key(key) }));
@@ -159,13 +165,13 @@ impl Walk {
                 self.value(inner, member, before(key), Some(&Trail { parent: at, step: Step::Key(key) }));
             }
         }
+
         let missing = |key: &str| {
             let here = Trail { parent: at, step: Step::Key(key) };
             FieldError::required(here.to_string(), "")
         };
-        self.found
-            .schema
-            .extend(want.required.iter().filter(|key| !members.contains_key(&***key)).map(|key| missing(key)));
+        let absent = want.required.iter().filter(|key| !members.contains_key(&***key));
+        self.found.schema.extend(absent.map(|key| missing(key)));
         if want.embedded {
             let set = |key: &str| members.get(key).and_then(Value::as_str).is_some_and(|text| !text.is_empty());
             self.found.embedded.extend(["apiVersion", "kind"].into_iter().filter(|key| !set(key)).map(missing));
@@ -186,28 +192,32 @@ impl Walk {
     fn composed(&mut self, want: &Composed, value: &Value, at: Location<'_>) {
         let name = path(at);
         if !want.any_of.is_empty() {
-            let (fit, nearest) = self.alternatives(&want.any_of, value, at, true);
-            if fit == 0 {
+            let (valid_count, nearest) = self.alternatives(&want.any_of, value, at, true);
+            if valid_count == 0 {
                 self.found.schema.push(composition(format!("\"{name}\" must validate at least one schema (anyOf)")));
                 self.found.schema.extend(nearest);
             }
         }
+
         if !want.one_of.is_empty() {
-            let (fit, nearest) = self.alternatives(&want.one_of, value, at, false);
-            if fit != 1 {
-                let found = if fit == 0 { "none valid".into() } else { format!("{fit} valid alternatives") };
+            let (valid_count, nearest) = self.alternatives(&want.one_of, value, at, false);
+            if valid_count != 1 {
+                let found =
+                    if valid_count == 0 { "none valid".into() } else { format!("{valid_count} valid alternatives") };
                 let detail = format!("\"{name}\" must validate one and only one schema (oneOf). Found {found}");
                 self.found.schema.push(composition(detail));
-                self.found.schema.extend(nearest.into_iter().filter(|_| fit == 0));
+                self.found.schema.extend(nearest.into_iter().filter(|_| valid_count == 0));
             }
         }
+
         let failed: Vec<_> =
-            want.all_of.iter().map(|one| self.check_isolated(one, value, at)).filter(|e| !e.is_empty()).collect();
+            want.all_of.iter().map(|schema| self.check_isolated(schema, value, at)).filter(|e| !e.is_empty()).collect();
         if !failed.is_empty() {
-            let some = if failed.len() == want.all_of.len() { ". None validated" } else { "" };
+            let suffix = if failed.len() == want.all_of.len() { ". None validated" } else { "" };
             self.found.schema.extend(failed.into_iter().flatten());
-            self.found.schema.push(composition(format!("\"{name}\" must validate all the schemas (allOf){some}")));
+            self.found.schema.push(composition(format!("\"{name}\" must validate all the schemas (allOf){suffix}")));
         }
+
         if want.not.as_ref().is_some_and(|not| self.check_isolated(not, value, at).is_empty()) {
             self.found.schema.push(composition(format!("\"{name}\" must not validate the schema (not)")));
         }
@@ -220,21 +230,22 @@ impl Walk {
         all: &[Constraints],
         value: &Value,
         at: Location<'_>,
-        first: bool,
+        stop_at_first: bool,
     ) -> (usize, Vec<FieldError>) {
-        let (mut fit, mut nearest) = (0, None::<Vec<FieldError>>);
-        for one in all {
-            let errs = self.check_isolated(one, value, at);
+        let mut valid_count = 0;
+        let mut nearest = None::<Vec<FieldError>>;
+        for schema in all {
+            let errs = self.check_isolated(schema, value, at);
             if errs.is_empty() {
-                fit += 1;
-                if first {
+                valid_count += 1;
+                if stop_at_first {
                     break;
                 }
             } else if nearest.as_ref().is_none_or(|nearest| errs.len() < nearest.len()) {
                 nearest = Some(errs);
             }
         }
-        (fit, nearest.unwrap_or_default())
+        (valid_count, nearest.unwrap_or_default())
     }
 
     /// Validates against a subschema and returns its errors without recording them.

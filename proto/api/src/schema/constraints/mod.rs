@@ -97,14 +97,17 @@ impl Constraints {
         let part = |key: &str| schema.get(key).filter(|v| v.is_object()).map(|v| Constraints::read_at(v, below));
         let parts = |key: &str| list(schema, key).map(|v| Constraints::read_at(v, below)).collect::<Vec<_>>();
         let names = |key: &str| list(schema, key).filter_map(Value::as_str).map(Into::into).collect::<Vec<Box<str>>>();
+
         let kind = Type::named(text(schema, "type"));
         let properties = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
         let composed =
             Composed { all_of: parts("allOf"), any_of: parts("anyOf"), one_of: parts("oneOf"), not: part("not") };
         let rules = Rule::read_all(schema);
         let properties: Vec<_> = properties.map(|(k, v)| (k.as_str().into(), Constraints::read_at(v, below))).collect();
-        let (additional, items) = (part("additionalProperties").map(Box::new), part("items").map(Box::new));
+        let additional = part("additionalProperties").map(Box::new);
+        let items = part("items").map(Box::new);
         let inner = || properties.iter().map(|(_, inner)| inner).chain(additional.as_deref()).chain(items.as_deref());
+
         Constraints {
             has_rules: !rules.is_empty() || inner().any(|inner| inner.has_rules),
             has_transitions: rules.iter().any(Rule::is_transition) || inner().any(|inner| inner.has_transitions),
@@ -168,8 +171,9 @@ impl Size {
     fn read(schema: &Value, kind: Option<Type>) -> Size {
         let number = |key: &str| schema.get(key).and_then(Value::as_u64).and_then(|n| usize::try_from(n).ok());
         let of = |min: &str, max: &str| Size { min: number(min), max: number(max) };
-        let (length, items, properties) =
-            (of("minLength", "maxLength"), of("minItems", "maxItems"), of("minProperties", "maxProperties"));
+        let length = of("minLength", "maxLength");
+        let items = of("minItems", "maxItems");
+        let properties = of("minProperties", "maxProperties");
         match kind {
             Some(Type::String) => length,
             Some(Type::Array) => items,

@@ -37,6 +37,7 @@ impl Numbers {
         let invalid = |requirement: String| {
             FieldError::invalid(path, number.clone(), format!("{path} in body should be {requirement}"))
         };
+
         if let Some(factor) = &self.multiple_of {
             self.fits(factor, "MultipleOf", path, errs);
             if !is_multiple(number, factor) {
@@ -67,13 +68,13 @@ impl Numbers {
     /// bounds.
     fn fits(&self, number: &Number, what: &str, path: &str, errs: &mut Vec<FieldError>) {
         let Some(kind) = self.kind else { return };
-        let whole = as_integer(number);
+        let integer = as_integer(number);
         let (fits, format) = match (kind, &*self.format) {
-            (Type::Integer, "int32") => (whole.is_some_and(|n| i32::try_from(n).is_ok()), "with format int32"),
-            (Type::Integer, "uint32") => (whole.is_some_and(|n| u32::try_from(n).is_ok()), "with format uint32"),
-            (Type::Integer, "uint64") => (whole.is_some_and(|n| u64::try_from(n).is_ok()), "with format uint64"),
-            (Type::Integer, "int64") => (whole.is_some_and(|n| i64::try_from(n).is_ok()), "with format int64"),
-            (Type::Integer, _) => (whole.is_some_and(|n| i64::try_from(n).is_ok()), "(default format)"),
+            (Type::Integer, "int32") => (integer.is_some_and(|n| i32::try_from(n).is_ok()), "with format int32"),
+            (Type::Integer, "uint32") => (integer.is_some_and(|n| u32::try_from(n).is_ok()), "with format uint32"),
+            (Type::Integer, "uint64") => (integer.is_some_and(|n| u64::try_from(n).is_ok()), "with format uint64"),
+            (Type::Integer, "int64") => (integer.is_some_and(|n| i64::try_from(n).is_ok()), "with format int64"),
+            (Type::Integer, _) => (integer.is_some_and(|n| i64::try_from(n).is_ok()), "(default format)"),
             (_, "float") => (number.as_f64().is_some_and(|n| n.abs() <= f64::from(f32::MAX)), "with format float"),
             _ => (true, ""),
         };

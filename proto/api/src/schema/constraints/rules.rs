@@ -40,7 +40,7 @@ struct Programs {
 impl Rule {
     pub fn read_all(schema: &Value) -> Vec<Rule> {
         let rules = super::list(schema, "x-kubernetes-validations");
-        let one = |rule: &Value| {
+        let read_rule = |rule: &Value| {
             let text =
                 |key: &str| rule.get(key).and_then(Value::as_str).filter(|text| !text.is_empty()).map(Into::into);
             Rule {
@@ -58,7 +58,7 @@ impl Rule {
                 programs: OnceLock::new(),
             }
         };
-        rules.map(one).collect()
+        rules.map(read_rule).collect()
     }
 
     /// Whether the rule uses `oldSelf`. This is a substring test, and a false positive only causes an extra evaluation.
@@ -81,11 +81,12 @@ impl Rule {
         if program.mentions(OLD) {
             scope.set(OLD, self.old(input)?);
         }
+
         let at = || format!("{}{}", input.path, self.field_path).trim_start_matches('.').to_string();
         match program.run(scope) {
             Ok(EvalResult::Bool(true)) => None,
             Ok(_) => {
-                let own = programs.message.as_ref().and_then(|message| match message.run(scope) {
+                let computed_message = programs.message.as_ref().and_then(|message| match message.run(scope) {
                     Ok(EvalResult::Text(text)) if !text.trim().is_empty() => Some(text.trim().to_string()),
                     _ => None,
                 });
@@ -93,7 +94,7 @@ impl Rule {
                     Some(message) => message.to_string(),
                     None => format!("failed rule: {}", self.text.trim()),
                 };
-                Some(FieldError::from_rule(self.reason, at(), input.json, own.unwrap_or_else(default)))
+                Some(FieldError::from_rule(self.reason, at(), input.json, computed_message.unwrap_or_else(default)))
             }
             Err(error_text) => {
                 let kind = if input.json.is_object() { Value::from("object") } else { input.json.clone() };
@@ -137,6 +138,7 @@ impl Constraints {
         if !self.has_rules {
             return;
         }
+
         let blocks_rules = |error: &FieldError| {
             use FieldErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
             matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)
@@ -146,12 +148,10 @@ impl Constraints {
             errs.push(FieldError::invalid("<nil>", Value::Null, detail));
             return;
         }
-        self.check_rules_at(
-            object,
-            OldValue { value: old, is_unchanged: false },
-            None,
-            &mut RuleContext { scope: Scope::new(UNITS), errs },
-        );
+
+        let before = OldValue { value: old, is_unchanged: false };
+        let mut context = RuleContext { scope: Scope::new(UNITS), errs };
+        self.check_rules_at(object, before, None, &mut context);
     }
 
     fn check_rules_at(
@@ -162,10 +162,12 @@ impl Constraints {
         context: &mut RuleContext<'_>,
     ) {
         let is_unchanged = before.is_unchanged || before.value == Some(value);
-        let (old, applies) = (before.value, if is_unchanged { self.has_transitions } else { self.has_rules });
+        let old = before.value;
+        let applies = if is_unchanged { self.has_transitions } else { self.has_rules };
         if !applies || value.is_null() {
             return;
         }
+
         if !self.rules.is_empty() {
             let input = RuleInput {
                 path: at.map(ToString::to_string).unwrap_or_default(),
@@ -181,17 +183,14 @@ impl Constraints {
                 context.errs.extend(rule.evaluate(&input, &mut context.scope));
             }
         }
+
         match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
                     let before = OldValue { value: old.and_then(|old| self.uniqueness.same(item, old)), is_unchanged };
                     if let Some(inner) = &self.items {
-                        inner.check_rules_at(
-                            item,
-                            before,
-                            Some(&Trail { parent: at, step: Step::Index(index) }),
-                            context,
-                        );
+                        let trail = Trail { parent: at, step: Step::Index(index) };
+                        inner.check_rules_at(item, before, Some(&trail), context);
                     }
                 }
             }

@@ -31,33 +31,29 @@ pub(super) fn is_set(schema: &Value, key: &str) -> bool {
 /// Validates a schema recursively. Returns whether it is well-formed enough for the structural checks.
 pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path, depth: usize) -> bool {
     if depth > DEPTH_MAX {
-        errs.push(FieldError::invalid_without_value(
-            path,
-            format!("schemas are nested more than {DEPTH_MAX} levels deep"),
-        ));
+        let detail = format!("schemas are nested more than {DEPTH_MAX} levels deep");
+        errs.push(FieldError::invalid_without_value(path, detail));
         return false;
     }
+
     let mut is_readable = supported(errs, schema, path);
     if !text(schema, "type").is_empty() {
         one_of(errs, schema, "type", path, &TYPES);
     }
     if flag(schema, "uniqueItems") {
-        errs.push(FieldError::forbidden(
-            path.child("uniqueItems"),
-            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
-        ));
+        let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+        errs.push(FieldError::forbidden(path.child("uniqueItems"), detail));
     }
     if let Some(pattern) = some(schema, "pattern").and_then(Value::as_str)
         && let Some(error) = Pattern::new(pattern).problem()
     {
-        errs.push(FieldError::invalid(
-            path.child("pattern"),
-            pattern,
-            format!("must be a valid regular expression, but isn't: {error}"),
-        ));
+        let detail = format!("must be a valid regular expression, but isn't: {error}");
+        errs.push(FieldError::invalid(path.child("pattern"), pattern, detail));
     }
+
     additional_properties(errs, schema, path);
     topology(errs, schema, path);
+
     for key in ["items", "additionalProperties", "not"] {
         if let Some(inner) = some(schema, key).filter(|inner| inner.is_object()) {
             is_readable &= check(errs, inner, &path.child(key), depth + 1);
@@ -105,28 +101,24 @@ fn topology(errs: &mut Errors, schema: &Value, path: &Path) {
         [(MAP_TYPE, "object", &["atomic", "granular"][..]), (LIST_TYPE, "array", &["atomic", "map", "set"])]
     {
         if some(schema, key).is_some() && text(schema, "type") != kind {
-            errs.push(FieldError::invalid(
-                path.child("type"),
-                text(schema, "type"),
-                format!("must be {kind} if {key} is specified"),
-            ));
+            let detail = format!("must be {kind} if {key} is specified");
+            errs.push(FieldError::invalid(path.child("type"), text(schema, "type"), detail));
         }
         one_of_if_set(errs, schema, key, path, values);
     }
-    let (list_type, items, at) = (text(schema, LIST_TYPE), field(schema, "items"), path.child("items"));
+
+    let list_type = text(schema, LIST_TYPE);
+    let items = field(schema, "items");
+    let at = path.child("items");
     if list_type != "map" && is_set(schema, MAP_KEYS) {
-        errs.push(FieldError::invalid(
-            path.child(LIST_TYPE),
-            list_type,
-            format!("must be map if {MAP_KEYS} is non-empty"),
-        ));
+        let detail = format!("must be map if {MAP_KEYS} is non-empty");
+        errs.push(FieldError::invalid(path.child(LIST_TYPE), list_type, detail));
     }
     if matches!(list_type, "set" | "map") && flag(items, "nullable") {
-        errs.push(FieldError::forbidden(
-            at.child("nullable"),
-            format!("cannot be nullable when {LIST_TYPE} is {list_type}"),
-        ));
+        let detail = format!("cannot be nullable when {LIST_TYPE} is {list_type}");
+        errs.push(FieldError::forbidden(at.child("nullable"), detail));
     }
+
     // Lists are atomic by default, but objects are not.
     let granular = match text(items, "type") {
         "array" if !matches!(text(items, LIST_TYPE), "" | "atomic") => Some(LIST_TYPE),
@@ -135,11 +127,8 @@ fn topology(errs: &mut Errors, schema: &Value, path: &Path) {
     };
     match (list_type, granular) {
         ("set", Some(key)) => {
-            errs.push(FieldError::invalid(
-                at.child(key),
-                shown(items, LIST_TYPE),
-                format!("must be atomic as item of a list with {LIST_TYPE}=set"),
-            ));
+            let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
+            errs.push(FieldError::invalid(at.child(key), shown(items, LIST_TYPE), detail));
         }
         ("map", _) => map_keys(errs, schema, path),
         _ => {}
@@ -151,45 +140,39 @@ fn map_keys(errs: &mut Errors, schema: &Value, path: &Path) {
     if !is_set(schema, MAP_KEYS) {
         errs.push(FieldError::required(path.child(MAP_KEYS), format!("must not be empty if {LIST_TYPE} is map")));
     }
+
     let at = path.child("items");
     let Some(items) = some(schema, "items") else {
         return errs.push(FieldError::required(at, format!("must have a schema if {LIST_TYPE} is map")));
     };
     let is_object = text(items, "type") == "object";
     if !is_object {
-        errs.push(FieldError::invalid(
-            at.child("type"),
-            text(items, "type"),
-            format!("must be object if parent array's {LIST_TYPE} is map"),
-        ));
+        let detail = format!("must be object if parent array's {LIST_TYPE} is map");
+        errs.push(FieldError::invalid(at.child("type"), text(items, "type"), detail));
     }
-    let (mandatory, mut seen): (HashSet<&str>, _) = (strings(items, "required").collect(), HashSet::new());
+
+    let mandatory: HashSet<&str> = strings(items, "required").collect();
+    let mut seen = HashSet::new();
     for key in strings(schema, MAP_KEYS) {
         let property = some(field(items, "properties"), key);
         if is_object && (property.is_none() || !seen.insert(key)) {
-            errs.push(FieldError::invalid(
-                path.child(MAP_KEYS),
-                key,
-                "entries must all be names of item properties, each once",
-            ));
+            let detail = "entries must all be names of item properties, each once";
+            errs.push(FieldError::invalid(path.child(MAP_KEYS), key, detail));
         }
+
         let Some(property) = property else { continue };
-        let (at, what) = (at.child("properties").key(key), format!("this property is in {MAP_KEYS}, so it"));
+        let at = at.child("properties").key(key);
+        let prefix = format!("this property is in {MAP_KEYS}, so it");
         if is_object && matches!(text(property, "type"), "array" | "object") {
-            errs.push(FieldError::invalid(
-                at.child("type"),
-                text(property, "type"),
-                format!("{what} must be a scalar"),
-            ));
+            let detail = format!("{prefix} must be a scalar");
+            errs.push(FieldError::invalid(at.child("type"), text(property, "type"), detail));
         }
         if !mandatory.contains(key) && some(property, "default").is_none() {
-            errs.push(FieldError::required(
-                at.child("default"),
-                format!("{what} must have a default or be a required property"),
-            ));
+            let detail = format!("{prefix} must have a default or be a required property");
+            errs.push(FieldError::required(at.child("default"), detail));
         }
         if flag(property, "nullable") {
-            errs.push(FieldError::forbidden(at.child("nullable"), format!("{what} cannot be nullable")));
+            errs.push(FieldError::forbidden(at.child("nullable"), format!("{prefix} cannot be nullable")));
         }
     }
 }
@@ -201,9 +184,7 @@ pub(super) fn root_with_status(errs: &mut Errors, schema: &Value, path: &Path) {
         minItems uniqueItems multipleOf required items properties externalDocs example x-kubernetes-preserve-unknown-fields x-kubernetes-validations";
     let mut keys = schema.as_object().into_iter().flat_map(|all| all.keys());
     if let Some(key) = keys.find(|key| is_set(schema, key) && !ALLOWED.split(' ').any(|allowed| allowed == *key)) {
-        errs.push(FieldError::invalid_without_value(
-            path,
-            format!("{key} is not allowed at the root of the schema if the status subresource is enabled"),
-        ));
+        let detail = format!("{key} is not allowed at the root of the schema if the status subresource is enabled");
+        errs.push(FieldError::invalid_without_value(path, detail));
     }
 }

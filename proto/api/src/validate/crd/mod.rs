@@ -40,9 +40,11 @@ pub(crate) fn name(errs: &mut Errors, object: &Value) {
 }
 
 pub(crate) fn spec(errs: &mut Errors, object: &Value) {
-    let (spec, path) = (shown(object, "spec"), Path::new("spec"));
+    let spec = shown(object, "spec");
+    let path = Path::new("spec");
     group(errs, text(&spec, "group"), &path.child("group"));
     required_one_of(errs, &spec, "scope", &path, &["Cluster", "Namespaced"]);
+
     let versions = list(&spec, "versions");
     for (i, version) in versions.iter().enumerate() {
         let at = path.child("versions").index(i);
@@ -53,24 +55,23 @@ pub(crate) fn spec(errs: &mut Errors, object: &Value) {
     for (i, version) in versions.iter().enumerate() {
         self::version(errs, version, &path.child("versions").index(i));
     }
-    formatted_or_empty(
-        errs,
-        &json!({"version": versions.first().map(|first| field(first, "name"))}),
-        "version",
-        &path,
-        names::dns1035_label,
-    );
+    let first_version = json!({"version": versions.first().map(|first| field(first, "name"))});
+    formatted_or_empty(errs, &first_version, "version", &path, names::dns1035_label);
+
     for (version, at) in versions_with_paths(versions, "subresources") {
         if let Some(scale) = some(field(version, "subresources"), "scale") {
             scale_paths(errs, scale, &at.child("subresources.scale"));
         }
     }
     for (version, at) in versions_with_paths(versions, "additionalPrinterColumns") {
-        indexed(version, "additionalPrinterColumns", &at).for_each(|(one, at)| column(errs, one, &at));
+        for (definition, at) in indexed(version, "additionalPrinterColumns", &at) {
+            column(errs, definition, &at);
+        }
     }
     for (version, at) in versions_with_paths(versions, "selectableFields") {
         selectable(errs, list(version, "selectableFields"), schema_of(version), &at.child("selectableFields"));
     }
+
     let with_status = || versions.iter().filter(|version| some(field(version, "subresources"), "status").is_some());
     for (schema, at) in schemas(object) {
         schema::check(errs, schema, &at);
@@ -83,6 +84,7 @@ pub(crate) fn spec(errs: &mut Errors, object: &Value) {
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errs.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
     }
+
     let names: HashSet<&str> = versions.iter().map(|v| text(v, "name")).collect();
     if names.len() < versions.len() {
         errs.push(FieldError::invalid_without_value(path.child("versions"), "must contain unique version names"));
@@ -91,6 +93,7 @@ pub(crate) fn spec(errs: &mut Errors, object: &Value) {
         let detail = "must have exactly one version marked as storage version";
         errs.push(FieldError::invalid_without_value(path.child("versions"), detail));
     }
+
     kind_names(errs, &shown(&spec, "names"), &path.child("names"));
     conversion(errs, &shown(&spec, "conversion"), &path.child("conversion"));
 }
@@ -113,7 +116,8 @@ fn versions_with_paths<'a>(versions: &'a [Value], key: &str) -> Vec<(&'a Value, 
 /// The schemas of a CRD, each with the path used in errors. As upstream, a schema shared by all versions is reported
 /// under `spec.validation`.
 fn schemas(object: &Value) -> Vec<(&Value, Path)> {
-    let (versions, spec) = (meta::list_at(object, &["spec", "versions"]), Path::new("spec"));
+    let versions = meta::list_at(object, &["spec", "versions"]);
+    let spec = Path::new("spec");
     let schema = schema_of;
     let at = |place: Path| place.child("openAPIV3Schema");
     match versions.first().and_then(schema) {
@@ -156,6 +160,7 @@ fn version(errs: &mut Errors, version: &Value, path: &Path) {
     if !problems.is_empty() {
         errs.push(FieldError::invalid(path.child("name"), name, problems.join(",")));
     }
+
     if some(version, "deprecationWarning").is_some() && !flag(version, "deprecated") {
         let detail = "can only be set for deprecated versions";
         errs.push(FieldError::invalid(path.child("deprecationWarning"), text(version, "deprecationWarning"), detail));
@@ -163,11 +168,8 @@ fn version(errs: &mut Errors, version: &Value, path: &Path) {
     let warning = some(version, "deprecationWarning").and_then(Value::as_str).filter(|_| flag(version, "deprecated"));
     if let Some(warning) = warning.filter(|text| text.is_empty() || text.len() > 256 || text.contains(char::is_control))
     {
-        errs.push(FieldError::invalid(
-            path.child("deprecationWarning"),
-            warning,
-            "must be 1 to 256 bytes of printable characters",
-        ));
+        let detail = "must be 1 to 256 bytes of printable characters";
+        errs.push(FieldError::invalid(path.child("deprecationWarning"), warning, detail));
     }
 }
 
@@ -204,30 +206,27 @@ fn column(errs: &mut Errors, column: &Value, path: &Path) {
     if text(column, "name").is_empty() {
         errs.push(FieldError::required(path.child("name"), ""));
     }
+
     let types = ["boolean", "date", "integer", "number", "string"];
     if text(column, "type").is_empty() {
         let detail = format!("must be one of {}", types.join(","));
         errs.push(FieldError::required(path.child("type"), detail));
     } else if !types.contains(&text(column, "type")) {
-        errs.push(FieldError::invalid(
-            path.child("type"),
-            text(column, "type"),
-            format!("must be one of {}", types.join(",")),
-        ));
+        let detail = format!("must be one of {}", types.join(","));
+        errs.push(FieldError::invalid(path.child("type"), text(column, "type"), detail));
     }
+
     let formats = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
     if !text(column, "format").is_empty() && !formats.contains(&text(column, "format")) {
-        errs.push(FieldError::invalid(
-            path.child("format"),
-            text(column, "format"),
-            format!("must be one of {}", formats.join(",")),
-        ));
+        let detail = format!("must be one of {}", formats.join(","));
+        errs.push(FieldError::invalid(path.child("format"), text(column, "format"), detail));
     }
-    let at = text(column, "jsonPath");
-    if at.is_empty() {
+
+    let json_path = text(column, "jsonPath");
+    if json_path.is_empty() {
         errs.push(FieldError::required(path.child("JSONPath"), ""));
-    } else if let Err(error) = JsonPath::parse(at) {
-        errs.push(FieldError::invalid(path.child("JSONPath"), at, error));
+    } else if let Err(error) = JsonPath::parse(json_path) {
+        errs.push(FieldError::invalid(path.child("JSONPath"), json_path, error));
     }
 }
 
@@ -235,13 +234,16 @@ fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path:
     if schema.is_none() && !fields.is_empty() {
         return errs.push(FieldError::invalid(path, "", "may only be set when the version has a schema"));
     }
+
     let mut seen = HashSet::new();
     for (i, field) in fields.iter().enumerate() {
-        let (json_path, at) = (text(field, "jsonPath"), path.index(i).child("jsonPath"));
+        let json_path = text(field, "jsonPath");
+        let at = path.index(i).child("jsonPath");
         if json_path.is_empty() {
             errs.push(FieldError::required(at, ""));
             continue;
         }
+
         let parsed = JsonPath::parse(json_path).ok();
         let names = parsed.as_ref().and_then(JsonPath::fields).unwrap_or_default();
         let found = names
@@ -257,6 +259,7 @@ fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path:
             errs.push(FieldError::duplicate(at, json_path));
         }
     }
+
     if seen.len() > SELECTABLE_MAX {
         errs.push(FieldError::too_many(path, seen.len(), SELECTABLE_MAX));
     }
@@ -280,6 +283,7 @@ fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
         let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(lower) };
         invalid_all(errs, &at, value, problems);
     };
+
     for key in ["plural", "singular"] {
         label(errs, text(names, key), text(names, key), path.child(key));
     }
@@ -291,6 +295,7 @@ fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
             errs.push(FieldError::invalid(path.child(key), value, detail));
         }
     }
+
     for (key, items) in [("shortNames", list(names, "shortNames")), ("categories", list(names, "categories"))] {
         for (i, item) in items.iter().enumerate() {
             let item = item.as_str().unwrap_or_default();
@@ -300,7 +305,9 @@ fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
             }
         }
     }
-    let (kind, list_kind) = (text(names, "kind"), text(names, "listKind"));
+
+    let kind = text(names, "kind");
+    let list_kind = text(names, "listKind");
     if !kind.is_empty() && kind == list_kind {
         errs.push(FieldError::invalid(path.child("listKind"), list_kind, "kind and listKind may not be the same"));
     }
@@ -310,17 +317,19 @@ fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
 fn conversion(errs: &mut Errors, conversion: &Value, path: &Path) {
     required_one_of(errs, conversion, "strategy", path, &["None", "Webhook"]);
     let webhook = field(conversion, "webhook");
-    let (config, versions) = (some(webhook, "clientConfig"), list(webhook, "conversionReviewVersions"));
-    let (config_path, versions_path) = (path.child("webhookClientConfig"), path.child("conversionReviewVersions"));
+    let config = some(webhook, "clientConfig");
+    let versions = list(webhook, "conversionReviewVersions");
+    let config_path = path.child("webhookClientConfig");
+    let versions_path = path.child("conversionReviewVersions");
     if text(conversion, "strategy") != "Webhook" {
-        for (_, at) in [(config.is_some(), config_path), (!versions.is_empty(), versions_path)]
-            .into_iter()
-            .filter(|(is_set, _)| *is_set)
-        {
-            errs.push(FieldError::forbidden(at, "should not be set when strategy is not set to Webhook"));
+        for (is_set, at) in [(config.is_some(), config_path), (!versions.is_empty(), versions_path)] {
+            if is_set {
+                errs.push(FieldError::forbidden(at, "should not be set when strategy is not set to Webhook"));
+            }
         }
         return;
     }
+
     match config {
         None => errs.push(FieldError::required(config_path, "required when strategy is set to Webhook")),
         Some(config) => super::webhooks::client(errs, config, &config_path),
@@ -336,17 +345,22 @@ pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
         errs.push(FieldError::invalid(path, Value::Null, "must have at least one stored version"));
         return;
     }
+
     let versions = meta::list_at(object, &["spec", "versions"]);
     for (i, stored) in stored.iter().enumerate() {
         if !versions.iter().any(|v| v.get("name") == Some(stored)) {
             errs.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
         }
     }
+
     // Each stored version matches only one of several versions with the same name.
     let mut unmatched: HashSet<&str> = stored.iter().filter_map(Value::as_str).collect();
-    let missing = versions.iter().find(|v| !unmatched.remove(text(v, "name")) && flag(v, "storage"));
-    if let Some(storage) = missing.map(|v| text(v, "name")) {
-        errs.push(FieldError::invalid(path, stored, format!("must have the storage version {storage}")));
+    for version in versions {
+        let name = text(version, "name");
+        let is_stored = unmatched.remove(name);
+        if !is_stored && flag(version, "storage") {
+            return errs.push(FieldError::invalid(path, stored, format!("must have the storage version {name}")));
+        }
     }
 }
 

@@ -26,6 +26,7 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path) {
     if flag(schema, "nullable") {
         errs.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
     }
+
     // This also bounds the recursion depth of the checks below.
     let is_readable = keywords::check(errs, schema, path, 0);
     if is_readable && names_dialect(schema) {
@@ -45,6 +46,7 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path) {
 
 fn structure(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
     kind(errs, schema, level, path);
+
     match some(schema, "items") {
         Some(items) => structure(errs, items, Level::Item, &path.child("items")),
         None if text(schema, "type") == "array" => {
@@ -58,6 +60,7 @@ fn structure(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
     for (name, inner) in entries(schema, "properties") {
         structure(errs, inner, Level::Field, &path.child("properties").key(name));
     }
+
     for key in [PRESERVE, EMBEDDED].into_iter().filter(|key| flag(schema, key) && flag(schema, INT_OR_STRING)) {
         errs.push(FieldError::invalid(path.child(key), true, format!("must be false if {INT_OR_STRING} is true")));
     }
@@ -68,7 +71,8 @@ fn structure(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
 }
 
 fn kind(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
-    let (kind, at) = (text(schema, "type"), path.child("type"));
+    let kind = text(schema, "type");
+    let at = path.child("type");
     if flag(schema, EMBEDDED) && kind != "object" {
         errs.push(FieldError::invalid(at, kind, format!("must be object if {EMBEDDED} is true")));
     } else if kind.is_empty() && (level == Level::Root || !flag(schema, INT_OR_STRING)) && !flag(schema, PRESERVE) {
@@ -86,17 +90,14 @@ fn kind(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
 /// Validates the schema of a complete object: the root or an embedded resource.
 fn resource(errs: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
     if some(schema, "additionalProperties").is_some() {
-        errs.push(FieldError::forbidden(
-            path.child("additionalProperties"),
-            "must not be used at the root or in an embedded resource",
-        ));
+        let detail = "must not be used at the root or in an embedded resource";
+        errs.push(FieldError::forbidden(path.child("additionalProperties"), detail));
     }
     if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && !is_set(schema, "properties") {
-        errs.push(FieldError::required(
-            path.child("properties"),
-            format!("must not be empty if {EMBEDDED} is true without {PRESERVE}"),
-        ));
+        let detail = format!("must not be empty if {EMBEDDED} is true without {PRESERVE}");
+        errs.push(FieldError::required(path.child("properties"), detail));
     }
+
     for (name, kind) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
         let Some(inner) = some(field(schema, "properties"), name) else { continue };
         let at = path.child("properties").key(name);
@@ -106,6 +107,7 @@ fn resource(errs: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
         if is_root && some(inner, "default").is_some() {
             errs.push(FieldError::forbidden(at.child("default"), format!("must not be set in top-level {name}")));
         }
+
         let open = ["additionalProperties", PRESERVE, "nullable", "anyOf", "oneOf", "allOf", "not"];
         let restricts_more = || {
             entries(inner, "properties").any(|(key, _)| !matches!(key, "name" | "generateName"))
@@ -127,15 +129,16 @@ fn compositions<'a>(schema: &'a Value, path: &'a Path) -> impl Iterator<Item = (
 /// The compositions of a schema. With `allows_types`, an `anyOf` may spell out "integer or string", there or in the
 /// first `allOf`.
 fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
-    let is_type = |one: &Value, kind: &str| {
-        skiff_types::meta::equal_except(one, &json!({"type": kind}), &["example", "externalDocs"])
+    let is_type = |branch: &Value, kind: &str| {
+        skiff_types::meta::equal_except(branch, &json!({"type": kind}), &["example", "externalDocs"])
     };
     let are_types =
         |all: &[Value]| matches!(all, [first, second] if is_type(first, "integer") && is_type(second, "string"));
     let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
         .map(|holder| some(holder, "anyOf").filter(|_| allows_types && are_types(list(holder, "anyOf"))));
+
     for (inner, at) in compositions(schema, path) {
-        if spelled_out[0].is_some() && list(schema, "anyOf").iter().any(|one| std::ptr::eq(one, inner)) {
+        if spelled_out[0].is_some() && list(schema, "anyOf").iter().any(|branch| std::ptr::eq(branch, inner)) {
             continue;
         }
         let is_first = list(schema, "allOf").first().is_some_and(|first| std::ptr::eq(first, inner));
@@ -160,9 +163,11 @@ fn narrowing(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool)
         "x-kubernetes-map-type",
         "x-kubernetes-validations",
     ];
+
     for key in DESCRIBING.into_iter().filter(|key| is_set(schema, key)) {
         errs.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
     }
+
     for (name, inner) in entries(schema, "properties") {
         let at = path.child("properties").key(name);
         if name == "metadata" {
@@ -215,6 +220,7 @@ fn defaults(errs: &mut Errors, schema: &Value, path: &Path) {
             error.at(field)
         }));
     }
+
     for (key, inner) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
         defaults(errs, inner, &path.child("properties").key(key));
     }

@@ -65,6 +65,7 @@ pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
     if meta::annotations(pod).is_none() {
         return;
     }
+
     let spec = field(pod, "spec");
     let mut compare = |annotated: Option<Option<Value>>, given: Option<&Value>, at: &Path, key: &str| {
         let (Some(annotated), Some(given)) = (annotated, given) else { return };
@@ -78,9 +79,11 @@ pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
             errs.push(FieldError::forbidden(at, "must match the profile in the annotation"));
         }
     };
+
     let profile = |holder, key| some(field(holder, "securityContext"), key);
     let annotated = meta::annotation(pod, SECCOMP_POD).map(seccomp_profile);
     compare(annotated, profile(spec, "seccompProfile"), spec_path, "seccompProfile");
+
     let is_windows = meta::str_at(spec, &["os", "name"]) == "windows";
     for (container, at) in all_containers(spec, spec_path) {
         let annotation = |prefix: &str| meta::annotation(pod, &format!("{prefix}{}", text(container, "name")));
@@ -110,12 +113,11 @@ pub(super) fn update(errs: &mut Errors, new: &Value, old: &Value) {
                 None => "add",
                 Some(_) => continue,
             };
-            errs.push(FieldError::forbidden(
-                Path::new("metadata.annotations").key(key),
-                format!("may not {verb} {what}"),
-            ));
+            let detail = format!("may not {verb} {what}");
+            errs.push(FieldError::forbidden(Path::new("metadata.annotations").key(key), detail));
         }
     };
+
     changed(old, new, true);
     changed(new, old, false);
 }

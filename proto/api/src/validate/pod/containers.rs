@@ -42,17 +42,19 @@ pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &
     for (i, container) in all.iter().enumerate() {
         let at = path.index(i);
         common(errs, container, context, &at);
-        let sidecar = text(container, "restartPolicy") == "Always";
+
+        let is_sidecar = text(container, "restartPolicy") == "Always";
         // Sidecars are long-running, so they may have probes. Other init containers may not.
-        if sidecar {
+        if is_sidecar {
             probes::lifecycle(errs, container, context, &at);
             probes::all(errs, container, context, &at);
         }
+
         let name = text(container, "name");
         if !name.is_empty() {
             unique_name(errs, container, &mut seen, &at);
         }
-        if !sidecar {
+        if !is_sidecar {
             if some(container, "lifecycle").is_some() {
                 let detail = "may not be set for init containers without restartPolicy=Always";
                 errs.push(FieldError::forbidden(at.child("lifecycle"), detail));
@@ -64,6 +66,7 @@ pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &
                 }
             }
         }
+
         restart::policy(errs, container, &at);
         // Init containers run sequentially, so ports conflict only within one container.
         host_port_conflicts(errs, std::slice::from_ref(container), &path);
@@ -81,6 +84,7 @@ pub(crate) fn ephemeral_containers(errs: &mut Errors, context: &Context, spec_pa
         "lifecycle",
         "resizePolicy",
     ];
+
     let path = spec_path.child("ephemeralContainers");
     let others = list(context.spec, "containers").iter().chain(list(context.spec, "initContainers"));
     let targets: HashSet<&str> = others.map(|c| text(c, "name")).collect();
@@ -89,10 +93,12 @@ pub(crate) fn ephemeral_containers(errs: &mut Errors, context: &Context, spec_pa
         let at = path.index(i);
         common(errs, container, context, &at);
         unique_name(errs, container, &mut seen, &at);
+
         let target = text(container, "targetContainerName");
         if !target.is_empty() && !targets.contains(&target) {
             errs.push(FieldError::not_found(at.child("targetContainerName"), target));
         }
+
         for field in FORBIDDEN {
             if some(container, field).is_some() {
                 errs.push(FieldError::forbidden(at.child(field), "cannot be set for an Ephemeral Container"));
@@ -120,12 +126,14 @@ fn common(errs: &mut Errors, container: &Value, context: &Context, at: &Path) {
     }
     required(errs, container, "image", at);
     required_one_of(errs, container, "terminationMessagePolicy", at, &["FallbackToLogsOnError", "File"]);
+
     ports(errs, container, &at.child("ports"));
     env::env(errs, container, &at.child("env"));
     env::env_from(errs, container, &at.child("envFrom"));
     mounts(errs, container, context, &at.child("volumeMounts"));
     devices(errs, container, context, &at.child("volumeDevices"));
     required_one_of(errs, container, "imagePullPolicy", at, &["Always", "IfNotPresent", "Never"]);
+
     if let Some(resources) = some(container, "resources") {
         resources::requirements(errs, resources, &at.child("resources"));
         resources::claim_references(errs, resources, &context.claims, &at.child("resources"));
@@ -149,6 +157,7 @@ fn ports(errs: &mut Errors, container: &Value, path: &Path) {
                 errs.push(FieldError::duplicate(at.child("name"), name));
             }
         }
+
         match int(port, "containerPort").unwrap_or(0) {
             0 => errs.push(FieldError::required(at.child("containerPort"), "")),
             number => invalid_all(errs, &at.child("containerPort"), number, names::port_number(number)),
@@ -181,11 +190,13 @@ fn mounts(errs: &mut Errors, container: &Value, context: &Context, path: &Path) 
     let mut seen = HashSet::new();
     for (i, mount) in list(container, "volumeMounts").iter().enumerate() {
         let at = path.index(i);
-        let (name, target) = (text(mount, "name"), text(mount, "mountPath"));
+        let name = text(mount, "name");
+        let target = text(mount, "mountPath");
         required(errs, mount, "name", &at);
         if !context.volumes.contains_key(name) {
             errs.push(FieldError::not_found(at.child("name"), name));
         }
+
         required(errs, mount, "mountPath", &at);
         if !seen.insert(target) {
             errs.push(FieldError::invalid(at.child("mountPath"), target, "must be unique"));
@@ -197,7 +208,9 @@ fn mounts(errs: &mut Errors, container: &Value, context: &Context, path: &Path) 
             let detail = "must not already exist as a path in volumeDevices";
             errs.push(FieldError::invalid(at.child("mountPath"), target, detail));
         }
-        let (sub, expr) = (text(mount, "subPath"), text(mount, "subPathExpr"));
+
+        let sub = text(mount, "subPath");
+        let expr = text(mount, "subPathExpr");
         if !sub.is_empty() {
             local_descending_path(errs, sub, &path.child("subPath"));
         }
@@ -208,6 +221,7 @@ fn mounts(errs: &mut Errors, container: &Value, context: &Context, path: &Path) 
             }
             local_descending_path(errs, expr, &path.child("subPathExpr"));
         }
+
         propagation(errs, mount, container, path);
         recursive_read_only(errs, mount, path);
     }
@@ -241,10 +255,12 @@ fn recursive_read_only(errs: &mut Errors, mount: &Value, path: &Path) {
 
 fn devices(errs: &mut Errors, container: &Value, context: &Context, path: &Path) {
     let [mount_names, mount_paths] = ["name", "mountPath"].map(|key| texts(list(container, "volumeMounts"), key));
-    let (mut seen_names, mut seen_paths) = (HashSet::new(), HashSet::new());
+    let mut seen_names = HashSet::new();
+    let mut seen_paths = HashSet::new();
     for (i, device) in list(container, "volumeDevices").iter().enumerate() {
         let at = path.index(i);
-        let (name, target) = (text(device, "name"), text(device, "devicePath"));
+        let name = text(device, "name");
+        let target = text(device, "devicePath");
         required(errs, device, "name", &at);
         if seen_names.contains(&name) {
             errs.push(FieldError::invalid(at.child("name"), name, "must be unique"));
@@ -257,6 +273,7 @@ fn devices(errs: &mut Errors, container: &Value, context: &Context, path: &Path)
             }
             Some(_) => {}
         }
+
         required(errs, device, "devicePath", &at);
         if seen_paths.contains(&target) {
             errs.push(FieldError::invalid(at.child("devicePath"), target, "must be unique"));
@@ -266,6 +283,7 @@ fn devices(errs: &mut Errors, container: &Value, context: &Context, path: &Path)
         } else {
             seen_paths.insert(target);
         }
+
         if mount_names.contains(name) {
             errs.push(FieldError::invalid(at.child("name"), name, "must not already exist in volumeMounts"));
         }
@@ -290,6 +308,7 @@ fn resize_policy(errs: &mut Errors, container: &Value, context: &Context, path: 
             "cpu" | "memory" => {}
             other => errs.push(FieldError::not_supported(path, other, &["cpu", "memory"])),
         }
+
         match text(policy, "restartPolicy") {
             "" => errs.push(FieldError::required(path, "")),
             "NotRequired" | "RestartContainer" => {}

@@ -87,6 +87,7 @@ fn value_from(errs: &mut Errors, variable: &Value, from: &Value, path: &Path) {
             crate::validate::check::local_non_reserved_path(errs, text(file, "path"), &at.child("path"));
         }
     }
+
     let problem = match sources {
         0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
         _ if !text(variable, "value").is_empty() => "may not be specified when `value` is not empty",
@@ -100,14 +101,17 @@ pub(crate) fn object_field(errs: &mut Errors, field: &Value, allowed: &[&str], p
     if !required(errs, field, "apiVersion", path) || !required(errs, field, "fieldPath", path) {
         return;
     }
+
     let at = path.child("fieldPath");
-    let (version, name) = (text(field, "apiVersion"), text(field, "fieldPath"));
+    let version = text(field, "apiVersion");
+    let name = text(field, "fieldPath");
     let subscripted = name.strip_suffix("']").and_then(|n| n.split_once("['"));
     if version != "v1" {
         let detail = format!("error converting fieldPath: unsupported pod version: {version}");
         errs.push(FieldError::invalid(at, name, detail));
         return;
     }
+
     if let Some((stem, key)) = subscripted {
         match stem {
             "metadata.annotations" => invalid_all(errs, path, key, names::qualified_name(&key.to_lowercase())),
@@ -119,6 +123,7 @@ pub(crate) fn object_field(errs: &mut Errors, field: &Value, allowed: &[&str], p
         }
         return;
     }
+
     let name = if name == "spec.host" { "spec.nodeName" } else { name };
     if !KNOWN_FIELDS.contains(&name) {
         let detail = format!("error converting fieldPath: field label not supported: {name}");
@@ -137,9 +142,10 @@ pub(crate) fn resource_field(errs: &mut Errors, field: &Value, needs_container: 
     } else if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|p| resource.starts_with(p)) {
         errs.push(FieldError::not_supported(path.child("resource"), resource, &RESOURCE_FIELDS));
     }
+
     let Some(divisor) = some(field, "divisor").and_then(Quantity::from_value).filter(|q| !q.is_zero()) else { return };
     let shown = divisor.to_string();
-    let (allowed, what): (&[&str], &str) = match resource {
+    let (allowed, supported): (&[&str], &str) = match resource {
         "limits.cpu" | "requests.cpu" => (&["1m", "1"], "1m and 1 are supported with the cpu resource"),
         _ if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|p| resource.starts_with(p)) => return,
         _ => (
@@ -148,7 +154,7 @@ pub(crate) fn resource_field(errs: &mut Errors, field: &Value, needs_container: 
         ),
     };
     if !allowed.contains(&shown.as_str()) {
-        errs.push(FieldError::invalid(path.child("divisor"), resource, format!("only divisor's values {what}")));
+        errs.push(FieldError::invalid(path.child("divisor"), resource, format!("only divisor's values {supported}")));
     }
 }
 
@@ -170,6 +176,7 @@ pub(crate) fn env_from(errs: &mut Errors, container: &Value, path: &Path) {
         if !prefix.is_empty() {
             invalid_all(errs, &at.child("prefix"), prefix, names::env_var_name(prefix));
         }
+
         let mut sources = 0;
         for reference in ["configMapRef", "secretRef"] {
             if let Some(from) = some(source, reference) {
@@ -194,8 +201,8 @@ pub(super) fn file_volumes(errs: &mut Errors, spec: &Value, path: &Path) {
     for (container, at) in super::all_containers(spec, path) {
         for (i, variable) in list(container, "env").iter().enumerate() {
             let Some(file) = some(field(variable, "valueFrom"), "fileKeyRef") else { continue };
-            let (name, at) =
-                (text(file, "volumeName"), at.child("env").index(i).child("valueFrom.fileKeyRef.volumeName"));
+            let name = text(file, "volumeName");
+            let at = at.child("env").index(i).child("valueFrom.fileKeyRef.volumeName");
             match volumes.get(name) {
                 None => errs.push(FieldError::not_found(at, name)),
                 Some(volume) if some(volume, "emptyDir").is_some() => {}

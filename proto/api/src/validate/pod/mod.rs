@@ -53,6 +53,7 @@ pub(crate) fn common_rules(errs: &mut Errors, pod: &Value) {
     let path = Path::new("spec");
     annotations::values(errs, pod, &Path::new("metadata.annotations"));
     pod_spec(errs, spec, meta::name(pod), &path);
+
     if meta::annotation(pod, annotations::MIRROR).is_some() && !list(spec, "resourceClaims").is_empty() {
         errs.push(FieldError::forbidden(path.child("resourceClaims"), "static pods do not support ResourceClaims"));
     }
@@ -67,6 +68,7 @@ pub(crate) fn common_rules(errs: &mut Errors, pod: &Value) {
             }
         }
     }
+
     for name in CONTAINER_LISTS {
         for (i, container) in list(spec, name).iter().enumerate() {
             let image = text(container, "image");
@@ -102,11 +104,13 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
         claims: texts(list(spec, "resourceClaims"), "name"),
     };
     context.volumes = volumes::volumes(errs, &context, &path.child("volumes"));
+
     resources::claims(errs, spec, path);
     resources::pod_level(errs, spec, &context.claims, path);
     containers::containers(errs, &context, &path.child("containers"));
     containers::init_containers(errs, &context, path);
     containers::ephemeral_containers(errs, &context, path);
+
     super::check::required_one_of(errs, spec, "restartPolicy", path, &["Always", "Never", "OnFailure"]);
     super::check::required_one_of(
         errs,
@@ -122,6 +126,7 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
     readiness_gates(errs, spec, &path.child("readinessGates"));
     scheduling::gates(errs, spec, &path.child("schedulingGates"));
     scheduling::spread(errs, spec, &path.child("topologySpreadConstraints"));
+
     windows::host_process(errs, spec, path);
     security::host_users(errs, spec, path);
     hostname_override(errs, spec, path);
@@ -131,6 +136,7 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
     host_aliases(errs, spec, &path.child("hostAliases"));
     classes(errs, spec, path);
     super::check::one_of_if_set(errs, spec, "preemptionPolicy", path, &["PreemptLowerPriority", "Never"]);
+
     if let Some(overhead) = some(spec, "overhead") {
         resources::overhead(errs, overhead, &path.child("overhead"));
     }
@@ -195,10 +201,8 @@ fn hostname_override(errs: &mut Errors, spec: &Value, path: &Path) {
         return;
     }
     for key in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|key| flag(spec, key)) {
-        errs.push(FieldError::forbidden(
-            path.child("hostnameOverride"),
-            format!("may not be specified when {key} is true"),
-        ));
+        let detail = format!("may not be specified when {key} is true");
+        errs.push(FieldError::forbidden(path.child("hostnameOverride"), detail));
     }
     max_bytes(errs, spec, "hostnameOverride", path, HOSTNAME_BYTES_MAX);
     formatted(errs, spec, "hostnameOverride", path, names::dns1123_subdomain);

@@ -19,6 +19,7 @@ pub(crate) fn all(errs: &mut Errors, container: &Value, context: &Context, at: &
         {
             non_negative(errs, probe, count, &path);
         }
+
         let grace = int(probe, "terminationGracePeriodSeconds");
         if let Some(seconds) = grace.filter(|s| *s <= 0) {
             let at = path.child("terminationGracePeriodSeconds");
@@ -43,6 +44,7 @@ pub(crate) fn lifecycle(errs: &mut Errors, container: &Value, context: &Context,
             handler(errs, found, context, &path.child(hook));
         }
     }
+
     let Some(signal) = some(lifecycle, "stopSignal").and_then(Value::as_str) else { return };
     match some(context.spec, "os").map(|os| text(os, "name")) {
         None => {
@@ -51,11 +53,8 @@ pub(crate) fn lifecycle(errs: &mut Errors, container: &Value, context: &Context,
         }
         Some("windows") => one_of(errs, lifecycle, "stopSignal", &path, &["SIGKILL", "SIGTERM"]),
         Some("linux") if !is_linux_signal(signal) => {
-            errs.push(FieldError::invalid(
-                path.child("stopSignal"),
-                signal,
-                "must be the name of a signal, such as SIGTERM",
-            ));
+            let detail = "must be the name of a signal, such as SIGTERM";
+            errs.push(FieldError::invalid(path.child("stopSignal"), signal, detail));
         }
         Some(_) => {}
     }
@@ -71,15 +70,16 @@ fn is_linux_signal(signal: &str) -> bool {
 
 /// Exactly one handler type must be set.
 fn handler(errs: &mut Errors, holder: &Value, context: &Context, path: &Path) {
-    let mut found = 0;
+    let mut handlers = 0;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {
         let Some(action) = some(holder, kind) else { continue };
         let at = path.child(kind);
-        found += 1;
-        if found > 1 {
+        handlers += 1;
+        if handlers > 1 {
             errs.push(FieldError::forbidden(at, MORE_THAN_ONE));
             continue;
         }
+
         match kind {
             "exec" => {
                 if list(action, "command").is_empty() {
@@ -100,7 +100,8 @@ fn handler(errs: &mut Errors, holder: &Value, context: &Context, path: &Path) {
             _ => port_number_or_name(errs, action.get("port"), &at.child("port")),
         }
     }
-    if found == 0 {
+
+    if handlers == 0 {
         errs.push(FieldError::required(path, "must specify a handler type"));
     }
 }

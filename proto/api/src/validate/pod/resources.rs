@@ -83,11 +83,8 @@ fn page_multiple(errs: &mut Errors, name: &str, value: &Value, path: &Path) {
     let (Some(size), Some(quantity)) = (name.strip_prefix(HUGE_PAGES), Quantity::from_value(value)) else { return };
     let size = Quantity::parse(size).ok().filter(|size| size.sign() == Ordering::Greater && size.is_integer());
     if size.is_none_or(|size| quantity.value() % size.value() != 0) {
-        errs.push(FieldError::invalid(
-            path,
-            quantity.to_string(),
-            format!("{quantity} is not positive integer multiple of {name}"),
-        ));
+        let detail = format!("{quantity} is not positive integer multiple of {name}");
+        errs.push(FieldError::invalid(path, quantity.to_string(), detail));
     }
 }
 
@@ -96,16 +93,20 @@ pub(crate) fn requirements(errs: &mut Errors, resources: &Value, path: &Path) {
 }
 
 fn requirements_named(errs: &mut Errors, resources: &Value, path: &Path, resource_name: fn(&mut Errors, &str, &Path)) {
-    let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
-    let (limits, requests) = (some(resources, "limits"), some(resources, "requests"));
-    let (mut base, mut huge) = (false, false);
+    let limits_path = path.child("limits");
+    let requests_path = path.child("requests");
+    let limits = some(resources, "limits");
+    let requests = some(resources, "requests");
+    let mut has_cpu_or_memory = false;
+    let mut has_huge_pages = false;
+
     for (name, value) in sorted(limits) {
         let at = limits_path.key(name);
         resource_name(errs, name, &at);
         amount(errs, name, value, &at);
         page_multiple(errs, name, value, &at);
-        base |= matches!(name.as_str(), "cpu" | "memory");
-        huge |= name.starts_with(HUGE_PAGES);
+        has_cpu_or_memory |= matches!(name.as_str(), "cpu" | "memory");
+        has_huge_pages |= name.starts_with(HUGE_PAGES);
     }
     for (name, value) in sorted(requests) {
         let at = requests_path.key(name);
@@ -113,10 +114,11 @@ fn requirements_named(errs: &mut Errors, resources: &Value, path: &Path, resourc
         amount(errs, name, value, &at);
         page_multiple(errs, name, value, &at);
         within_limit(errs, name, value, limits, &requests_path, &limits_path);
-        base |= matches!(name.as_str(), "cpu" | "memory");
-        huge |= name.starts_with(HUGE_PAGES);
+        has_cpu_or_memory |= matches!(name.as_str(), "cpu" | "memory");
+        has_huge_pages |= name.starts_with(HUGE_PAGES);
     }
-    if huge && !base {
+
+    if has_huge_pages && !has_cpu_or_memory {
         errs.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
     }
 }
@@ -136,6 +138,7 @@ fn within_limit(
         }
         return;
     };
+
     if request != limit && !can_overcommit(name) {
         let detail = format!("must be equal to {name} limit of {limit}");
         errs.push(FieldError::invalid(requests_path, request.to_string(), detail));
@@ -152,6 +155,7 @@ pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>,
     if meta::str_at(spec, &["os", "name"]) == "windows" {
         return;
     }
+
     if some(resources, "claims").is_some() {
         errs.push(FieldError::forbidden(path.child("claims"), "claims may not be set for Resources at pod-level"));
     }
@@ -161,6 +165,7 @@ pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>,
         }
     });
     claim_references(errs, resources, claims, &path);
+
     for kind in ["requests", "limits"] {
         let totals = container_totals(spec.as_object(), kind);
         for (name, total) in totals.iter().filter(|(name, _)| kind == "requests" || name.starts_with(HUGE_PAGES)) {
@@ -170,6 +175,7 @@ pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>,
             }
         }
     }
+
     for (container, at) in indexed(spec, "containers", &path) {
         for (name, limit) in entries(field(container, "resources"), "limits") {
             if let (Some(limit), Some(own)) = (Quantity::from_value(limit), quantity(field(resources, "limits"), name))
@@ -184,14 +190,17 @@ pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>,
 
 /// A container's claims must exist in the pod, and each may be referenced once, either entirely or per request.
 pub(crate) fn claim_references(errs: &mut Errors, resources: &Value, known: &HashSet<&str>, path: &Path) {
-    let (mut names, mut seen) = (HashSet::new(), HashSet::new());
+    let mut names = HashSet::new();
+    let mut seen = HashSet::new();
     for (claim, at) in indexed(resources, "claims", path) {
-        let (name, request) = (text(claim, "name"), text(claim, "request"));
+        let name = text(claim, "name");
+        let request = text(claim, "request");
         if name.is_empty() {
             errs.push(FieldError::required(&at, ""));
             continue;
         }
         formatted_or_empty(errs, claim, "request", &at, names::dns1123_label);
+
         let is_repeated = !names.insert(name);
         if is_repeated && (request.is_empty() || seen.contains(&(name, "")) || seen.contains(&(name, request))) {
             errs.push(FieldError::duplicate(&at, name));
@@ -215,10 +224,12 @@ pub(crate) fn claims(errs: &mut Errors, spec: &Value, spec_path: &Path) {
             errs.push(FieldError::duplicate(at.child("name"), name));
         }
         required_formatted(errs, claim, "name", &at, names::dns1123_label);
+
         for key in ["resourceClaimName", "resourceClaimTemplateName"] {
             formatted_if_set(errs, claim, key, &at, names::dns1123_subdomain);
         }
-        let (direct, template) = (some(claim, "resourceClaimName"), some(claim, "resourceClaimTemplateName"));
+        let direct = some(claim, "resourceClaimName");
+        let template = some(claim, "resourceClaimTemplateName");
         match (direct, template) {
             (Some(_), Some(_)) => {
                 let detail = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified";

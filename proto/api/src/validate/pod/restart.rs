@@ -21,9 +21,11 @@ pub(crate) fn policy(errs: &mut Errors, container: &Value, at: &Path) {
     if rules.len() > RULES_MAX {
         errs.push(FieldError::too_many(at.child("restartPolicyRules"), rules.len(), RULES_MAX));
     }
+
     for (i, rule) in rules.iter().enumerate() {
         let at = at.child("restartPolicyRules").index(i);
         one_of(errs, rule, "action", &at, &["Restart", RESTART_ALL]);
+
         let at = at.child("exitCodes");
         let Some(codes) = some(rule, "exitCodes") else {
             errs.push(FieldError::required(at, "must be specified"));

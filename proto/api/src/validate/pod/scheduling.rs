@@ -23,6 +23,7 @@ pub(crate) fn affinity(errs: &mut Errors, spec: &Value, path: &Path) {
             node_selector_term(errs, term.get("preference").unwrap_or(&Value::Null), &at.child("preference"));
         }
     }
+
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(pods) = some(affinity, kind) else { continue };
         let at = path.child(kind);
@@ -73,15 +74,18 @@ fn match_label_keys(errs: &mut Errors, term: &Value, at: &Path) {
             invalid_all(errs, &at.child(name).index(i), key, names::qualified_name(key));
         }
     }
+
     // The server adds one requirement per key, so only a second one can come from the client.
     let keys: HashMap<&str, usize> = strings(term, "matchLabelKeys").zip(0..).collect();
     let selector = selector.unwrap_or(&Value::Null);
     let mut seen: HashSet<&str> = entries(selector, "matchLabels").map(|(key, _)| key).collect();
     for key in list(selector, "matchExpressions").iter().map(|requirement| text(requirement, "key")) {
-        if let (false, Some(i)) = (seen.insert(key), keys.get(key)) {
+        let is_repeated = !seen.insert(key);
+        if is_repeated && let Some(i) = keys.get(key) {
             errs.push(FieldError::invalid(at.index(*i), key, "exists in both matchLabelKeys and labelSelector"));
         }
     }
+
     let mismatched: HashSet<&str> = strings(term, "mismatchLabelKeys").collect();
     for (i, key) in strings(term, "matchLabelKeys").enumerate().filter(|(_, key)| mismatched.contains(key)) {
         let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
@@ -92,8 +96,10 @@ fn match_label_keys(errs: &mut Errors, term: &Value, at: &Path) {
 pub(crate) fn tolerations(errs: &mut Errors, all: &[Value], path: &Path) {
     for (i, toleration) in all.iter().enumerate() {
         let at = path.index(i);
-        let (key, operator) = (text(toleration, "key"), text(toleration, "operator"));
-        let (value, effect) = (text(toleration, "value"), text(toleration, "effect"));
+        let key = text(toleration, "key");
+        let operator = text(toleration, "operator");
+        let value = text(toleration, "value");
+        let effect = text(toleration, "effect");
         if !key.is_empty() {
             invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
         }
@@ -105,6 +111,7 @@ pub(crate) fn tolerations(errs: &mut Errors, all: &[Value], path: &Path) {
             let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
             errs.push(FieldError::invalid(at.child("effect"), effect, detail));
         }
+
         match operator {
             "" | "Equal" => {
                 let problems = names::label_value(value);
@@ -114,11 +121,8 @@ pub(crate) fn tolerations(errs: &mut Errors, all: &[Value], path: &Path) {
             }
             "Exists" => {
                 if !value.is_empty() {
-                    errs.push(FieldError::invalid(
-                        at.child("operator"),
-                        value,
-                        "value must be empty when `operator` is 'Exists'",
-                    ));
+                    let detail = "value must be empty when `operator` is 'Exists'";
+                    errs.push(FieldError::invalid(at.child("operator"), value, detail));
                 }
             }
             other => errs.push(FieldError::not_supported(at.child("operator"), other, &["Equal", "Exists"])),
@@ -157,6 +161,7 @@ pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
         if skew <= 0 {
             errs.push(FieldError::invalid(at.child("maxSkew"), skew, "must be greater than zero"));
         }
+
         let (key, mode) = pair(constraint);
         if key.is_empty() {
             errs.push(FieldError::required(at.child("topologyKey"), "can not be empty"));
@@ -172,6 +177,7 @@ pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
             let at = at.child("{topologyKey, whenUnsatisfiable}");
             errs.push(FieldError::duplicate(at, format!("{{{key}, {mode}}}")));
         }
+
         if let Some(domains) = int(constraint, "minDomains") {
             if domains <= 0 {
                 errs.push(FieldError::invalid(at.child("minDomains"), domains, "must be greater than zero"));
@@ -181,6 +187,7 @@ pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
                 errs.push(FieldError::invalid(at.child("minDomains"), domains, detail));
             }
         }
+
         one_of_if_set(errs, constraint, "nodeAffinityPolicy", &at, &["Honor", "Ignore"]);
         one_of_if_set(errs, constraint, "nodeTaintsPolicy", &at, &["Honor", "Ignore"]);
         match_label_keys(errs, constraint, &at);
@@ -200,6 +207,7 @@ pub(crate) fn dns_config(errs: &mut Errors, spec: &Value, spec_path: &Path) {
         }
         return;
     };
+
     let servers = list(config, "nameservers");
     if policy_is_none && servers.is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
@@ -213,6 +221,7 @@ pub(crate) fn dns_config(errs: &mut Errors, spec: &Value, spec_path: &Path) {
         let server = server.as_str().unwrap_or_default();
         invalid_all(errs, &path.child("nameservers").index(i), server, names::ip(server));
     }
+
     let searches = list(config, "searches");
     if searches.len() > 32 {
         let detail = "must not have more than 32 search paths";
@@ -230,6 +239,7 @@ pub(crate) fn dns_config(errs: &mut Errors, spec: &Value, spec_path: &Path) {
             invalid_all(errs, &path.child("searches").index(i), search, names::dns1123_subdomain_with_underscore(bare));
         }
     }
+
     for (i, option) in list(config, "options").iter().enumerate() {
         if text(option, "name").is_empty() {
             errs.push(FieldError::required(path.child("options").index(i), "must not be empty"));

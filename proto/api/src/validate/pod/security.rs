@@ -18,6 +18,7 @@ pub(crate) fn pod(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     if flag(spec, "hostNetwork") {
         host_network(errs, spec, spec_path);
     }
+
     let empty = json!({});
     let context = some(spec, "securityContext").unwrap_or(&empty);
     let path = spec_path.child("securityContext");
@@ -27,10 +28,12 @@ pub(crate) fn pod(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     for (i, group) in list(context, "supplementalGroups").iter().enumerate() {
         id(errs, group.as_i64(), path.child("supplementalGroups").index(i));
     }
+
     if flag(spec, "shareProcessNamespace") && flag(spec, "hostPID") {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
         errs.push(FieldError::invalid(path.child("shareProcessNamespace"), true, detail));
     }
+
     sysctls(errs, context, spec, &path.child("sysctls"));
     windows::options(errs, context, &path);
     one_of_if_set(errs, context, "fsGroupChangePolicy", &path, &["Always", "OnRootMismatch"]);
@@ -43,7 +46,8 @@ pub(crate) fn pod(errs: &mut Errors, spec: &Value, spec_path: &Path) {
 fn host_network(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     for (i, container) in list(spec, "containers").iter().enumerate() {
         for (j, port) in list(container, "ports").iter().enumerate() {
-            let (inside, outside) = (int(port, "containerPort").unwrap_or(0), int(port, "hostPort").unwrap_or(0));
+            let inside = int(port, "containerPort").unwrap_or(0);
+            let outside = int(port, "hostPort").unwrap_or(0);
             // `hostPort` may be unset in a template. In a pod it has been defaulted.
             if outside != 0 && inside != outside {
                 let at = spec_path.child("containers").index(i).child("ports").index(j).child("hostPort");
@@ -106,6 +110,7 @@ fn seccomp(errs: &mut Errors, context: &Value, path: &Path) {
             ));
         }
     }
+
     let local = some(profile, "localhostProfile");
     match (text(profile, "type"), local) {
         ("Localhost", None) => {
@@ -163,12 +168,14 @@ pub(crate) fn container(errs: &mut Errors, context: &Value, pod: &Context, path:
     for key in ["runAsUser", "runAsGroup"] {
         id(errs, int(context, key), path.child(key));
     }
+
     one_of_if_set(errs, context, "procMount", path, &["Default", "Unmasked"]);
     let host_users = some(pod.spec, "hostUsers").and_then(Value::as_bool).unwrap_or(true);
     if host_users && text(context, "procMount") == "Unmasked" {
         let detail = "`hostUsers` must be false to use `Unmasked`";
         errs.push(FieldError::invalid(path.child("procMount"), "Unmasked", detail));
     }
+
     seccomp(errs, context, path);
     windows::options(errs, context, path);
     if some(context, "allowPrivilegeEscalation").and_then(Value::as_bool) == Some(false) {
@@ -243,18 +250,18 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
     let contexts = all_containers(spec, path).map(|(c, at)| (at.child("securityContext"), c.get("securityContext")));
     let pod_path = path.child("securityContext");
     let pod = some(spec, "securityContext");
+
     if name == "linux" {
         let all = std::iter::once((pod_path, pod)).chain(contexts);
         for (at, context) in all {
             if context.is_some_and(|c| some(c, "windowsOptions").is_some()) {
-                errs.push(FieldError::forbidden(
-                    at.child("windowsOptions"),
-                    "windows options cannot be set for a linux pod",
-                ));
+                let detail = "windows options cannot be set for a linux pod";
+                errs.push(FieldError::forbidden(at.child("windowsOptions"), detail));
             }
         }
         return;
     }
+
     let detail = "cannot be set for a windows pod";
     const POD: [&str; 11] = [
         "appArmorProfile",
@@ -269,6 +276,7 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
         "supplementalGroupsPolicy",
         "seLinuxChangePolicy",
     ];
+
     for key in ["hostPID", "hostIPC"] {
         if flag(spec, key) {
             errs.push(FieldError::forbidden(path.child(key), detail));
@@ -285,6 +293,7 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
     if some(spec, "shareProcessNamespace").is_some() {
         errs.push(FieldError::forbidden(path.child("shareProcessNamespace"), detail));
     }
+
     for (at, context) in contexts {
         for key in LINUX_ONLY_CONTAINER {
             if context.is_some_and(|c| some(c, key).is_some()) {

@@ -14,13 +14,17 @@ use std::collections::{HashMap, HashSet};
 pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
     annotations::update(errs, new, old);
     metadata::update(errs, new, old);
-    let (spec, status, path) = (field(new, "spec"), field(new, "status"), Path::new("status"));
+
+    let spec = field(new, "spec");
+    let status = field(new, "status");
+    let path = Path::new("status");
     if meta::str_at(old, &["spec", "nodeName"]) != text(spec, "nodeName") {
         errs.push(FieldError::forbidden(path.child("nodeName"), "may not be changed directly"));
     }
     formatted_or_empty(errs, status, "nominatedNodeName", &path, names::dns1123_subdomain);
     non_negative(errs, status, "observedGeneration", &path);
     immutable(errs, status, field(old, "status"), "qosClass", &path);
+
     for key in ["podIPs", "hostIPs"] {
         addresses(errs, list(status, key), &path.child(key));
     }
@@ -29,6 +33,7 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
     {
         errs.push(FieldError::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
     }
+
     transitions(errs, new, old, &path);
     for (condition, at) in indexed(status, "conditions", &path) {
         let kind = text(condition, "type");
@@ -36,6 +41,7 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
         non_negative(errs, condition, "observedGeneration", &at);
     }
     claims(errs, spec, status, &path);
+
     for (specs, statuses) in [
         ("containers", "containerStatuses"),
         ("initContainers", "initContainerStatuses"),
@@ -47,10 +53,8 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
             if specs != "ephemeralContainers" {
                 allocated(errs, status, containers.get(text(status, "name")).copied(), &at);
             } else if some(status, "allocatedResourcesStatus").is_some() {
-                errs.push(FieldError::forbidden(
-                    at.child("allocatedResourcesStatus"),
-                    "must not be specified in container status",
-                ));
+                let detail = "must not be specified in container status";
+                errs.push(FieldError::forbidden(at.child("allocatedResourcesStatus"), detail));
             }
         }
     }
@@ -72,15 +76,13 @@ fn addresses(errs: &mut Errors, all: &[Value], path: &Path) {
 }
 
 fn claims(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
-    let (known, mut seen) = (texts(list(spec, "resourceClaims"), "name"), HashSet::new());
+    let known = texts(list(spec, "resourceClaims"), "name");
+    let mut seen = HashSet::new();
     for (claim, at) in indexed(status, "resourceClaimStatuses", path) {
         let name = text(claim, "name");
         if !known.contains(name) {
-            errs.push(FieldError::invalid(
-                at.child("name"),
-                name,
-                "must match the name of an entry in `spec.resourceClaims`",
-            ));
+            let detail = "must match the name of an entry in `spec.resourceClaims`";
+            errs.push(FieldError::invalid(at.child("name"), name, detail));
         }
         if !seen.insert(name) {
             errs.push(FieldError::duplicate(at.child("name"), name));
@@ -89,6 +91,7 @@ fn claims(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
             invalid_all(errs, &at.child("name"), claim, names::dns1123_subdomain(claim));
         }
     }
+
     let Some(extended) = some(status, "extendedResourceClaimStatus") else { return };
     let path = path.child("extendedResourceClaimStatus");
     let containers = &texts(list(spec, "containers"), "name") | &texts(list(spec, "initContainers"), "name");
@@ -98,11 +101,8 @@ fn claims(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     for (mapping, at) in indexed(extended, "requestMappings", &path) {
         let name = text(mapping, "containerName");
         if !containers.contains(name) {
-            errs.push(FieldError::invalid(
-                at.child("containerName"),
-                name,
-                "must be the name of a container or init container",
-            ));
+            let detail = "must be the name of a container or init container";
+            errs.push(FieldError::invalid(at.child("containerName"), name, detail));
         }
         formatted(errs, mapping, "requestName", &path, names::dns1123_label);
     }
@@ -130,6 +130,7 @@ fn allocated(errs: &mut Errors, status: &Value, container: Option<&Value>, path:
     if list(status, "allocatedResourcesStatus").is_empty() {
         return;
     }
+
     let resources = container.map(|container| field(container, "resources"));
     let claim_name = |claim: &Value| {
         format!("claim:{}/{}", text(claim, "name"), text(claim, "request")).trim_end_matches('/').to_owned()
@@ -140,14 +141,12 @@ fn allocated(errs: &mut Errors, status: &Value, container: Option<&Value>, path:
             .chain(list(resources, "claims").iter().map(claim_name))
             .collect()
     });
+
     for (entry, at) in indexed(status, "allocatedResourcesStatus", path) {
         let name = text(entry, "name");
         if requested.as_ref().is_some_and(|requested| !requested.contains(name)) {
-            errs.push(FieldError::invalid(
-                at.child("name"),
-                name,
-                "must match one of the container's resource requests or claims",
-            ));
+            let detail = "must match one of the container's resource requests or claims";
+            errs.push(FieldError::invalid(at.child("name"), name, detail));
         }
         let mut seen = HashSet::new();
         for (device, at) in indexed(entry, "resources", &at) {
@@ -163,9 +162,10 @@ fn allocated(errs: &mut Errors, status: &Value, container: Option<&Value>, path:
 fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let policy = meta::str_at(old, &["spec", "restartPolicy"]);
     for (specs, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
-        for (i, was) in meta::list_at(old, &["status", statuses]).iter().enumerate() {
-            let name = text(was, "name");
-            let Some(terminated) = was.pointer("/state/terminated").filter(|t| !t.is_null()) else { continue };
+        for (i, old_status) in meta::list_at(old, &["status", statuses]).iter().enumerate() {
+            let name = text(old_status, "name");
+            let Some(terminated) = old_status.pointer("/state/terminated").filter(|t| !t.is_null()) else { continue };
+
             let own = meta::list_at(old, &["spec", specs]).iter().find(|c| text(c, "name") == name);
             let own_policy = own.map(|c| text(c, "restartPolicy")).filter(|p| !p.is_empty());
             let policy = own_policy.unwrap_or(policy);
@@ -174,8 +174,9 @@ fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
             if may_restart || super::restart::may_restart_by_rule(old, name, code) {
                 continue;
             }
-            let now = meta::list_at(new, &["status", statuses]).iter().find(|s| text(s, "name") == name);
-            if now.is_some_and(|n| n.pointer("/state/terminated").is_none_or(Value::is_null)) {
+
+            let new_status = meta::list_at(new, &["status", statuses]).iter().find(|s| text(s, "name") == name);
+            if new_status.is_some_and(|n| n.pointer("/state/terminated").is_none_or(Value::is_null)) {
                 let at = path.child(statuses).index(i).child("state");
                 errs.push(FieldError::forbidden(at, "may not be transitioned to non-terminated state"));
             }

@@ -12,13 +12,16 @@ use std::collections::{BTreeMap, HashMap};
 const NO_FIELD: &str = "[]";
 
 pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
-    let (spec, was, path) = (field(new, "spec"), field(old, "spec"), Path::new("spec"));
+    let spec = field(new, "spec");
+    let was = field(old, "spec");
+    let path = Path::new("spec");
     let is_static = meta::annotation(old, MIRROR).is_some();
     if is_static || meta::str_at(was, &["os", "name"]) == "windows" {
         let what = if is_static { "static" } else { "windows" };
         *errs = vec![FieldError::forbidden(NO_FIELD, format!("{what} pods cannot be resized"))];
         return;
     }
+
     if qos_class(old) != qos_class(new) {
         errs.push(FieldError::invalid(&path, qos_class(old), "Pod QOS Class may not change as a result of resizing"));
     }
@@ -30,6 +33,7 @@ pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
     if !same_containers(errs, spec, was, &path) {
         return;
     }
+
     for name in ["initContainers", "containers"] {
         for ((container, at), before) in indexed(spec, name, &path).zip(list(was, name)) {
             let is_valid = only_resized(errs, container, before, &at, "resource")
@@ -40,10 +44,8 @@ pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
                     errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable"))
                 }
                 (false, _) => {
-                    errs.push(FieldError::forbidden(
-                        at,
-                        "only cpu and memory resources for init or sidecar containers are mutable",
-                    ));
+                    let detail = "only cpu and memory resources for init or sidecar containers are mutable";
+                    errs.push(FieldError::forbidden(at, detail));
                 }
                 (true, _) => {
                     let restarts =
@@ -68,10 +70,8 @@ fn same_containers(errs: &mut Errors, spec: &Value, was: &Value, path: &Path) ->
         }
         for ((container, at), before) in indexed(spec, name, path).zip(list(was, name)) {
             if text(container, "name") != text(before, "name") {
-                errs.push(FieldError::forbidden(
-                    at.child("name"),
-                    format!("{name} may not be renamed or reordered on resize"),
-                ));
+                let detail = format!("{name} may not be renamed or reordered on resize");
+                errs.push(FieldError::forbidden(at.child("name"), detail));
             }
         }
     }
@@ -81,14 +81,13 @@ fn same_containers(errs: &mut Errors, spec: &Value, was: &Value, path: &Path) ->
 /// Reports removed requests and limits of a container or pod. Returns whether its resources differ only in CPU and
 /// memory.
 fn only_resized(errs: &mut Errors, new: &Value, old: &Value, path: &Path, subject: &str) -> bool {
-    let (new, old) = (field(new, "resources"), field(old, "resources"));
+    let new = field(new, "resources");
+    let old = field(old, "resources");
     let mut is_same = some(new, "claims") == some(old, "claims");
     for key in ["requests", "limits"] {
         if entries(old, key).any(|(name, _)| some(field(new, key), name).is_none()) {
-            errs.push(FieldError::forbidden(
-                path.child("resources").child(key),
-                format!("{subject} {key} cannot be removed"),
-            ));
+            let detail = format!("{subject} {key} cannot be removed");
+            errs.push(FieldError::forbidden(path.child("resources").child(key), detail));
         }
         let fixed =
             |of| entries(of, key).filter(|(name, _)| !matches!(*name, "cpu" | "memory")).collect::<BTreeMap<_, _>>();

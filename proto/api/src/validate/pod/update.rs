@@ -15,16 +15,20 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     metadata::update(errs, new, old);
     metadata::revalidate(errs, new, metadata::subdomain);
     annotations::update(errs, new, old);
-    let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
+
+    let new_spec = &new["spec"];
+    let old_spec = &old["spec"];
     // The stored pod has every error of an unchanged spec too, so none is reported. `ratchet` finds those errors by
     // passing the stored pod as both versions.
     if new_spec == old_spec && !std::ptr::eq(new, old) && meta::annotation(new, annotations::MIRROR).is_none() {
         return annotations::values(errs, new, &Path::new("metadata.annotations"));
     }
+
     common_rules(errs, new);
     if new_spec == old_spec {
         return;
     }
+
     let path = Path::new("spec");
     for name in ["containers", "initContainers"] {
         if list(new_spec, name).len() != list(old_spec, name).len() {
@@ -35,38 +39,42 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
             required(errs, container, "image", &path.child(name).index(i));
         }
     }
+
     let before = errs.len();
     deadline(errs, new_spec, old_spec, &path);
     if errs.len() > before && some(new_spec, "activeDeadlineSeconds").is_some() {
         return;
     }
-    let gated = !list(old_spec, "schedulingGates").is_empty();
+
+    let is_gated = !list(old_spec, "schedulingGates").is_empty();
     gates(errs, new_spec, old_spec, &path);
     additions_only(errs, new_spec, old_spec, &path);
-    let mut munged = new_spec.as_object().cloned().unwrap_or_default();
+
+    let mut reverted = new_spec.as_object().cloned().unwrap_or_default();
     for name in ["containers", "initContainers"] {
-        keep_images(&mut munged, name, old_spec);
+        keep_images(&mut reverted, name, old_spec);
     }
-    let mut keep = vec!["activeDeadlineSeconds", "tolerations", "schedulingGates"];
+    let mut mutable_fields = vec!["activeDeadlineSeconds", "tolerations", "schedulingGates"];
     let was_negative = int(old_spec, "terminationGracePeriodSeconds").is_some_and(|s| s < 0);
     if was_negative && int(new_spec, "terminationGracePeriodSeconds") == Some(1) {
-        keep.push("terminationGracePeriodSeconds");
+        mutable_fields.push("terminationGracePeriodSeconds");
     }
-    if gated {
+    if is_gated {
         selector_while_gated(errs, new_spec, old_spec, &path);
-        keep.push("nodeSelector");
+        mutable_fields.push("nodeSelector");
         let is_same = |key: &str| meta::at(new_spec, &["affinity", key]) == meta::at(old_spec, &["affinity", key]);
         if is_same("podAffinity") && is_same("podAntiAffinity") {
-            keep.push("affinity");
+            mutable_fields.push("affinity");
         }
     }
-    for key in keep {
+
+    for key in mutable_fields {
         match old_spec.get(key) {
-            Some(value) => munged.insert(key.to_string(), value.clone()),
-            None => munged.shift_remove(key),
+            Some(value) => reverted.insert(key.to_string(), value.clone()),
+            None => reverted.shift_remove(key),
         };
     }
-    if Value::Object(munged) != *old_spec {
+    if Value::Object(reverted) != *old_spec {
         errs.push(FieldError::forbidden(&path, ONLY));
     }
 }
@@ -113,8 +121,8 @@ fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
 /// Existing tolerations must remain, and only their `tolerationSeconds` may change.
 fn additions_only(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let lasting = |toleration| ["key", "operator", "value", "effect"].map(|key| text(toleration, key));
-    let kept: HashSet<_> = list(new, "tolerations").iter().map(lasting).collect();
-    if !list(old, "tolerations").iter().all(|toleration| kept.contains(&lasting(toleration))) {
+    let remaining: HashSet<_> = list(new, "tolerations").iter().map(lasting).collect();
+    if !list(old, "tolerations").iter().all(|toleration| remaining.contains(&lasting(toleration))) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errs.push(FieldError::forbidden(path.child("tolerations"), detail));
     }
@@ -122,39 +130,39 @@ fn additions_only(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
 
 /// A gated pod's node selection may be narrowed but not widened.
 fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let (now, was) = (meta::map_at(new, &["nodeSelector"]), meta::map_at(old, &["nodeSelector"]));
-    for (key, value) in was.into_iter().flatten() {
-        if now.and_then(|n| n.get(key)) != Some(value) {
+    let after = meta::map_at(new, &["nodeSelector"]);
+    let before = meta::map_at(old, &["nodeSelector"]);
+    for (key, value) in before.into_iter().flatten() {
+        if after.and_then(|n| n.get(key)) != Some(value) {
             let detail = "only additions are allowed to spec.nodeSelector (no mutations or deletions)";
             errs.push(FieldError::invalid(
                 path.child("nodeSelector"),
-                Value::Object(now.cloned().unwrap_or_default()),
+                Value::Object(after.cloned().unwrap_or_default()),
                 detail,
             ));
             break;
         }
     }
+
     let required = ["affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution", "nodeSelectorTerms"];
-    let (now, was) = (meta::list_at(new, &required), meta::list_at(old, &required));
-    if was.is_empty() {
+    let after = meta::list_at(new, &required);
+    let before = meta::list_at(old, &required);
+    if before.is_empty() {
         return;
     }
     let at = path.child(&required.join("."));
-    if now.len() != was.len() {
-        errs.push(FieldError::invalid(
-            at,
-            Value::Array(now.to_vec()),
-            "no additions/deletions to non-empty NodeSelectorTerms list are allowed",
-        ));
+    if after.len() != before.len() {
+        let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        errs.push(FieldError::invalid(at, Value::Array(after.to_vec()), detail));
         return;
     }
-    for (i, (now, was)) in now.iter().zip(was).enumerate() {
+    for (i, (after, before)) in after.iter().zip(before).enumerate() {
         for list_name in ["matchExpressions", "matchFields"] {
             let lost =
-                list(was, list_name).iter().enumerate().any(|(j, term)| list(now, list_name).get(j) != Some(term));
+                list(before, list_name).iter().enumerate().any(|(j, term)| list(after, list_name).get(j) != Some(term));
             if lost {
                 let detail = "only additions are allowed (no mutations or deletions)";
-                errs.push(FieldError::invalid(at.index(i), now.clone(), detail));
+                errs.push(FieldError::invalid(at.index(i), after.clone(), detail));
                 break;
             }
         }

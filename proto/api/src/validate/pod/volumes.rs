@@ -53,25 +53,28 @@ pub(crate) fn volumes(errs: &mut Errors, context: &Context, path: &Path) -> Hash
     let ephemeral = list(context.spec, "volumes").iter().filter(|volume| some(volume, "ephemeral").is_some());
     let generated: HashSet<String> =
         ephemeral.map(|volume| format!("{}-{}", context.name, text(volume, "name"))).collect();
+
     for (i, volume) in list(context.spec, "volumes").iter().enumerate() {
         let at = path.index(i);
-        let mut own = Errors::new();
-        source(&mut own, volume, context, &at);
+        let mut volume_errors = Errors::new();
+        source(&mut volume_errors, volume, context, &at);
+
         let name = text(volume, "name");
         if name.is_empty() {
-            own.push(FieldError::required(at.child("name"), ""));
+            volume_errors.push(FieldError::required(at.child("name"), ""));
         } else {
-            invalid_all(&mut own, &at.child("name"), name, names::dns1123_label(name));
+            invalid_all(&mut volume_errors, &at.child("name"), name, names::dns1123_label(name));
         }
         if valid.contains_key(name) {
-            own.push(FieldError::duplicate(at.child("name"), name));
+            volume_errors.push(FieldError::duplicate(at.child("name"), name));
         }
-        if own.is_empty() {
+
+        if volume_errors.is_empty() {
             generated_claim(errs, volume, context, &generated, &at);
-            let block = some(volume, "persistentVolumeClaim").is_some() || some(volume, "ephemeral").is_some();
-            valid.insert(name.to_string(), block);
+            let supports_block = some(volume, "persistentVolumeClaim").is_some() || some(volume, "ephemeral").is_some();
+            valid.insert(name.to_string(), supports_block);
         }
-        errs.extend(own);
+        errs.extend(volume_errors);
     }
     valid
 }
@@ -86,6 +89,7 @@ fn source(errs: &mut Errors, volume: &Value, context: &Context, path: &Path) {
             errs.push(sources::extra_source_error(kind, path));
             continue;
         }
+
         match kind {
             "emptyDir" => empty_dir(errs, source, &at),
             "secret" => {
@@ -118,6 +122,7 @@ fn source(errs: &mut Errors, volume: &Value, context: &Context, path: &Path) {
             _ => sources::plain_source(errs, kind, source, path, false),
         }
     }
+
     if some(volume, "iscsi").is_some_and(|iscsi| sources::is_iscsi_name_too_long(text(volume, "name"), iscsi)) {
         errs.push(FieldError::invalid(path.child("name"), text(volume, "name"), sources::ISCSI_NAME_TOO_LONG));
     }
@@ -185,6 +190,7 @@ fn projected(errs: &mut Errors, source: &Value, path: &Path) {
             if found == 2 {
                 errs.push(FieldError::forbidden(&at, "may not specify more than 1 volume type per source"));
             }
+
             let mut claim = |errs: &mut Errors, target: &str, source_name: &str| {
                 if target.is_empty() {
                     return;

@@ -29,6 +29,7 @@ fn user_name(name: &str) -> Vec<String> {
             && !domain.contains(['/', ':', '*', '?', '"', '<', '>', '|']);
         is_netbios || domain.len() <= DOMAIN_BYTES_MAX && names::dns1123_subdomain(&domain.to_lowercase()).is_empty()
     };
+
     let problem = if name.contains(|c: char| c.is_ascii_control()) {
         "must not contain control characters"
     } else if !domain.is_none_or(is_domain) {
@@ -47,28 +48,25 @@ fn user_name(name: &str) -> Vec<String> {
 pub(super) fn host_process(errs: &mut Errors, spec: &Value, path: &Path) {
     const FIELD: [&str; 3] = ["securityContext", "windowsOptions", "hostProcess"];
     let of = |holder: &Value| meta::at(holder, &FIELD).and_then(Value::as_bool);
-    let (mut all, mut on_host) = (0, 0);
+    let mut total = 0;
+    let mut on_host = 0;
+
     for (container, at) in all_containers(spec, path) {
         if let (Some(pod), Some(own)) = (of(spec), of(container))
             && pod != own
         {
-            errs.push(FieldError::invalid(
-                at.child(&FIELD.join(".")),
-                own,
-                "must be the same as the pod's hostProcess",
-            ));
+            let detail = "must be the same as the pod's hostProcess";
+            errs.push(FieldError::invalid(at.child(&FIELD.join(".")), own, detail));
         }
-        all += 1;
+        total += 1;
         on_host += usize::from(of(container).or(of(spec)) == Some(true));
     }
-    if on_host > 0 && on_host < all {
+
+    if on_host > 0 && on_host < total {
         errs.push(FieldError::invalid(path, "", "if any container is a hostProcess container, all must be"));
     }
     if on_host > 0 && !flag(spec, "hostNetwork") {
-        errs.push(FieldError::invalid(
-            path.child("hostNetwork"),
-            false,
-            "must be true if the pod has hostProcess containers",
-        ));
+        let detail = "must be true if the pod has hostProcess containers";
+        errs.push(FieldError::invalid(path.child("hostNetwork"), false, detail));
     }
 }

@@ -94,11 +94,13 @@ struct RuleValidator<'r> {
 
 impl RuleValidator<'_> {
     fn schema(&mut self, schema: &Value, path: &Path, context: NodeContext<'_>) {
-        let (rules, before) = (list(schema, RULES), self.forms.len());
+        let rules = list(schema, RULES);
+        let before = self.forms.len();
         let is_first = context.declared.is_none() && !rules.is_empty();
         let own = is_first.then(|| Declared::read(schema, context.is_object)).flatten();
         let context = NodeContext { declared: context.declared.or(own.as_ref()), ..context };
         self.parts(schema, path, context);
+
         let at = path.child(RULES);
         for (i, rule) in rules.iter().enumerate() {
             rule_fields::check(&mut self.forms, schema, rule, &at.index(i));
@@ -106,6 +108,7 @@ impl RuleValidator<'_> {
         if rules.is_empty() || self.forms.len() > before {
             return;
         }
+
         let Some(declared) = context.declared else {
             let reason = "internal error: failed to construct type information for x-kubernetes-validations rules: unable to convert structural schema to CEL declarations";
             return self.errs.push(FieldError::internal(at, reason));
@@ -125,6 +128,7 @@ impl RuleValidator<'_> {
             is_object: flag(schema, "x-kubernetes-embedded-resource"),
             uncorrelated: context.uncorrelated,
         };
+
         if let Some(values) = some(schema, "additionalProperties").filter(|values| values.is_object()) {
             let declared = context.declared.and_then(Declared::inner);
             self.schema(values, &path.child("additionalProperties"), below(values, declared));
@@ -145,6 +149,7 @@ impl RuleValidator<'_> {
         let own = declared.kind();
         let old = if flag(rule, "optionalOldSelf") { Type::optional(own.clone()) } else { own.clone() };
         let names: Declarations<'_> = vec![(SELF.into(), own), (OLD.into(), old)];
+
         let analyzed = self.compiler.analyze(text(rule, "rule"), &names, declared);
         let error = match &analyzed {
             Err(reason) => Some(format!("compilation failed: {reason}")),
@@ -164,12 +169,13 @@ impl RuleValidator<'_> {
                 false
             }
         };
-        if let (true, Some(within)) = (is_transition, context.uncorrelated) {
+
+        if is_transition && let Some(within) = context.uncorrelated {
             let within = String::from(within);
             let detail = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {within}");
             self.errs.push(FieldError::invalid(at.child("rule"), text(rule, "rule"), detail));
         }
-        if let (false, Some(optional)) = (is_transition, some(rule, "optionalOldSelf")) {
+        if !is_transition && let Some(optional) = some(rule, "optionalOldSelf") {
             let detail = "may not be set if oldSelf is not used in rule";
             self.errs.push(FieldError::invalid(at.child("optionalOldSelf"), optional.clone(), detail));
         }
@@ -177,7 +183,8 @@ impl RuleValidator<'_> {
 
     /// Validates the rule's `messageExpression`.
     fn message(&mut self, rule: &Value, at: &Path, declared: &Declared, names: &Declarations<'_>) {
-        let (expression, at) = (text(rule, "messageExpression"), at.child("messageExpression"));
+        let expression = text(rule, "messageExpression");
+        let at = at.child("messageExpression");
         if expression.is_empty() {
             return;
         }

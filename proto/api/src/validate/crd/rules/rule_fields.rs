@@ -7,7 +7,8 @@ use skiff_json::{Value, json};
 const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 pub(super) fn check(errs: &mut Errors, schema: &Value, rule: &Value, at: &Path) {
-    let (expression, message) = (text(rule, "rule").trim(), text(rule, "message"));
+    let expression = text(rule, "rule").trim();
+    let message = text(rule, "message");
     if expression.is_empty() {
         errs.push(FieldError::required(at.child("rule"), "rule is not specified"));
     } else if !message.is_empty() && message.trim().is_empty() {
@@ -18,6 +19,7 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, rule: &Value, at: &Path) 
         let detail = "message must be specified if rule contains line breaks";
         errs.push(FieldError::required(at.child("message"), detail));
     }
+
     let expression = text(rule, "messageExpression");
     if !expression.is_empty() && expression.trim().is_empty() {
         let detail = "messageExpression must be non-empty if specified";
@@ -26,7 +28,9 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, rule: &Value, at: &Path) 
     if let Some(reason) = some(rule, "reason").filter(|reason| !REASONS.iter().any(|known| reason == known)) {
         errs.push(FieldError::not_supported(at.child("reason"), reason.clone(), &REASONS));
     }
-    let (field, at) = (text(rule, "fieldPath"), at.child("fieldPath"));
+
+    let field = text(rule, "fieldPath");
+    let at = at.child("fieldPath");
     if field.is_empty() {
         return;
     }
@@ -60,13 +64,14 @@ pub(super) fn shown(rule: &Value) -> Value {
 
 /// Whether a path (`.spec.names['first name']`) resolves to a field in the schema. It cannot pass through a list.
 fn resolves(path: &str, schema: &Value) -> bool {
-    let (mut rest, mut schema) = (path, Some(schema));
+    let mut rest = path;
+    let mut schema = Some(schema);
     while !rest.is_empty() {
         let Some((name, after)) = step(rest) else { return false };
-        let properties =
+        let has_properties =
             |schema: &'_ Value| schema.get("properties").and_then(Value::as_object).is_some_and(|all| !all.is_empty());
         schema = match schema {
-            Some(here) if properties(here) => match here["properties"].get(&name) {
+            Some(here) if has_properties(here) => match here["properties"].get(&name) {
                 Some(found) => Some(found),
                 None => return false,
             },
@@ -88,8 +93,10 @@ fn step(path: &str) -> Option<(String, &str)> {
         let (name, after) = rest.split_at(rest.find(['.', '[', ']']).unwrap_or(rest.len()));
         return (!name.is_empty()).then(|| (name.to_string(), after));
     }
+
     let quoted = path.strip_prefix("['")?;
-    let (mut name, mut rest) = (String::new(), quoted.chars());
+    let mut name = String::new();
+    let mut rest = quoted.chars();
     loop {
         match rest.next()? {
             '\'' => return Some((name, rest.as_str().strip_prefix(']')?)),
