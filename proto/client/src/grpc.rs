@@ -110,6 +110,7 @@ pub fn server_address(text: &str) -> anyhow::Result<String> {
     let invalid = |reason: &str| {
         anyhow::anyhow!("{text:?} is not a server address ({reason}); write HOST, HOST:PORT or https://HOST:PORT")
     };
+
     let rest = match text.trim().split_once("://") {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => rest,
         Some(_) => return Err(invalid("servers support HTTPS only")),
@@ -119,6 +120,7 @@ pub fn server_address(text: &str) -> anyhow::Result<String> {
     if let Ok(ip) = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(rest).parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
     }
+
     let (host, port) = match rest.rsplit_once(':') {
         Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
         None => (rest, Some(DEFAULT_PORT)),
@@ -127,6 +129,7 @@ pub fn server_address(text: &str) -> anyhow::Result<String> {
     if let Ok(address) = rest.parse::<SocketAddr>() {
         return Ok(address.to_string());
     }
+
     let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
     is_name.then(|| format!("{host}:{port}")).ok_or_else(|| invalid("the host is neither a name nor an IP address"))
 }

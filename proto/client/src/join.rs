@@ -17,18 +17,23 @@ const LOG_WAIT_AFTER: Duration = Duration::from_secs(1);
 
 /// Sends a join request. `addr` is the value of `--server` or `--join`.
 pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow::Result<pb::JoinAnswer> {
-    let (addr, started, mut is_logged) = (&grpc::server_address(addr)?, Instant::now(), false);
+    let addr = &grpc::server_address(addr)?;
+    let started = Instant::now();
+    let mut is_logged = false;
     let is_default_port = addr.ends_with(&format!(":{}", grpc::DEFAULT_PORT));
+
     loop {
         let channel = grpc::with_tls(addr, skiff_identity::joining_client(&token.ca_hash)?, grpc::FAST_KEEPALIVE)?;
         let status = match grpc::client(channel).join(request.clone()).await {
             Ok(response) => return Ok(response.into_inner()),
             Err(status) => status,
         };
+
         let error = grpc::status_to_error(addr, &status);
         if status.code() == tonic::Code::FailedPrecondition || format!("{error:#}").contains("another cluster") {
             return Err(error);
         }
+
         let is_server = std::error::Error::source(&status).is_none() && status.code() == tonic::Code::Unavailable;
         let timeout = if is_server || is_default_port { JOIN_TIMEOUT } else { OTHER_PORT_JOIN_TIMEOUT };
         if started.elapsed() > timeout {
@@ -38,7 +43,9 @@ pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow
             );
             return Err(if is_server { error } else { anyhow::anyhow!("{hint}: {}", error.root_cause()) });
         }
-        if timeout == JOIN_TIMEOUT && started.elapsed() > LOG_WAIT_AFTER && !std::mem::replace(&mut is_logged, true) {
+
+        if timeout == JOIN_TIMEOUT && started.elapsed() > LOG_WAIT_AFTER && !is_logged {
+            is_logged = true;
             tracing::warn!("cannot join yet, retrying for {} s: {error:#}", JOIN_TIMEOUT.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

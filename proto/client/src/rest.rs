@@ -146,7 +146,8 @@ impl Api {
     }
 
     fn new(Selected { context, cluster, user }: Selected) -> anyhow::Result<Api> {
-        let (server, ca) = (Server::of(&cluster)?, cluster.pem("certificate-authority")?);
+        let server = Server::of(&cluster)?;
+        let ca = cluster.pem("certificate-authority")?;
         // As in kubectl, credentials are never sent without TLS.
         let credentials = if server.is_plain { Default::default() } else { user::credentials(&user, &cluster)? };
         let user::Credentials { token, certificate } = credentials;
@@ -190,6 +191,7 @@ impl Api {
         let mut file = tokio::fs::File::open(archive)
             .await
             .with_context(|| format!("opening the archive {}", archive.display()))?;
+
         let (send, chunks) = tokio::sync::mpsc::channel(4);
         let read = tokio::spawn(async move {
             loop {
@@ -202,9 +204,10 @@ impl Api {
                 }
             }
         });
-        let response_value = self.put_chunks(chunks, on_bytes).await;
+
+        let response = self.put_chunks(chunks, on_bytes).await;
         read.await?.with_context(|| format!("reading the archive {}", archive.display()))?;
-        response_value
+        response
     }
 
     /// Uploads an image archive from a stream of chunks. `on_bytes` receives the size of each.
@@ -215,8 +218,8 @@ impl Api {
     ) -> anyhow::Result<Vec<fleet::ImageRecord>> {
         let stream = tokio_stream::wrappers::ReceiverStream::new(chunks);
         let stream = futures_util::StreamExt::inspect(stream, move |chunk| on_bytes(chunk.data.len() as u64));
-        let response_value = crate::grpc::client(self.grpc()?).put_image(stream).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().images)
+        let response = crate::grpc::client(self.grpc()?).put_image(stream).await;
+        Ok(response.map_err(|status| crate::grpc::status_to_error(self.host(), &status))?.into_inner().images)
     }
 
     /// Has a server pull an image from its registry and store it for the cluster. `docker_config` may be empty.
@@ -227,9 +230,10 @@ impl Api {
         mut on_progress: impl FnMut(&fleet::PullProgress),
     ) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::PullRequest { reference: reference.to_owned(), docker_config: docker_config.into() };
-        let response_value = crate::grpc::client(self.grpc()?).pull_image(request).await;
+        let response = crate::grpc::client(self.grpc()?).pull_image(request).await;
         let explain = |status| crate::grpc::status_to_error(self.host(), &status);
-        let mut updates = response_value.map_err(explain)?.into_inner();
+        let mut updates = response.map_err(explain)?.into_inner();
+
         loop {
             let progress = updates
                 .message()
@@ -245,35 +249,35 @@ impl Api {
 
     /// Lists the images stored in the cluster.
     pub async fn images(&self) -> anyhow::Result<Vec<fleet::ImageRecord>> {
-        let response_value = crate::grpc::client(self.grpc()?).images(fleet::ImageRequest::default()).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().images)
+        let response = crate::grpc::client(self.grpc()?).images(fleet::ImageRequest::default()).await;
+        Ok(response.map_err(|status| crate::grpc::status_to_error(self.host(), &status))?.into_inner().images)
     }
 
     /// Removes an image name from the cluster.
     pub async fn remove_image(&self, reference: &str) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::ImageRequest { reference: reference.to_owned(), ..Default::default() };
-        let response_value = crate::grpc::client(self.grpc()?).remove_image(request).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner())
+        let response = crate::grpc::client(self.grpc()?).remove_image(request).await;
+        Ok(response.map_err(|status| crate::grpc::status_to_error(self.host(), &status))?.into_inner())
     }
 
     /// Lists the cluster's servers.
     pub async fn members(&self) -> anyhow::Result<Vec<fleet::Member>> {
-        let response_value = crate::grpc::client(self.grpc()?).members(fleet::MembersRequest {}).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().members)
+        let response = crate::grpc::client(self.grpc()?).members(fleet::MembersRequest {}).await;
+        Ok(response.map_err(|status| crate::grpc::status_to_error(self.host(), &status))?.into_inner().members)
     }
 
     /// Removes a server from the cluster and returns the remaining members.
     pub async fn remove_member(&self, name: &str) -> anyhow::Result<Vec<fleet::Member>> {
         let request = fleet::MemberName { name: name.to_owned() };
-        let response_value = crate::grpc::client(self.grpc()?).remove_member(request).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().members)
+        let response = crate::grpc::client(self.grpc()?).remove_member(request).await;
+        Ok(response.map_err(|status| crate::grpc::status_to_error(self.host(), &status))?.into_inner().members)
     }
 
     /// Runs a CA rotation step (none if `step` is empty) and returns the rotation status.
     pub async fn rotation(&self, step: &str) -> anyhow::Result<fleet::Rotation> {
         let request = fleet::RotationStep { step: step.to_owned() };
-        let response_value = crate::grpc::client(self.grpc()?).rotate_authority(request).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner())
+        let response = crate::grpc::client(self.grpc()?).rotate_authority(request).await;
+        Ok(response.map_err(|status| crate::grpc::status_to_error(self.host(), &status))?.into_inner())
     }
 
     /// Returns the client certificate chain as PEM, or `None` with token authentication.
@@ -519,9 +523,10 @@ fn impersonation_headers(user: &Value) -> Vec<(String, String)> {
         let list = value.as_array().cloned().unwrap_or_default();
         list.iter().filter_map(Value::as_str).map(String::from).collect()
     };
-    let one = |field: &str, header: &str| files::scalar(&user[field]).map(|text| (header.to_owned(), text));
-    let mut headers: Vec<_> = one("as", "impersonate-user").into_iter().collect();
-    headers.extend(one("as-uid", "impersonate-uid"));
+
+    let header_of = |field: &str, header: &str| files::scalar(&user[field]).map(|text| (header.to_owned(), text));
+    let mut headers: Vec<_> = header_of("as", "impersonate-user").into_iter().collect();
+    headers.extend(header_of("as-uid", "impersonate-uid"));
     headers.extend(texts(&user["as-groups"]).into_iter().map(|group| ("impersonate-group".to_owned(), group)));
     for (key, values) in user["as-user-extra"].as_object().into_iter().flatten() {
         let name = format!("impersonate-extra-{}", key.replace('%', "%25").replace('/', "%2f"));

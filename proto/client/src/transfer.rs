@@ -34,7 +34,8 @@ fn chunks(
 
 /// Streams the archive of an unpacked image, tagged only with these full names.
 pub fn send_as(store: &ImageStore, reference: String, names: Vec<String>) -> mpsc::Receiver<pb::ImageChunk> {
-    let (store, image) = (store.clone(), reference.clone());
+    let store = store.clone();
+    let image = reference.clone();
     chunks(reference, move |to| store.export_as(&image, Some(&names), to))
 }
 
@@ -93,7 +94,8 @@ pub async fn fetch_unpacked(
     record: &pb::ImageRecord,
     meter: &ProgressMeter<'_>,
 ) -> anyhow::Result<ImageRecord> {
-    let (writing, architecture) = (store.writing(), store.architecture());
+    let writing = store.writing();
+    let architecture = store.architecture();
     // An older server reports an index without identifying the manifest blob, so all blobs are fetched.
     let lists_manifest = record.blobs.contains(&record.manifest);
     let documents = request(record, architecture, |blob| {
@@ -141,6 +143,7 @@ async fn receive<T: Send + 'static>(
     let reference = request.reference.clone();
     let mut stream = grpc::client(channel).image(request).await?.into_inner();
     let (send, receive) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
+
     let copy = async move {
         while let Some(chunk) = stream.message().await? {
             if let Some(meter) = meter {
@@ -152,9 +155,10 @@ async fn receive<T: Send + 'static>(
         }
         Ok::<_, tonic::Status>(())
     };
-    let (copied, taken) = tokio::join!(copy, read_archive(store, receive, read));
+
+    let (copied, imported) = tokio::join!(copy, read_archive(store, receive, read));
     copied.with_context(|| format!("receiving the image {reference}"))?;
-    taken
+    imported
 }
 
 /// A blocking reader over a chunk channel.

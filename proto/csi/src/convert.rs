@@ -55,7 +55,7 @@ impl<'a> CsiVolume<'a> {
 
     /// Whether several nodes may attach it at once.
     pub fn is_multi_node(self) -> bool {
-        let has = |mode: &str| self.spec.access_modes.iter().flatten().any(|one| one == mode);
+        let has = |mode: &str| self.spec.access_modes.iter().flatten().any(|listed| listed == mode);
         // Consistent with [`capability`]: a single-writer volume is exclusive to one node.
         has("ReadWriteMany") || has("ReadOnlyMany") && !has("ReadWriteOnce")
     }
@@ -77,7 +77,7 @@ pub fn is_block(spec: &PersistentVolumeSpec) -> bool {
 
 /// The CSI capability for a volume's most permissive access mode.
 pub fn capability(spec: &PersistentVolumeSpec, fs_type: Option<&str>) -> VolumeCapability {
-    let has = |mode: &str| spec.access_modes.iter().flatten().any(|one| one == mode);
+    let has = |mode: &str| spec.access_modes.iter().flatten().any(|listed| listed == mode);
     let modes = [
         ("ReadWriteMany", MULTI_NODE_MULTI_WRITER),
         ("ReadWriteOnce", SINGLE_NODE_MULTI_WRITER),
@@ -85,6 +85,7 @@ pub fn capability(spec: &PersistentVolumeSpec, fs_type: Option<&str>) -> VolumeC
         ("ReadOnlyMany", MULTI_NODE_READER_ONLY),
     ];
     let number = modes.into_iter().find(|(mode, _)| has(mode)).map_or(SINGLE_NODE_WRITER, |(_, number)| number);
+
     let mount = MountVolume {
         fs_type: fs_type.unwrap_or_default().into(),
         mount_flags: spec.mount_options.clone().unwrap_or_default(),
@@ -109,7 +110,7 @@ impl VolumeCapability {
 
 impl Capabilities {
     pub fn has(&self, number: i32) -> bool {
-        self.capabilities.iter().any(|one| one.rpc == Some(Numbered { number }))
+        self.capabilities.iter().any(|capability| capability.rpc == Some(Numbered { number }))
     }
 }
 

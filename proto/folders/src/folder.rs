@@ -57,8 +57,8 @@ pub fn is_id(name: &str) -> bool {
 }
 
 /// Whether one path is the other or lies below it.
-pub fn overlaps(one: &str, other: &str) -> bool {
-    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
+pub fn overlaps(path: &str, other: &str) -> bool {
+    Path::new(path).starts_with(other) || Path::new(other).starts_with(path)
 }
 
 /// What a node finds at a folder's path. `POST /folders/states` maps a list of folders to a list of these.

@@ -122,9 +122,10 @@ impl Report {
     pub fn with_verdict(self) -> Report {
         let has_unknown_site = self.sites.iter().any(|site| site.state == SiteState::Unknown);
         let severities = self.problems.iter().map(|problem| problem.severity);
-        let severity = severities.chain(has_unknown_site.then_some(Severity::Unknown)).max_by_key(|one| one.rank());
+        let severity = severities.chain(has_unknown_site.then_some(Severity::Unknown)).max_by_key(|level| level.rank());
 
-        let is_starting = self.problems.iter().any(|one| matches!(one.kind, Kind::WorkloadDown | Kind::SiteDown));
+        let is_starting =
+            self.problems.iter().any(|problem| matches!(problem.kind, Kind::WorkloadDown | Kind::SiteDown));
         let scope = match self.namespaces.as_deref() {
             None => String::new(),
             Some([]) => " on this machine".into(),

@@ -151,6 +151,7 @@ impl Ca {
         // RFC 5280, 4.2.1.1 requires it, and Python rejects a certificate without it since 3.13.
         params.use_authority_key_identifier_extension = true;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
         let mut name = |common: &str, group: Option<&str>| {
             params.distinguished_name.push(DnType::CommonName, common);
             if let Some(group) = group {
@@ -171,6 +172,7 @@ impl Ca {
             Subject::Node { name: node } => name(&format!("system:node:{node}"), Some("system:nodes")),
             Subject::User { name: user, group } => name(user, group.as_deref()),
         }
+
         let certificate = params.signed_by(key, &self.issuer)?;
         // Append the CA certificate, so that a joining machine can compare its hash with the token's.
         Ok(format!("{}{}", certificate.pem(), self.pair.certificate))
@@ -215,7 +217,8 @@ impl CertPair {
         let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;
         let validity = certificate.validity();
-        let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+        let from = validity.not_before.timestamp();
+        let to = validity.not_after.timestamp();
         Some(from..=from.saturating_add(to.saturating_sub(from) / 2))
     }
 }

@@ -46,10 +46,11 @@ struct Request {
 
 impl Request {
     fn parse(request: &str) -> Result<Request, Error> {
-        let bad = || Error::Pem("a certificate request".into());
-        let (_, pem) = x509_parser::pem::parse_x509_pem(request.as_bytes()).map_err(|_| bad())?;
-        let (_, read) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| bad())?;
+        let malformed = || Error::Pem("a certificate request".into());
+        let (_, pem) = x509_parser::pem::parse_x509_pem(request.as_bytes()).map_err(|_| malformed())?;
+        let (_, read) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| malformed())?;
         read.verify_signature().map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
+
         let info = &read.certification_request_info;
         // The subject that is authorized here must be exactly what other parsers see.
         let text = |part: &x509_parser::x509::AttributeTypeAndValue<'_>| part.as_str().map(str::to_owned).ok();
@@ -57,6 +58,7 @@ impl Request {
         if !is_readable || info.subject.iter_common_name().count() > 1 {
             return Err(Error::BadSubject);
         }
+
         let mut names = Vec::new();
         for extension in read.requested_extensions().into_iter().flatten() {
             if let ParsedExtension::SubjectAlternativeName(all) = extension {
@@ -65,6 +67,7 @@ impl Request {
                 }
             }
         }
+
         let requester = CsrSubject {
             name: info.subject.iter_common_name().next().and_then(text).unwrap_or_default(),
             organizations: info.subject.iter_organization().filter_map(text).collect(),
@@ -106,6 +109,7 @@ impl Ca {
     /// The request is invalid, uses the servers' reserved name, or has an unsupported usage.
     pub fn sign_csr(&self, request: &str, usages: &[String], life: SignedDuration) -> Result<String, Error> {
         let csr = Request::parse(request)?;
+
         let mut params = CertificateParams::default();
         params.use_authority_key_identifier_extension = true;
         params.subject_alt_names.clone_from(&csr.names);
@@ -116,6 +120,7 @@ impl Ca {
                 return Err(Error::ReservedName(name.as_str().to_owned()));
             }
         }
+
         params.not_after = validity(Timestamp::now(), life)?.1;
         params.not_before = params.not_after - life.unsigned_abs() - BACKDATE.unsigned_abs();
         for usage in usages {
@@ -127,6 +132,7 @@ impl Ca {
                 other => return Err(Error::BadUsage(other.to_owned())),
             }
         }
+
         let certificate = params.signed_by(&csr, &self.issuer)?;
         let certificate = self.with_csr_subject(certificate.der(), &csr)?;
         let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);

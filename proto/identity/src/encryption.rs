@@ -86,7 +86,8 @@ impl EncryptionKey {
     /// # Errors
     /// Fails if the system random number generator fails.
     pub fn generate() -> Result<EncryptionKey, Error> {
-        let (mut id, mut key) = ([0; ID_BYTES], [0; KEY_BYTES]);
+        let mut id = [0; ID_BYTES];
+        let mut key = [0; KEY_BYTES];
         random(&mut id)?;
         random(&mut key)?;
         Ok(EncryptionKey { id: KeyId(id), key, made: Timestamp::now() })
@@ -245,14 +246,17 @@ impl Keyring {
         let Some((id, cipher)) = ready.keys.current.and_then(|id| ready.ciphers.get_key_value(&id)) else {
             return Ok(None);
         };
+
         let mut nonce = [0; NONCE_LEN];
         random(&mut nonce)?;
+
         let mut sealed = Vec::with_capacity(HEAD_BYTES + value.len() + AES_256_GCM.tag_len());
         sealed.extend_from_slice(MARK);
         sealed.push(VERSION);
         sealed.extend_from_slice(&id.0);
         sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(value);
+
         let tag = cipher
             .seal_in_place_separate_tag(
                 Nonce::assume_unique_for_key(nonce),

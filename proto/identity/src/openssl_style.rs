@@ -27,6 +27,7 @@ fn parse<'d>(der: &'d CertificateDer<'_>) -> Option<X509Certificate<'d>> {
 pub fn is_trusted(leaf: &CertificateDer<'_>, side: Side, cas: &[CertificateDer<'_>], now: UnixTime) -> bool {
     let now = i64::try_from(now.as_secs()).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
     let (Some(leaf), Some(now)) = (parse(leaf), now) else { return false };
+
     let allows_use = leaf.extensions().iter().all(|extension| match (extension.parsed_extension(), side) {
         (ParsedExtension::ExtendedKeyUsage(usage), Side::Client) => usage.client_auth || usage.any,
         (ParsedExtension::ExtendedKeyUsage(usage), Side::Server) => usage.server_auth || usage.any,
@@ -39,12 +40,14 @@ pub fn is_trusted(leaf: &CertificateDer<'_>, side: Side, cas: &[CertificateDer<'
         (ParsedExtension::ParseError { .. }, _) => false,
         _ => !extension.critical,
     });
+
     let has_signed = |ca: X509Certificate<'_>| {
         ca.subject().as_raw() == leaf.issuer().as_raw()
             && ca.is_ca()
             && matches!(ca.name_constraints(), Ok(None))
             && is_signed_by(&leaf, ca.public_key())
     };
+
     (leaf.version() == X509Version::V1 || leaf.is_ca())
         && allows_use
         && leaf.validity().is_valid_at(now)
@@ -84,7 +87,8 @@ pub(crate) fn verify_handshake(
     is_tls13: bool,
 ) -> Result<HandshakeSignatureValid, Error> {
     let certificate = parse(certificate).ok_or(CertificateError::BadEncoding)?;
-    let (key, algorithms) = (certificate.public_key(), provider().signature_verification_algorithms);
+    let key = certificate.public_key();
+    let algorithms = provider().signature_verification_algorithms;
     if is_tls13 {
         let key = SubjectPublicKeyInfoDer::from(key.raw);
         return rustls::crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms);

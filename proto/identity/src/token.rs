@@ -68,23 +68,25 @@ impl fmt::Display for Token {
 impl FromStr for Token {
     type Err = Error;
     fn from_str(text: &str) -> Result<Token, Error> {
-        let bad = |what: &str| Error::BadToken(what.to_owned());
-        let rest = text.trim().strip_prefix('K').ok_or_else(|| bad("it does not start with K"))?;
+        let invalid = |reason: &str| Error::BadToken(reason.to_owned());
+        let rest = text.trim().strip_prefix('K').ok_or_else(|| invalid("it does not start with K"))?;
         let parts: Vec<_> = rest.split('.').collect();
         let [ca_hash, role, id, secret] = parts[..] else {
-            return Err(bad("it does not have four parts joined by dots"));
+            return Err(invalid("it does not have four parts joined by dots"));
         };
+
         let role = match role {
             "agent" => Role::Agent,
             "server" => Role::Server,
-            _ => return Err(bad("its second part is neither `agent` nor `server`")),
+            _ => return Err(invalid("its second part is neither `agent` nor `server`")),
         };
-        let plain = |s: &str| s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+
+        let is_plain = |s: &str| s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
         if ca_hash.len() != 64 || !ca_hash.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return Err(bad("its CA hash is not 64 hexadecimal digits"));
+            return Err(invalid("its CA hash is not 64 hexadecimal digits"));
         }
-        if id.len() != 6 || secret.len() != 16 || !plain(id) || !plain(secret) {
-            return Err(bad("its ID or secret is malformed"));
+        if id.len() != 6 || secret.len() != 16 || !is_plain(id) || !is_plain(secret) {
+            return Err(invalid("its ID or secret is malformed"));
         }
         Ok(Token { ca_hash: ca_hash.to_ascii_lowercase(), role, id: id.into(), secret: secret.into() })
     }

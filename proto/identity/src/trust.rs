@@ -37,7 +37,8 @@ struct TrustedCas {
 impl TrustedCas {
     fn new(pem: &str) -> Result<TrustedCas, Error> {
         let verifier = |e: &dyn std::fmt::Display| Error::Verifier(e.to_string());
-        let (roots, mut names) = (roots(pem)?, Vec::new());
+        let roots = roots(pem)?;
+        let mut names = Vec::new();
         for der in certificates(pem)? {
             let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|e| Error::Pem(e.to_string()))?;
             names.push(certificate.subject().as_raw().to_vec());

@@ -24,14 +24,17 @@ pub fn generate_key() -> Result<String, Error> {
 pub fn request(key: &str, name: &str, groups: &[String]) -> Result<String, Error> {
     let key = KeyPair::from_pem_and_sign_algo(key, &rcgen::PKCS_RSA_SHA256)?;
     let attributes = groups.iter().map(|group| (ORGANIZATION, group.as_str())).chain([(COMMON_NAME, name)]);
+
     let info = yasna::construct_der(|writer| {
         writer.write_sequence(|info| {
             info.next().write_u8(0);
-            info.next().write_sequence(|subject| attributes.for_each(|one| write_attribute(subject.next(), one)));
+            info.next()
+                .write_sequence(|subject| attributes.for_each(|attribute| write_attribute(subject.next(), attribute)));
             info.next().write_der(&key.subject_public_key_info());
             info.next().write_tagged_implicit(yasna::Tag::context(0), |extensions| extensions.write_set_of(|_| {}));
         });
     });
+
     let signature = key.sign(&info)?;
     let der = yasna::construct_der(|writer| {
         writer.write_sequence(|request| {

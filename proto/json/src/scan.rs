@@ -87,7 +87,9 @@ impl Scanner<'_> {
     }
 
     fn object(&mut self, start: usize, depth: usize) -> Option<usize> {
-        let (slot, mut at, mut len) = (self.objects.len(), start, 1);
+        let slot = self.objects.len();
+        let mut at = start;
+        let mut len = 1;
         self.objects.push(Extent::default());
         loop {
             (self.byte(at + 1)? == b'"').then_some(())?;
@@ -136,8 +138,10 @@ pub(crate) fn plain_len(bytes: &[u8]) -> usize {
 /// The offset after a valid string, and whether it has escapes.
 #[inline]
 fn string_end(text: &str, start: usize) -> Option<(usize, bool)> {
-    let (bytes, mut at) = (text.as_bytes(), start + 1);
-    let (mut is_escaped, mut has_code_points) = (false, false);
+    let bytes = text.as_bytes();
+    let mut at = start + 1;
+    let mut is_escaped = false;
+    let mut has_code_points = false;
     loop {
         at += plain_len(&bytes[at..]);
         match (bytes.get(at)?, bytes.get(at + 1)) {
@@ -146,7 +150,8 @@ fn string_end(text: &str, start: usize) -> Option<(usize, bool)> {
             (b'\\', Some(b'u')) => has_code_points = true,
             _ => return None,
         }
-        (is_escaped, at) = (true, at + 2);
+        is_escaped = true;
+        at += 2;
     }
     (!has_code_points || unescape(&text[start..=at]).is_some()).then_some((at + 1, is_escaped))
 }
@@ -188,6 +193,7 @@ impl<'d> Tokens<'d> {
         const SCANNED: &str = "the document was validated";
         let text = &*self.document.text;
         let at = self.at + usize::from(matches!(text.as_bytes()[self.at], b',' | b':'));
+
         let (token, end) = match text.as_bytes()[at] {
             b'"' => match string_end(text, at).expect(SCANNED) {
                 (end, false) => (Token::Text(text[at + 1..end - 1].into()), end),
@@ -196,7 +202,8 @@ impl<'d> Tokens<'d> {
             b'{' if text.as_bytes()[at + 1] == b'}' => (Token::EmptyObject, at + 2),
             b'{' => {
                 let Extent { end, next, .. } = self.document.objects[self.object as usize];
-                (Token::Object(std::mem::replace(&mut self.object, next)), end as usize)
+                let object = std::mem::replace(&mut self.object, next);
+                (Token::Object(object), end as usize)
             }
             b'[' => (Token::Array, at + 1),
             b']' | b'}' => (Token::End, at + 1),
@@ -205,6 +212,7 @@ impl<'d> Tokens<'d> {
             b'n' => (Token::Null, at + 4),
             _ => number(text, at).map(|(number, end)| (Token::Number(number), end)).expect(SCANNED),
         };
+
         self.at = end;
         token
     }

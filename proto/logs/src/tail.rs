@@ -31,8 +31,8 @@ impl Tail {
 
     /// The kept lines, in their order.
     pub fn into_lines(self) -> impl Iterator<Item = Line> {
-        let kept: BTreeMap<_, _> = self.groups.into_values().flatten().collect();
-        kept.into_values().map(Rc::unwrap_or_clone)
+        let lines: BTreeMap<_, _> = self.groups.into_values().flatten().collect();
+        lines.into_values().map(Rc::unwrap_or_clone)
     }
 }
 

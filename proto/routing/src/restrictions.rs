@@ -152,8 +152,8 @@ pub struct Restriction<'a> {
 
 impl<'a> Restriction<'a> {
     pub fn find(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Restriction<'a>> {
-        let one = |(annotation, value)| Some(Restriction { scope: scope(annotation, value)?, annotation });
-        annotations.into_iter().filter_map(one).min_by_key(|found| std::cmp::Reverse(found.scope))
+        let restriction = |(annotation, value)| Some(Restriction { scope: scope(annotation, value)?, annotation });
+        annotations.into_iter().filter_map(restriction).min_by_key(|found| std::cmp::Reverse(found.scope))
     }
 }
 

@@ -51,7 +51,7 @@ impl Cidr {
         let all = Cidr::list(text)?;
         match all[..] {
             [_] => Ok(all),
-            [one, other] if !one.is_of_family(other.base()) => Ok(all),
+            [first, second] if !first.is_of_family(second.base()) => Ok(all),
             _ => Err(BadCidr { text: text.to_owned(), reason: "at most one IPv4 and one IPv6 range are allowed" }),
         }
     }

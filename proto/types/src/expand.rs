@@ -28,6 +28,7 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
             out.push('$');
         }
     }
+
     out.push_str(rest);
     out
 }

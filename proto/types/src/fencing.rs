@@ -123,11 +123,11 @@ pub fn only_node(volume: &PersistentVolume) -> Option<&str> {
     for term in &required.node_selector_terms {
         let expressions = term.match_expressions.iter().chain(&term.match_fields).flatten();
         let names = expressions.filter(|e| ["kubernetes.io/hostname", "metadata.name"].contains(&&*e.key));
-        let one = names.filter(|e| e.operator == "In").find_map(|e| match e.values.as_deref() {
+        let node = names.filter(|e| e.operator == "In").find_map(|e| match e.values.as_deref() {
             Some([name]) => Some(name.as_str()),
             _ => None,
         });
-        nodes.insert(one?);
+        nodes.insert(node?);
     }
     if nodes.len() == 1 { nodes.pop_first() } else { None }
 }

@@ -93,6 +93,7 @@ impl Template {
         let mut rest = wrapped.as_str();
         // Unfinished ranges, the innermost last; the first entry is the template itself.
         let mut open: Vec<(Vec<Step>, Vec<Node>)> = vec![(Vec::new(), Vec::new())];
+
         while !rest.is_empty() {
             let node = match rest.strip_prefix('{') {
                 None => {
@@ -117,8 +118,10 @@ impl Template {
                     }
                 }
             };
-            open.last_mut().ok_or("{end} without {range}")?.1.push(node);
+            let (_, nodes) = open.last_mut().ok_or("{end} without {range}")?;
+            nodes.push(node);
         }
+
         match open.pop() {
             Some((_, nodes)) if open.is_empty() => Ok(Template(nodes)),
             _ => Err("{range} without {end}".into()),
@@ -134,7 +137,8 @@ impl Template {
 
 /// Finds the closing brace, ignoring braces in quotes.
 fn closing(text: &str) -> Option<usize> {
-    let (mut quote, mut escaped) = (None, false);
+    let mut quote = None;
+    let mut escaped = false;
     for (at, c) in text.char_indices() {
         match (quote, c) {
             _ if escaped => escaped = false,
@@ -212,7 +216,9 @@ fn field(chars: &mut Peekable<Chars<'_>>) -> String {
 
 /// Reads up to the matching closing bracket.
 fn inside(chars: &mut Peekable<Chars<'_>>, path: &str) -> Result<String, InvalidJsonPath> {
-    let (mut depth, mut quote, mut text) = (1, None, String::new());
+    let mut depth = 1;
+    let mut quote = None;
+    let mut text = String::new();
     for c in chars.by_ref() {
         match (quote, c) {
             (Some(q), c) if q == c => quote = None,
@@ -238,6 +244,7 @@ fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
     if text == "*" {
         return Ok(Step::All);
     }
+
     let is_quoted = |quote: char| text.starts_with(quote) && text.ends_with(quote) && text.matches(quote).count() == 2;
     if is_quoted('"') || is_quoted('\'') {
         return Ok(Step::Field(text[1..text.len() - 1].replace('\\', "")));
@@ -245,6 +252,7 @@ fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
     if text.contains(',') {
         return Ok(Step::Union(text.split(',').map(bracket).collect::<Result<_, InvalidJsonPath>>()?));
     }
+
     let number =
         |t: &str| t.trim().parse::<i64>().ok().ok_or_else(|| format!("[{text}] is not an index, slice or quoted name"));
     if text.contains(':') {
@@ -259,7 +267,8 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
     let Some((left, operator, right)) = comparison(text) else {
         return Ok(Step::Filter(parse_path(text.trim())?, None));
     };
-    let (left, right) = (left.trim(), right.trim());
+    let left = left.trim();
+    let right = right.trim();
     let operand = if right.starts_with(['@', '$']) {
         Operand::Path(parse_path(right)?)
     } else if right.starts_with(['"', '\'']) {
@@ -332,6 +341,7 @@ fn take<'v>(step: &Step, root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
             _ => Vec::new(),
         }
     };
+
     let list = value.as_array().map_or(&[][..], Vec::as_slice);
     let place = |index: i64| if index < 0 { index + list.len() as i64 } else { index };
     match step {
@@ -341,7 +351,8 @@ fn take<'v>(step: &Step, root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
         Step::Index(index) => usize::try_from(place(*index)).ok().and_then(|i| list.get(i)).into_iter().collect(),
         Step::Slice(from, to, stride) => {
             let clamp = |bound: i64| place(bound).clamp(0, list.len() as i64) as usize;
-            let (from, to) = (clamp(from.unwrap_or(0)), to.map_or(list.len(), clamp));
+            let from = clamp(from.unwrap_or(0));
+            let to = to.map_or(list.len(), clamp);
             list.get(from..to).unwrap_or_default().iter().step_by(*stride as usize).collect()
         }
         Step::Union(steps) => steps.iter().flat_map(|s| take(s, root, value)).collect(),
@@ -361,11 +372,13 @@ fn take<'v>(step: &Step, root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
 fn matches(path: &[Step], test: Option<&(String, Operand)>, root: &Value, value: &Value) -> bool {
     let left = walk(path, root, value).first().copied();
     let Some((operator, operand)) = test else { return left.is_some() };
+
     let right = match operand {
         Operand::Literal(value) => Some(value),
         Operand::Path(path) => walk(path, root, value).first().copied(),
     };
     let (Some(left), Some(right)) = (left, right) else { return false };
+
     let order = match (left.as_f64(), right.as_f64()) {
         (Some(a), Some(b)) => a.partial_cmp(&b),
         _ => left.as_str().zip(right.as_str()).map(|(a, b)| a.cmp(b)),

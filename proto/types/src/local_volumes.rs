@@ -79,7 +79,7 @@ pub fn should_reclaim(volume: &PersistentVolume) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_ref());
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_ref());
     volume.metadata.deletion_timestamp.is_some()
-        && volume.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER)
+        && volume.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
         && !is(phase, "Bound")
         && is(policy, "Delete")
 }

@@ -61,6 +61,7 @@ impl Quantity {
         if text.is_empty() {
             return Err(QuantityError::Format);
         }
+
         let (negative, digits) = match text.as_bytes()[0] {
             b'-' => (true, &text[1..]),
             b'+' => (false, &text[1..]),
@@ -71,15 +72,17 @@ impl Quantity {
         if number.is_empty() || !is_suffix_shaped(suffix) {
             return Err(QuantityError::Format);
         }
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if fraction.contains('.') || (whole.is_empty() && fraction.is_empty()) {
+
+        let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if fraction.contains('.') || (integer.is_empty() && fraction.is_empty()) {
             return Err(QuantityError::Format);
         }
+
         let (scale, format) = Scale::of(suffix).ok_or(QuantityError::Suffix)?;
         // As upstream, only the binary family is capped at 2^63. The others extend to the limit of exact
         // representation.
-        let most = if format == Format::Binary { MAX_BINARY } else { MAX };
-        let nanos = scaled(whole, fraction, scale).min(most);
+        let limit = if format == Format::Binary { MAX_BINARY } else { MAX };
+        let nanos = scaled(integer, fraction, scale).min(limit);
         Ok(Quantity { nanos: if negative { -nanos } else { nanos }, format })
     }
 
@@ -142,7 +145,8 @@ fn clamp(n: i128) -> i64 {
 }
 
 fn div_up(n: i128, by: i128) -> i128 {
-    let (quotient, rest) = (n / by, n % by);
+    let quotient = n / by;
+    let rest = n % by;
     if rest == 0 { quotient } else { quotient + n.signum() }
 }
 
@@ -172,21 +176,24 @@ impl Scale {
 }
 
 /// `whole.fraction` times the scale, in nanos. Rounds up and saturates.
-fn scaled(whole: &str, fraction: &str, scale: Scale) -> i128 {
+fn scaled(integer: &str, fraction: &str, scale: Scale) -> i128 {
     // Further digits cannot affect the result.
     const DIGITS_MAX: usize = 36;
+
     let (multiplier, exp) = match scale {
         Scale::Binary(bits) => (1i128 << bits, 0),
         // Beyond these exponents the result saturates anyway.
         Scale::Decimal(exp) => (1, exp.clamp(-1000, 1000)),
     };
-    let significant = &fraction[..fraction.len().min(DIGITS_MAX.saturating_sub(whole.len().min(DIGITS_MAX)))];
-    let lost = fraction[significant.len()..].bytes().any(|c| c != b'0');
-    let mantissa = whole
+
+    let significant = &fraction[..fraction.len().min(DIGITS_MAX.saturating_sub(integer.len().min(DIGITS_MAX)))];
+    let has_lost_digits = fraction[significant.len()..].bytes().any(|c| c != b'0');
+    let mantissa = integer
         .bytes()
         .chain(significant.bytes())
         .try_fold(0i128, |n, c| n.checked_mul(10)?.checked_add(i128::from(c - b'0')));
     let Some(mantissa) = mantissa.and_then(|m| m.checked_mul(multiplier)) else { return MAX };
+
     let power = 9 + exp - significant.len() as i32;
     let nanos = if power >= 0 {
         u32::try_from(power)
@@ -200,7 +207,7 @@ fn scaled(whole: &str, fraction: &str, scale: Scale) -> i128 {
             None => i128::from(mantissa != 0),
         }
     };
-    if lost && nanos == 0 { 1 } else { nanos.min(MAX) }
+    if has_lost_digits && nanos == 0 { 1 } else { nanos.min(MAX) }
 }
 
 /// The largest quantity of the binary family: 2^63-1 units.
@@ -220,6 +227,7 @@ impl fmt::Display for Quantity {
             Format::Binary => Format::Decimal,
             other => other,
         };
+
         if format == Format::Binary {
             let mut units = self.nanos / NANO;
             let mut suffix = "";
@@ -234,12 +242,15 @@ impl fmt::Display for Quantity {
             }
             return write!(f, "{units}{suffix}");
         }
-        let (mut mantissa, mut exp) = (self.nanos, -9);
+
+        let mut mantissa = self.nanos;
+        let mut exp = -9;
         // Exponent notation continues beyond the largest suffix.
         while mantissa % 1000 == 0 && (exp < 18 || format == Format::Exponent) {
             mantissa /= 1000;
             exp += 3;
         }
+
         match format {
             Format::Exponent if exp != 0 => write!(f, "{mantissa}e{exp}"),
             _ => {

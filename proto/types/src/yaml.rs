@@ -29,6 +29,7 @@ fn block(value: &Value, indent: usize, out: &mut String) {
                 if index > 0 {
                     out.push_str(&pad);
                 }
+
                 scalar(&Value::String(key.clone()), indent, out);
                 out.push(':');
                 match inner {
@@ -109,7 +110,7 @@ fn literal(text: &str, indent: usize, out: &mut String) {
 fn needs_quotes(text: &str) -> bool {
     let Some(first) = text.chars().next() else { return true };
     let lower = text.to_ascii_lowercase();
-    let word = matches!(
+    let is_keyword = matches!(
         lower.as_str(),
         "null"
             | "~"
@@ -129,35 +130,22 @@ fn needs_quotes(text: &str) -> bool {
             | "="
             | "<<"
     );
-    let number = text.trim_start_matches(['+', '-']).starts_with(|c: char| c.is_ascii_digit() || c == '.')
+    let is_number_like = text.trim_start_matches(['+', '-']).starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && text
             .chars()
             .all(|c| c.is_ascii_hexdigit() || matches!(c, '.' | '+' | '-' | '_' | ':' | 'x' | 'o' | 'T' | 'Z'));
-    word || number
-        || matches!(
-            first,
-            '!' | '&'
-                | '*'
-                | '-'
-                | '?'
-                | ':'
-                | '['
-                | ']'
-                | '{'
-                | '}'
-                | ','
-                | '#'
-                | '|'
-                | '>'
-                | '@'
-                | '`'
-                | '"'
-                | '\''
-                | '%'
-                | ' '
-        ) && !(matches!(first, '-' | ':' | '?')
+
+    let starts_with_indicator = "!&*-?:[]{},#|>@`\"'% ".contains(first);
+    // `-`, `:` and `?` are indicators only before whitespace.
+    let is_plain_start = || {
+        matches!(first, '-' | ':' | '?')
             && text.chars().nth(1).is_some_and(|c| !c.is_whitespace())
-            && !text.starts_with("---"))
+            && !text.starts_with("---")
+    };
+
+    is_keyword
+        || is_number_like
+        || starts_with_indicator && !is_plain_start()
         || text.ends_with([' ', ':'])
         || text.contains(": ")
         || text.contains(" #")

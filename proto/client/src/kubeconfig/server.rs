@@ -90,8 +90,10 @@ impl Server {
             let (name, port) = self.name_and_port();
             tcp.write_all(&[5, 1, 0]).await?;
             ensure!(tcp.read_u16().await? == 0x0500, "SOCKS5 authentication is not supported");
+
             let head = [5, 1, 0, 3, u8::try_from(name.len())?];
             tcp.write_all(&[&head, name.as_bytes(), &port.to_be_bytes()].concat()).await?;
+
             let [_, code, _, kind] = tcp.read_u32().await?.to_be_bytes();
             ensure!(code == 0, "SOCKS5 error {code}");
             let address_bytes = match kind {
@@ -102,10 +104,12 @@ impl Server {
             tcp.read_exact(&mut vec![0; address_bytes + 2]).await?;
             return Ok(tcp);
         }
+
         let login = proxy.login.as_deref().map(|login| percent_encoding::percent_decode_str(login).collect::<Vec<_>>());
         let login = login.map(|login| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(login)));
         let request = format!("CONNECT {0} HTTP/1.1\r\nHost: {0}\r\n{1}\r\n", self.host, login.unwrap_or_default());
         tcp.write_all(request.as_bytes()).await?;
+
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") && head.len() < 16 << 10 {
             head.push(tcp.read_u8().await?);

@@ -25,6 +25,7 @@ pub fn credentials(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials>
         (None, _) => return Err(user.error("client-certificate", "not set, but client-key is")),
         (_, None) => return Err(user.error("client-key", "not set, but client-certificate is")),
     };
+
     // The file holds the newer token.
     let (field, token) = match (user.file("tokenFile"), user.text("token")) {
         (Ok(None) | Err(_), Some(token)) => ("token", Some(token)),
@@ -35,6 +36,7 @@ pub fn credentials(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials>
     if token.as_ref().is_some_and(|token| token.contains(char::is_control)) {
         return Err(user.error(field, "the token has a line break or another control character"));
     }
+
     if token.is_some() || certificate.is_some() {
         return Ok(Credentials { token, certificate });
     }
@@ -53,10 +55,12 @@ fn run_plugin(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials> {
     let version = scalar(&exec["apiVersion"]).context("apiVersion is not set")?;
     let interactive = exec["interactiveMode"] != "Never" && std::io::stdin().is_terminal();
     ensure!(interactive || exec["interactiveMode"] != "Always", "interactiveMode is Always, but stdin is no terminal");
+
     let mut request = json!({"apiVersion": version, "kind": "ExecCredential", "spec": {"interactive": interactive}});
     if exec["provideClusterInfo"] == true {
         request["spec"]["cluster"] = cluster_info(cluster)?;
     }
+
     let list = |field: &str| exec[field].as_array().into_iter().flatten();
     let text = |value: &Value| scalar(value).unwrap_or_default();
     let output = Command::new(if name.contains('/') { user.path(&name) } else { name.clone().into() })
@@ -71,10 +75,12 @@ fn run_plugin(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials> {
         (output, _) => output.with_context(|| format!("running {name}"))?,
     };
     ensure!(output.status.success(), "{name} failed ({})", output.status);
+
     // The output is not quoted, because it may hold credentials.
     let response = skiff_runtime::text::decode(&output.stdout).ok().and_then(|text| serde_yaml::from_str(&text).ok());
     let response: Value = response.unwrap_or_default();
     ensure!(response["apiVersion"] == version, "{name} did not print an ExecCredential of {version}");
+
     let field = |name: &str| scalar(&response["status"][name]);
     let pair = field("clientCertificateData").zip(field("clientKeyData"));
     let certificate = pair.map(|(certificate, key)| CertPair { certificate, key });

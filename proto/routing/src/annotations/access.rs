@@ -104,6 +104,7 @@ impl ExternalAuth {
         for name in ["cache-key", "cache-duration", "keepalive", "keepalive-requests", "keepalive-timeout"] {
             reader.skip(&format!("auth-{name}"), "Skiff authenticates every request, over pooled connections");
         }
+
         let parameter = reader.get("auth-signin-redirect-param", token).unwrap_or_else(|| "rd".into());
         let sign_in = |text: &str| {
             let query = text.split_once('?').map(|(_, query)| query);
@@ -119,6 +120,7 @@ impl ExternalAuth {
             }
             _ => token(text),
         };
+
         let request_redirect = reader.get("auth-request-redirect", Template::parse);
         Some(ExternalAuth {
             url,
@@ -163,8 +165,8 @@ impl AuthUrl {
 impl Limits {
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Limits> {
         let mut positive = |name| reader.get(name, number).filter(|number| *number > 0);
-        let (multiplier, connections) =
-            (positive("limit-burst-multiplier").unwrap_or(5), positive("limit-connections"));
+        let multiplier = positive("limit-burst-multiplier").unwrap_or(5);
+        let connections = positive("limit-connections");
         let rates = [("limit-rpm", 60), ("limit-rps", 1)].map(|(name, seconds)| {
             positive(name).map(|rate| (Duration::from_secs(seconds) / rate, rate.saturating_mul(multiplier)))
         });

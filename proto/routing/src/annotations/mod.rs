@@ -73,11 +73,13 @@ impl Settings {
         for key in [CLAIMED_AT, SHARE_WITH, FULL_SPEC, "ingress.skiff.dev/acme", "kubernetes.io/ingress.class"] {
             reader.key(key, |_| Ok(()));
         }
+
         // These describe what the proxy always does.
         for name in ["proxy-buffering", "proxy-request-buffering"] {
             reader.get(name, one_of(&["off"]));
         }
         reader.get("proxy-http-version", one_of(&["1.1"]));
+
         let mut behavior = Behavior::read(&mut reader, namespace);
         // Under the legacy prefix, this annotation has another meaning in each controller.
         let target =
@@ -86,10 +88,12 @@ impl Settings {
             Some((text, to)) if template::is_url(&text) => drop(behavior.redirect.get_or_insert((302, to))),
             other => behavior.rewrite = other.map(|(_, to)| to),
         }
+
         let app_root = |text: &str| match text.starts_with('/') && text != "/" {
             true => Template::parse(&format!("$scheme://${{http_host}}{text}")),
             false => Err("the value must be a path below /".into()),
         };
+
         let mut settings = Settings {
             terms: terms(&mut reader, behavior.read_timeout),
             behavior,
@@ -154,15 +158,17 @@ impl Behavior {
         if backend_tls && reader.get("proxy-ssl-verify", |text| Ok(text != "off")) == Some(true) {
             reader.deny(&format!("{NGINX}proxy-ssl-verify"), "use a Gateway and a BackendTLSPolicy to verify pods");
         }
+
         let code = |text: &str| {
             let code = text.parse().ok().filter(|code| (300..=308).contains(code));
             code.ok_or_else(|| "the value must be a status code from 300 to 308".to_owned())
         };
         let redirect =
-            [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, usual)| {
+            [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, default_code)| {
                 let to = reader.get(name, Template::location)?;
-                Some((reader.get(&format!("{name}-code"), code).unwrap_or(usual), to))
+                Some((reader.get(&format!("{name}-code"), code).unwrap_or(default_code), to))
             });
+
         let headers = [("host", "upstream-vhost"), ("x-forwarded-prefix", "x-forwarded-prefix")].into_iter();
         Behavior {
             headers: headers.filter_map(|(header, name)| Some((header, reader.get(name, Template::parse)?))).collect(),
@@ -208,7 +214,8 @@ fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOption
         ["response", "answer"].map(|name| reader.key(&format!("{SKIFF}{name}-timeout-seconds"), seconds));
     let [mib, old_mib] =
         ["max-body-size-mib", "body-mib-max"].map(|name| reader.key(&format!("{SKIFF}{name}"), positive));
-    let (bytes, to_https) = (reader.get("proxy-body-size", size), reader.get("ssl-redirect", boolean));
+    let bytes = reader.get("proxy-body-size", size);
+    let to_https = reader.get("ssl-redirect", boolean);
     // One timer covers a stalled upload and the wait for the response.
     let send_timeout = reader.get("proxy-send-timeout", seconds).unwrap_or_default().max(usual.answer_timeout);
     ProxyOptions {
@@ -223,6 +230,7 @@ fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
     const METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
     const HEADERS: &str =
         "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
+
     reader.get("enable-cors", boolean).filter(|is_enabled| *is_enabled)?;
     // A mistake in the list must not fall back to `*`.
     let origins = reader.get("cors-allow-origin", list(|text| Ok(text.to_owned())));
@@ -236,7 +244,9 @@ fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
         let key = format!("{NGINX}cors-allow-origin's entry {}", quoted(first));
         reader.ignore(&key, "an origin is * or SCHEME://HOST, with an optional port");
     }
-    let mut names = |name, usual| reader.get(name, list(token)).or_else(|| list(token)(usual).ok()).unwrap_or_default();
+
+    let mut names =
+        |name, default| reader.get(name, list(token)).or_else(|| list(token)(default).ok()).unwrap_or_default();
     Some(Cors {
         allow_origins,
         allow_methods: names("cors-allow-methods", METHODS),

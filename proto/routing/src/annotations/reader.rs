@@ -33,7 +33,8 @@ impl<'a> Reader<'a> {
 
     /// Reads an annotation of ingress-nginx. A different value under the legacy prefix stays unread.
     pub fn get<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Parsed<T>) -> Option<T> {
-        let (key, legacy) = (format!("{NGINX}{name}"), format!("{LEGACY}{name}"));
+        let key = format!("{NGINX}{name}");
+        let legacy = format!("{LEGACY}{name}");
         let Some(value) = self.unread.get(key.as_str()) else { return self.key(&legacy, parse) };
         if self.unread.get(legacy.as_str()) == Some(value) {
             self.unread.remove(legacy.as_str());
@@ -118,7 +119,7 @@ pub fn token(text: &str) -> Parsed<String> {
 
 /// Comma-separated items.
 pub fn list<T>(item: impl Fn(&str) -> Parsed<T>) -> impl Fn(&str) -> Parsed<Vec<T>> {
-    move |text| text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(&item).collect()
+    move |text| text.split(',').map(str::trim).filter(|entry| !entry.is_empty()).map(&item).collect()
 }
 
 /// The beginning of a user's text, escaped for a message.

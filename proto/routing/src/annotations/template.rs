@@ -41,6 +41,7 @@ impl Template {
         if text.matches('$').count() > VARIABLES_MAX {
             return Err(format!("the value has more than {VARIABLES_MAX} variables"));
         }
+
         let mut parts = text.split('$');
         let mut pieces = vec![Piece::Text(parts.next().unwrap_or_default().into())];
         for part in parts {
@@ -52,6 +53,7 @@ impl Template {
             let found = variable(name).ok_or_else(|| format!("Skiff has no variable {}", quoted(name)))?;
             pieces.extend([found, Piece::Text(rest.into())]);
         }
+
         pieces.retain(|piece| !matches!(piece, Piece::Text(text) if text.is_empty()));
         Ok(Template(pieces))
     }

@@ -144,6 +144,7 @@ pub fn qualified_name(value: &str) -> Vec<String> {
             return errs;
         }
     };
+
     if name.is_empty() {
         errs.push("name part must be non-empty".into());
     } else if name.len() > QUALIFIED_NAME_MAX {
