@@ -36,6 +36,11 @@ pub struct Staged<'b> {
     failures: Vec<String>,
 }
 
+/// Data on this machine is replaced only if the user names its folder.
+fn should_unpack(has_copy: bool, is_named: bool, has_data: bool) -> bool {
+    has_copy && (is_named || !has_data)
+}
+
 /// Unpacks the folders of `node` that have no data here. If there are `names`, it unpacks those, whatever they have.
 pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[String]) -> anyhow::Result<Staged<'b>> {
     let own: Vec<_> = of(data.backup).filter(|(folder, _)| folder.node == node).collect();
@@ -59,7 +64,7 @@ pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[St
         }
 
         let has_data = folder_has_data(&folder.path).with_context(|| format!("reading {folder}"))?;
-        if copy.is_included() && (is_named || !has_data) {
+        if should_unpack(copy.is_included(), is_named, has_data) {
             staged.unpack(data, folder, copy).await.with_context(|| format!("unpacking {copy}"))?;
         } else {
             staged.skipped.push((folder, copy));
@@ -136,6 +141,21 @@ impl Drop for Staged<'_> {
             if let Err(error) = skiff_tree::remove_dir_all(staging) {
                 eprintln!("warning: cannot remove {}: {error}", staging.display());
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn present_data_stays_unless_its_folder_is_named() {
+        for (situation, expected) in
+            [("copy", true), ("copy data", false), ("copy data named", true), ("named", false), ("", false)]
+        {
+            let has = |word| situation.contains(word);
+            assert_eq!(should_unpack(has("copy"), has("named"), has("data")), expected, "{situation}");
         }
     }
 }

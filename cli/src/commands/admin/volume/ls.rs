@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 use skiff_backup::ClusterStatus;
 use skiff_client::Api;
-use skiff_daemon::escape::Escape as _;
 use skiff_json::json;
 use skiff_types::local_volumes::LocalVolume;
 use skiff_types::meta;
