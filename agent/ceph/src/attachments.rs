@@ -2,10 +2,11 @@
 //!
 //! An attachment is recorded before its client starts and until that has exited, so a new agent can take it over.
 
+use crate::decide::attach::{self, Contents, Fault, Preparation, Users, Verdict};
 use crate::images::Image;
 use crate::node::NodeStorage;
 use crate::paths::{self, PLUGIN};
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use skiff_json::json;
 use skiff_runtime::durable;
@@ -19,8 +20,6 @@ use tokio::sync::OwnedMutexGuard;
 
 /// Older kernels cannot recover a file system with `orphan_file`, and a new image reads as zeros.
 const MKFS: &str = "mkfs.ext4 -q -F -m 0 -b 4096 -i 8192 -O ^orphan_file -E nodiscard,assume_storage_prezeroed=1";
-/// ext4 drops a last block group that is too small to be useful.
-const UNUSED_BYTES_MAX: u64 = 16 << 20;
 const OFFLINE_RESIZE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,6 +43,16 @@ impl Attachment {
 
     fn data(&self) -> String {
         format!("{}/data", self.root())
+    }
+
+    fn users(&self) -> Users {
+        if !self.targets.is_empty() {
+            Users::Pods
+        } else if self.is_held {
+            Users::Agent
+        } else {
+            Users::None
+        }
     }
 
     /// The UIDs of its pods. A target is `/var/lib/kubelet/pods/UID/...`.
@@ -131,11 +140,11 @@ impl NodeStorage {
         let _turn = self.lock_volume(image).await?;
         let Some(attachment) = self.attachment(image)? else { return Ok(()) };
 
-        match self.fault(&attachment).await? {
-            // Its user would go on writing to the directory below the mount, and must get errors instead.
-            Some(_) if attachment.is_held && attachment.targets.is_empty() => Ok(()),
-            Some(fault) => self.discard(&attachment, fault).await,
-            None => self.detach_if_unused(&attachment).await,
+        let fault = self.fault(&attachment).await?;
+        match attach::review(attachment.users(), fault) {
+            Verdict::Keep => Ok(()),
+            Verdict::Detach => self.detach_if_unused(&attachment).await,
+            Verdict::Discard(fault) => self.discard(&attachment, fault).await,
         }
     }
 
@@ -167,41 +176,46 @@ impl NodeStorage {
         fenced.admit(&self.bridge, &client).await?;
         let admitted = started.elapsed();
 
-        let used_bytes = self.file_system_bytes(&attachment, was_formatted).await?.unwrap_or(bytes);
-        self.mount_root(&attachment, options, (bytes > used_bytes).then_some((used_bytes, bytes))).await?;
-        attachment.is_complete = true;
-        tracing::info!(image, client = client.address, ?admitted, mounted = ?started.elapsed(), "attached a volume");
-        Ok(attachment)
-    }
-
-    /// Returns the size of the existing file system, or formats a new volume.
-    async fn file_system_bytes(&self, attachment: &Attachment, was_formatted: bool) -> Result<Option<u64>> {
-        let found: Option<u64> = self.bridge.call("devices.file_system_bytes", json!([attachment.source])).await?;
-
-        if found.is_none() {
-            // A clone has its parent's mark, even if its snapshot is older than the file system.
-            let is_new = !was_formatted || self.bridge.call("images.is_blank", json!([attachment.image])).await?;
-            ensure!(is_new, "the volume's file system is damaged; restore it from a snapshot or a backup");
+        let contents = self.contents(&attachment, was_formatted).await?;
+        let preparation = attach::prepare(contents, bytes)?;
+        if preparation == Preparation::Format {
             self.bridge.run(&MKFS.split(' ').chain([attachment.source.as_str()]).collect::<Vec<_>>()).await?;
         }
         if !was_formatted {
             self.bridge.perform("images.mark_formatted", json!([attachment.image])).await?;
         }
-        Ok(found)
+
+        self.mount_root(&attachment, options, preparation).await?;
+        attachment.is_complete = true;
+        tracing::info!(image, client = client.address, ?admitted, mounted = ?started.elapsed(), "attached a volume");
+        Ok(attachment)
     }
 
-    /// `growth` has the sizes of the file system and of its larger image.
-    async fn mount_root(&self, attachment: &Attachment, options: &[String], growth: Option<(u64, u64)>) -> Result<()> {
+    async fn contents(&self, attachment: &Attachment, was_formatted: bool) -> Result<Contents> {
+        let found: Option<u64> = self.bridge.call("devices.file_system_bytes", json!([attachment.source])).await?;
+        if let Some(bytes) = found {
+            return Ok(Contents::FileSystem { bytes });
+        }
+        if !was_formatted {
+            return Ok(Contents::NeverFormatted);
+        }
+
+        let is_blank: bool = self.bridge.call("images.is_blank", json!([attachment.image])).await?;
+        Ok(if is_blank { Contents::Blank } else { Contents::Unrecognized })
+    }
+
+    async fn mount_root(&self, attachment: &Attachment, options: &[String], preparation: Preparation) -> Result<()> {
         let Attachment { source, .. } = attachment;
         let root = attachment.root();
         let options = [&["errors=remount-ro".to_owned()], options].concat().join(",");
         self.bridge.perform("devices.mount", json!([source, root, options])).await?;
 
-        let Some((used_bytes, bytes)) = growth else { return Ok(()) };
-        let Err(error) = self.bridge.perform("devices.grow_mounted", json!([source, root, bytes])).await else {
+        let Preparation::MountAndGrow(growth) = preparation else { return Ok(()) };
+        let Err(error) = self.bridge.perform("devices.grow_mounted", json!([source, root, growth.to_bytes])).await
+        else {
             return Ok(());
         };
-        if bytes - used_bytes <= UNUSED_BYTES_MAX {
+        if !growth.is_worth_unmounting() {
             tracing::debug!("leaving the end of the volume unused: {error:#}");
             return Ok(());
         }
@@ -212,20 +226,20 @@ impl NodeStorage {
     }
 
     /// Why an attachment can never work again. An error means that Ceph cannot tell now.
-    async fn fault(&self, attachment: &Attachment) -> Result<Option<&'static str>> {
+    async fn fault(&self, attachment: &Attachment) -> Result<Option<Fault>> {
         let Some(client) = attachment.client.as_ref().filter(|_| attachment.is_complete) else {
-            return Ok(Some("attaching it did not finish"));
+            return Ok(Some(Fault::Unfinished));
         };
         if !self.is_mapped(&attachment.id)? || !self.is_mounted(&attachment.root())? {
-            return Ok(Some("its Ceph client has exited"));
+            return Ok(Some(Fault::ClientExited));
         }
 
         let is_writer = writer::is_writer(&self.bridge, &attachment.image, client).await?;
-        Ok((!is_writer).then_some("another client has taken it over"))
+        Ok((!is_writer).then_some(Fault::TakenOver))
     }
 
     async fn detach_if_unused(&self, attachment: &Attachment) -> Result<()> {
-        if attachment.is_held || !attachment.targets.is_empty() {
+        if attachment.users() != Users::None {
             return Ok(());
         }
         if let Some(fault) = self.fault(attachment).await? {
@@ -242,7 +256,7 @@ impl NodeStorage {
         self.tear_down(attachment).await
     }
 
-    async fn discard(&self, attachment: &Attachment, fault: &str) -> Result<()> {
+    async fn discard(&self, attachment: &Attachment, fault: Fault) -> Result<()> {
         tracing::warn!(image = attachment.image, "detaching a volume: {fault}");
         for uid in attachment.pods() {
             // Nothing listens until the agent has adopted its pods, so a later attempt must do this.
@@ -264,7 +278,7 @@ impl NodeStorage {
     }
 
     fn is_mounted(&self, path: &str) -> Result<bool> {
-        skiff_volumes::is_mounted(&self.kubelet.to_host_path(path)).map_err(|error| anyhow!(error))
+        Ok(skiff_volumes::is_mounted(&self.kubelet.to_host_path(path))?)
     }
 
     async fn lock_volume(&self, image: &str) -> Result<OwnedMutexGuard<()>> {

@@ -20,7 +20,8 @@ pub fn monitor_address(ip: IpAddr) -> String {
 }
 
 pub fn ceph_conf(spec: &Spec) -> String {
-    let monitors: Vec<_> = spec.monitors.iter().map(|one| format!("[{}]", monitor_address(one.address))).collect();
+    let monitors: Vec<_> =
+        spec.monitors.iter().map(|monitor| format!("[{}]", monitor_address(monitor.address))).collect();
     let is_ipv6 = spec.monitors.iter().any(|monitor| monitor.address.is_ipv6());
 
     [

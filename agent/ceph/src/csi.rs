@@ -1,7 +1,8 @@
 //! The CSI driver's gRPC services. Publishing a volume attaches it, so there is no separate attach or stage call.
 
 use crate::attachments::Publication;
-use crate::images::{Content, NoSpace, rounded};
+use crate::decide::space::{NoSpace, rounded};
+use crate::images::Content;
 use crate::node::NodeStorage;
 use crate::paths::PLUGIN;
 use skiff_csi::csi::controller_server::{Controller, ControllerServer};
@@ -49,8 +50,9 @@ pub async fn serve(storage: Arc<NodeStorage>) -> TaskResult {
         let handle = std::fs::File::open(&dir)?;
         skiff_runtime::durable::remove(&dir.join("csi.sock"))?;
         let listener = tokio::net::UnixListener::bind(format!("/proc/self/fd/{}/csi.sock", handle.as_raw_fd()))?;
-        let incoming =
-            futures_util::stream::poll_fn(move |context| listener.poll_accept(context).map_ok(|one| one.0).map(Some));
+        let incoming = futures_util::stream::poll_fn(move |context| {
+            listener.poll_accept(context).map_ok(|(stream, _)| stream).map(Some)
+        });
 
         let driver = Driver(storage.clone());
         let server = tonic::transport::Server::builder()

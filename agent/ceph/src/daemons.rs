@@ -3,14 +3,15 @@
 //! A daemon's manifest is rewritten only for a new image or address, so an upgrade of Skiff restarts none. A daemon
 //! that the spec does not mention keeps running.
 
+use crate::decide::daemons::{DaemonData, INPUTS, Installed, Rewrite, daemon_data};
 use crate::manifests::{self, CHECKED, Manifest};
 use crate::node::NodeStorage;
 use crate::{config, paths, prepare};
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
 use skiff_runtime::{durable, private};
-use skiff_storage::spec::{Daemon, Membership, Phase, Spec, new_id};
+use skiff_storage::spec::{Daemon, Phase, Spec, new_id};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,6 @@ use std::time::Duration;
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// The annotation with the inputs from which a daemon's manifest was made.
-const INPUTS: &str = "skiff.dev/inputs";
 
 pub async fn run(storage: Arc<NodeStorage>) -> TaskResult {
     let mut specs = storage.spec.subscribe();
@@ -83,9 +82,8 @@ impl NodeStorage {
         let checked = self.paths.started(CHECKED, Duration::ZERO)?;
 
         for (id, image) in wanted {
-            let current = paths::read_json::<Value>(&self.manifest_path(id))?;
-            let is_new = current.is_some_and(|pod| pod["spec"]["containers"][0]["image"] != *image);
-            if is_new && *image == spec.image && checked.as_ref() != Some(image) {
+            let current = self.installed(id)?;
+            if current.is_some_and(|current| current.needs_check(image, spec, checked.as_deref())) {
                 paths::write_json(&self.manifest_path(CHECKED), &manifests::image_check(&self.paths, image).0)?;
                 return Ok(false);
             }
@@ -96,7 +94,7 @@ impl NodeStorage {
     }
 
     async fn start_monitors(&self, spec: &Spec) -> Result<()> {
-        for monitor in spec.monitors.iter().filter(|one| one.daemon.node == self.node) {
+        for monitor in spec.monitors.iter().filter(|monitor| monitor.daemon.node == self.node) {
             if self.must_prepare(&monitor.daemon)? {
                 prepare::monitor(&self.paths, &self.bridge, spec, monitor).await?;
             }
@@ -118,37 +116,34 @@ impl NodeStorage {
         Ok(())
     }
 
-    /// Data that has existed is never created again.
     fn must_prepare(&self, daemon: &Daemon) -> Result<bool> {
-        let is_missing = !prepare::is_prepared(&self.paths, &daemon.id);
-        ensure!(
-            !is_missing || daemon.membership == Membership::Joining,
-            "Ceph's data in {dir} is missing; mount its disk, or if that is lost, run `skiff storage add {node} --replace {node}`",
-            dir = self.paths.data.display(),
-            node = self.node,
-        );
-        Ok(is_missing)
+        match daemon_data(prepare::is_prepared(&self.paths, &daemon.id), daemon.membership) {
+            DaemonData::Present => Ok(false),
+            DaemonData::Create => Ok(true),
+            DaemonData::Lost => bail!(
+                "Ceph's data in {dir} is missing; mount its disk, or if that is lost, run `skiff storage add {node} --replace {node}`",
+                dir = self.paths.data.display(),
+                node = self.node,
+            ),
+        }
     }
 
     async fn start(&self, spec: &Spec, daemon: &Daemon, Manifest(mut pod): Manifest) -> Result<()> {
-        let path = self.manifest_path(&daemon.id);
         let inputs = format!("{} {} {}", daemon.image, self.address, self.paths.run.display());
-        let current = paths::read_json::<Value>(&path)?.unwrap_or_default();
-        if current["metadata"]["annotations"][INPUTS] == inputs {
+        let rewrite = self.installed(&daemon.id)?.unwrap_or_default().rewrite(&daemon.image, &inputs, spec.phase);
+        if rewrite == Rewrite::Unneeded {
             return Ok(());
         }
 
-        // Another machine may have failed while this one pulled the image.
-        let is_update = current["spec"]["containers"][0]["image"] != daemon.image && spec.phase == Phase::Running;
-        if is_update
+        if rewrite == Rewrite::IfDispensable
             && self.paths.is_running(&daemon.id)?
             && let Some(reason) = self.observe().await?.reason_to_stay(spec, &self.node)
         {
-            anyhow::bail!("the update waits: {reason}");
+            bail!("the update waits: {reason}");
         }
 
         pod["metadata"]["annotations"] = json!({INPUTS: inputs});
-        paths::write_json(&path, &pod)?;
+        paths::write_json(&self.manifest_path(&daemon.id), &pod)?;
         self.manifests_changed.notify_one();
         Ok(())
     }
@@ -175,6 +170,10 @@ impl NodeStorage {
         let removed = paths::remove_all(&self.paths.data);
         // The directory itself may be a mount point.
         if paths::names(&self.paths.data)?.is_empty() { Ok(true) } else { removed.map(|()| true) }
+    }
+
+    fn installed(&self, id: &str) -> Result<Option<Installed>> {
+        Ok(paths::read_json::<Value>(&self.manifest_path(id))?.as_ref().map(Installed::of))
     }
 
     fn manifest_path(&self, id: &str) -> PathBuf {

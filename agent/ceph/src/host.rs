@@ -42,12 +42,25 @@ pub async fn check_disk(disk: &str) -> Result<u64> {
     let output = output.context("running wipefs to look for signatures; install util-linux")?;
     ensure!(output.status.success(), "cannot read {disk}: {}", String::from_utf8_lossy(&output.stderr).trim());
 
-    let signatures = String::from_utf8_lossy(&output.stdout);
-    match signatures.lines().next() {
-        Some(found) => {
-            anyhow::bail!("{disk} has a signature ({}), so it may hold data; choose an empty disk", found.trim())
+    match Signature::parse(&String::from_utf8_lossy(&output.stdout)) {
+        Signature::Found(kind) => {
+            anyhow::bail!("{disk} has a signature ({kind}), so it may hold data; choose an empty disk")
         }
-        None => Ok(size),
+        Signature::None => Ok(size),
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Signature<'a> {
+    None,
+    /// The type of the first one, such as `ext4`.
+    Found(&'a str),
+}
+
+impl Signature<'_> {
+    /// Parses the output of `wipefs`, which has a line for each signature.
+    fn parse(output: &str) -> Signature<'_> {
+        output.lines().next().map_or(Signature::None, |kind| Signature::Found(kind.trim()))
     }
 }
 
@@ -76,4 +89,21 @@ pub fn erase_label(disk: &Path, uuid: &str) -> Result<()> {
     let file = File::options().write(true).custom_flags(nix::libc::O_EXCL).open(disk)?;
     file.write_all_at(&[0; 8192], 0)?;
     Ok(file.sync_all()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_line_from_wipefs_is_a_signature() {
+        for (output, expected) in [
+            ("", Signature::None),
+            ("ext4\n", Signature::Found("ext4")),
+            ("gpt  \ngpt  \nPMBR\n", Signature::Found("gpt")),
+            ("\n", Signature::Found("")),
+        ] {
+            assert_eq!(Signature::parse(output), expected, "{output:?}");
+        }
+    }
 }

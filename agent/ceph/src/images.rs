@@ -1,18 +1,16 @@
 //! Creates, grows, snapshots and deletes volumes. The pool is never overcommitted: each volume and each snapshot
 //! reserves its full size.
 
+use crate::decide::garbage::temporary_prefix;
+use crate::decide::space::{self, Pool, Reservation, rounded};
 use crate::node::NodeStorage;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use serde::Deserialize;
 use skiff_json::json;
-use skiff_storage::observed::{DELETED, TEMPORARY};
+use skiff_storage::observed::DELETED;
 use skiff_storage::spec::new_id;
-use skiff_storage::status::size;
 use skiff_storage::writer;
 use std::collections::BTreeMap;
-
-/// The smallest ext4 with a journal and some room.
-const BYTES_MIN: u64 = 16 << 20;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,30 +25,6 @@ pub(crate) enum Content {
     Empty,
     Snapshot(String),
     Volume(String),
-}
-
-/// A request that would overfill the pool, and has changed nothing.
-#[derive(Debug)]
-pub(crate) struct NoSpace {
-    needed: u64,
-    free: u64,
-}
-
-impl std::fmt::Display for NoSpace {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "it needs {}, and replicated storage has {} free; delete volumes or snapshots, or run `skiff storage add`",
-            size(self.needed),
-            size(self.free)
-        )
-    }
-}
-
-impl std::error::Error for NoSpace {}
-
-pub(crate) fn rounded(bytes: u64) -> u64 {
-    bytes.max(BYTES_MIN).next_multiple_of(1 << 20)
 }
 
 impl NodeStorage {
@@ -80,16 +54,18 @@ impl NodeStorage {
         match content {
             _ if self.exists(image).await? => {}
             Content::Empty => {
-                self.reserve(bytes).await?;
+                self.reserve(Reservation::Volume { bytes }).await?;
                 self.bridge.perform("images.create", json!([image, bytes])).await?;
             }
             Content::Snapshot(snapshot) => {
                 let parent = self.parent_of(&snapshot).await?.context("the snapshot does not exist in Ceph")?;
-                self.reserve(bytes).await?;
+                self.reserve(Reservation::Volume { bytes }).await?;
                 self.bridge.perform("images.clone", json!([parent, snapshot, image])).await?;
             }
             Content::Volume(parent) => {
-                self.reserve(bytes + self.image(&parent).await?.bytes).await?;
+                let parent_bytes = self.image(&parent).await?.bytes;
+                self.reserve(Reservation::Clone { bytes, parent_bytes }).await?;
+
                 let snapshot = self.temporary_name();
                 let cloned = self.clone_now(&parent, &snapshot, image).await;
                 self.release_temporary(&snapshot);
@@ -110,7 +86,8 @@ impl NodeStorage {
     pub(crate) async fn grow(&self, image: &str, bytes: u64) -> Result<()> {
         let _turn = self.reserving.lock().await;
 
-        self.reserve(bytes.saturating_sub(self.image(image).await?.bytes)).await?;
+        let from_bytes = self.image(image).await?.bytes;
+        self.reserve(Reservation::Growth { from_bytes, to_bytes: bytes }).await?;
         self.bridge.perform("images.grow", json!([image, bytes])).await
     }
 
@@ -122,7 +99,7 @@ impl NodeStorage {
             return Ok(*bytes);
         }
 
-        self.reserve(found.bytes).await?;
+        self.reserve(Reservation::Snapshot { bytes: found.bytes }).await?;
         self.flush(image).await?;
         self.bridge.perform("images.create_snapshot", json!([image, snapshot])).await?;
         Ok(found.bytes)
@@ -166,18 +143,12 @@ impl NodeStorage {
         Ok(images.find(|(_, image)| image.snapshots.contains_key(snapshot)).map(|(name, _)| name))
     }
 
-    async fn reserve(&self, needed: u64) -> Result<()> {
+    async fn reserve(&self, reservation: Reservation) -> Result<()> {
         let ceph = self.observe().await?;
-        let reserved =
+        let reserved_bytes =
             ceph.reserved_bytes().context("replicated storage is unavailable; see `skiff storage status`")?;
-        let free = ceph.capacity_bytes(&*self.spec()?).saturating_sub(reserved);
+        let pool = Pool { capacity_bytes: ceph.capacity_bytes(&*self.spec()?), reserved_bytes };
 
-        ensure!(needed <= free, NoSpace { needed, free });
-        Ok(())
+        Ok(space::admit(reservation, &pool)?)
     }
-}
-
-/// The start of the names of a node's temporary images and snapshots.
-pub(crate) fn temporary_prefix(node: &str) -> String {
-    format!("{TEMPORARY}{}-", &skiff_csi::convert::hash(&[node])[..10])
 }

@@ -3,6 +3,7 @@
 //! The agent notes the pods that it may keep. The data plane process, which outlives the agent, extends their leases
 //! through Ceph whenever that note stops being refreshed.
 
+use crate::attachments::Attachment;
 use crate::bridge::Bridge;
 use crate::node::NodeStorage;
 use crate::paths::{self, Paths};
@@ -50,6 +51,22 @@ struct NotedPod {
     clients: BTreeMap<String, Client>,
 }
 
+impl Note {
+    fn is_due(&self, now_ms: u64) -> bool {
+        self.until_ms < now_ms + RENEW_BELOW_MS
+    }
+}
+
+/// The pods whose leases Ceph may extend: those with the client of a replicated volume.
+fn noted_pods(pods: BTreeMap<String, PathBuf>, attachments: &[Attachment]) -> Vec<NotedPod> {
+    let noted = pods.into_iter().map(|(uid, dir)| {
+        let used = attachments.iter().filter(|attachment| attachment.pods().any(|pod| pod == uid));
+        let clients = used.filter_map(|attachment| Some((attachment.image.clone(), attachment.client.clone()?)));
+        NotedPod { dir, clients: clients.collect() }
+    });
+    noted.filter(|pod| !pod.clients.is_empty()).collect()
+}
+
 /// Runs in the agent.
 pub async fn note(storage: &NodeStorage, owned: impl Fn() -> Option<Owned>) -> TaskResult {
     let epoch = watch::Sender::new(None);
@@ -84,13 +101,7 @@ async fn write_notes(
         let Some(epoch) = *epoch.borrow() else { continue };
         let Some(owned) = owned() else { continue };
 
-        let attachments = storage.attachments()?;
-        let noted = owned.pods.into_iter().map(|(uid, dir)| {
-            let used = attachments.iter().filter(|attachment| attachment.pods().any(|pod| pod == uid));
-            NotedPod { dir, clients: used.filter_map(|one| Some((one.image.clone(), one.client.clone()?))).collect() }
-        });
-        let pods: Vec<_> = noted.filter(|pod| !pod.clients.is_empty()).collect();
-
+        let pods = noted_pods(owned.pods, &storage.attachments()?);
         let note = Note { node: storage.node.clone(), epoch, until_ms: owned.until_ms, pods };
         tasks::report(paths::write_json(&storage.paths.run.join(FILE), &note));
     }
@@ -105,7 +116,7 @@ pub async fn extend(agent_dir: PathBuf) -> TaskResult {
         sleep(if paths.run.exists() { RENEW_INTERVAL } else { DISABLED_INTERVAL }).await;
 
         let note = paths::read_json::<Note>(&paths.run.join(FILE))?;
-        let due = note.filter(|note| note.until_ms < boottime_ms() + RENEW_BELOW_MS);
+        let due = note.filter(|note| note.is_due(boottime_ms()));
         tasks::report(match due {
             Some(note) => extend_once(&bridge, &note).await,
             None => Ok(()),
@@ -144,4 +155,37 @@ async fn extend_pod(pod: &NotedPod, deadline_ms: u64) -> bool {
     let extended = timeout(RENEW_INTERVAL, skiff_runtime::Pod::extend_lease(&pod.dir, deadline_ms)).await;
     tracing::debug!(dir = %pod.dir.display(), deadline_ms, ?extended, "extending a lease through Ceph");
     matches!(extended, Ok(Ok(())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn renewals_begin_shortly_before_the_leaders_lease_expires() {
+        let note = Note { node: String::new(), epoch: 0, until_ms: 10_000, pods: Vec::new() };
+        for (now_ms, expected) in [(0, false), (6500, false), (6501, true), (20_000, true)] {
+            assert_eq!(note.is_due(now_ms), expected, "at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn only_owned_pods_with_a_client_are_noted() {
+        let client = json!({"address": "a:0/1", "machine": "m"});
+        let target = |uid: &str| format!("/var/lib/kubelet/pods/{uid}/volumes/mount");
+        let attachments: Vec<Attachment> = skiff_json::from_value(json!([
+            {"image": "data", "client": client, "targets": [target("db"), target("moved")]},
+            {"image": "log", "client": client, "targets": [target("db")]},
+            {"image": "unfinished", "targets": [target("starting")]},
+        ]))
+        .unwrap();
+
+        for (uid, expected) in [("db", vec![vec!["data", "log"]]), ("starting", vec![]), ("stateless", vec![])] {
+            let noted = noted_pods(BTreeMap::from([(uid.into(), PathBuf::new())]), &attachments);
+            let images: Vec<Vec<&str>> =
+                noted.iter().map(|pod| pod.clients.keys().map(String::as_str).collect()).collect();
+            assert_eq!(images, expected, "{uid}");
+        }
+    }
 }

@@ -16,6 +16,7 @@ mod bridge;
 mod config;
 mod csi;
 mod daemons;
+mod decide;
 mod host;
 mod images;
 pub mod leases;

@@ -1,9 +1,10 @@
 //! Starts and stops the Ceph client of one attachment: the kernel's, or else QEMU's in a pod of its own.
 
+use crate::decide::attach;
 use crate::node::NodeStorage;
 use crate::paths::{self, RUN};
 use crate::{host, manifests};
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use skiff_json::json;
 use skiff_runtime::durable;
 use skiff_storage::spec::Spec;
@@ -29,13 +30,9 @@ impl NodeStorage {
             None => self.export(&spec, id, image).await?,
         };
 
-        // A client watches the image before it is ready, so this one is among the new watchers.
         let after: BTreeSet<String> = self.bridge.call("images.watchers", json!([image])).await?;
-        let [address] = after.difference(&before).collect::<Vec<_>>()[..] else {
-            bail!("another client opened the volume at the same time");
-        };
-        ensure!(!address.ends_with("/0"), "the client has no nonce, so fencing it would fence its whole machine");
-        Ok((source, Client { address: address.clone(), machine: self.machine_id()? }))
+        let address = attach::new_client(&before, &after)?;
+        Ok((source, Client { address, machine: self.machine_id()? }))
     }
 
     async fn map_in_kernel(&self, spec: &Spec, id: &str, image: &str) -> Result<Option<String>> {
@@ -49,7 +46,7 @@ impl NodeStorage {
         let local = spec.monitors.iter().find(|monitor| is_local(&monitor.daemon.id));
         let monitors = local.map_or(&spec.monitors[..], std::slice::from_ref);
         let monitors: Vec<_> =
-            monitors.iter().map(|one| SocketAddr::new(one.address, MONITOR_PORT).to_string()).collect();
+            monitors.iter().map(|monitor| SocketAddr::new(monitor.address, MONITOR_PORT).to_string()).collect();
 
         let options =
             format!("name=node,secret={},ms_mode=secure,noshare,osdkeepalive=1,mount_timeout=15", spec.keys.node);

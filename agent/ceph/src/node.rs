@@ -1,6 +1,7 @@
 //! The state of replicated storage on a node, and the requests that servers make of it.
 
 use crate::bridge::Bridge;
+use crate::decide::daemons::{Offer, compare};
 use crate::host;
 use crate::paths::{self, Paths};
 use anyhow::{Context as _, Result, ensure};
@@ -103,7 +104,7 @@ impl NodeStorage {
 
     /// Takes the spec unless it is older than the node's own, and reports.
     pub fn sync(&self, SyncRequest { spec, nodes }: SyncRequest) -> Result<NodeReport> {
-        let is_foreign = self.spec.borrow().as_ref().is_some_and(|own| own.fsid != spec.fsid);
+        let is_foreign = compare(self.spec.borrow().as_deref(), &spec) == Offer::Foreign;
         ensure!(
             !is_foreign || !self.paths.has_daemons(),
             "it has the data of another Ceph cluster in {}; move that directory away and restart its agent",
@@ -112,7 +113,7 @@ impl NodeStorage {
 
         *self.observed_nodes.lock() = nodes;
         self.spec.send_if_modified(|own| {
-            let is_newer = own.as_ref().is_none_or(|own| is_foreign || own.generation < spec.generation);
+            let is_newer = is_foreign || compare(own.as_deref(), &spec) == Offer::Newer;
             if is_newer {
                 *own = Some(Arc::new(spec));
             }

@@ -2,6 +2,7 @@
 
 use crate::bridge::Bridge;
 use crate::config::monitor_address;
+use crate::decide::daemons::first_map;
 use crate::host;
 use crate::manifests::data_dir;
 use crate::paths::{self, Paths, RUN};
@@ -37,9 +38,9 @@ pub async fn monitor(paths: &Paths, bridge: &Bridge, spec: &Spec, own: &Monitor)
     paths::remove_all(&paths.daemon(id))?;
     skiff_runtime::private::dir(&paths.daemon(id))?;
 
-    // A monitor that is not in its map joins the others, and never forms a quorum of its own.
-    let members = spec.monitors.iter().filter(|other| if own.initial { other.initial } else { *other != own });
-    let members: Vec<_> = members.map(|one| (&one.daemon.id, format!("[{}]", monitor_address(one.address)))).collect();
+    let entry = |monitor: &Monitor| format!("[{}]", monitor_address(monitor.address));
+    let members = first_map(&spec.monitors, own);
+    let members: Vec<_> = members.into_iter().map(|monitor| (&monitor.daemon.id, entry(monitor))).collect();
     let map = format!("{RUN}/monmap");
     let mut command = vec!["monmaptool", &map, "--create", "--clobber", "--enable-all-features", "--fsid", &spec.fsid];
     command.extend(members.iter().flat_map(|(name, address)| ["--addv", name, address]));

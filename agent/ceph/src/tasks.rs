@@ -1,6 +1,6 @@
 //! The background tasks of replicated storage on a node. Each sleeps until storage is enabled.
 
-use crate::images::temporary_prefix;
+use crate::decide::garbage::{self, Collection, Owners, Status};
 use crate::node::NodeStorage;
 use crate::paths::{self, PLUGIN};
 use crate::{csi, daemons};
@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use skiff_daemon::tasks::{self, TaskResult, Tasks};
 use skiff_json::json;
 use skiff_runtime::boottime_ms;
-use skiff_storage::observed::{DELETED, TEMPORARY};
 use skiff_storage::writer;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,17 +76,21 @@ async fn collect_once(storage: &NodeStorage) -> Result<()> {
     let bridge = &storage.bridge;
 
     for (name, image) in storage.images().await? {
-        for snapshot in image.snapshots.keys().filter(|snapshot| is_abandoned(storage, snapshot)) {
+        for snapshot in image.snapshots.keys().filter(|snapshot| status(storage, snapshot) == Status::Abandoned) {
             bridge.perform("images.remove_snapshot", json!([name, snapshot])).await?;
         }
 
-        if is_abandoned(storage, &name) {
-            storage.unmount(&name).await?;
-            storage.delete(&name).await?;
-        } else if name.starts_with(DELETED) && image.snapshots.is_empty() {
-            bridge.perform("images.remove", json!([name])).await?;
-            // It may have been the last clone of another deleted volume.
-            storage.has_garbage.notify_one();
+        match garbage::collect_image(status(storage, &name), image.snapshots.len()) {
+            Collection::Keep => {}
+            Collection::Delete => {
+                storage.unmount(&name).await?;
+                storage.delete(&name).await?;
+            }
+            Collection::Remove => {
+                bridge.perform("images.remove", json!([name])).await?;
+                // It may have been the last clone of another deleted volume.
+                storage.has_garbage.notify_one();
+            }
         }
     }
 
@@ -116,20 +119,14 @@ async fn collect_once(storage: &NodeStorage) -> Result<()> {
 async fn remove_incomplete(storage: &NodeStorage) -> Result<()> {
     let incomplete: Vec<String> = storage.bridge.call("images.incomplete", json!([])).await?;
 
-    for name in incomplete.iter().filter(|name| name.starts_with(DELETED) || is_abandoned(storage, name)) {
+    for name in incomplete.iter().filter(|name| status(storage, name) != Status::Live) {
         storage.bridge.perform("images.remove", json!([name])).await?;
     }
     Ok(())
 }
 
-/// Whether a temporary image or snapshot is this node's and no longer in use, or of a node that has left the cluster.
-fn is_abandoned(storage: &NodeStorage, name: &str) -> bool {
-    if name.starts_with(&temporary_prefix(&storage.node)) {
-        return !storage.temporary.lock().contains(name);
-    }
-
+fn status(storage: &NodeStorage, name: &str) -> Status {
+    let in_use = storage.temporary.lock();
     let nodes = storage.observed_nodes.lock();
-    name.starts_with(TEMPORARY)
-        && !nodes.is_empty()
-        && !nodes.iter().any(|node| name.starts_with(&temporary_prefix(node)))
+    garbage::status(name, &Owners { node: &storage.node, in_use: &in_use, nodes: &nodes })
 }

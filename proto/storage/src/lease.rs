@@ -50,21 +50,41 @@ pub async fn renew(ceph: &impl Records, node: &str, epoch: u64, clock: impl Cloc
 /// storage lease runs alongside that for the leader's.
 #[derive(Default)]
 pub struct Observer {
-    /// By node: a count of renewals, and when it was first read.
-    seen: Mutex<BTreeMap<String, (u64, u64)>>,
+    /// By node.
+    seen: Mutex<BTreeMap<String, Sighting>>,
+}
+
+/// A count of renewals, and when it was first read.
+#[derive(Clone, Copy)]
+struct Sighting {
+    renewals: u64,
+    since_ms: u64,
+}
+
+impl Sighting {
+    /// Any other count restarts the wait.
+    fn followed_by(self, next: Sighting) -> Sighting {
+        if next.renewals == self.renewals { self } else { next }
+    }
+
+    fn has_lapsed(self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.since_ms) >= LAPSED_MS
+    }
 }
 
 impl Observer {
     pub async fn observe(&self, ceph: &impl Records, node: &str, clock: impl Clock) -> Result<()> {
         let record = load(ceph, node).await?;
-        self.unchanged_ms(node, record.value.renewals, clock());
+        self.note(node, record.value.renewals, clock());
         Ok(())
     }
 
     /// Returns true if the node's storage lease has expired and cannot be renewed.
     pub async fn revoke(&self, ceph: &impl Records, node: &str, clock: impl Clock) -> Result<bool> {
         let mut record = load(ceph, node).await?;
-        if self.unchanged_ms(node, record.value.renewals, clock()) < LAPSED_MS && !bug!("revoked_without_waiting") {
+        let now_ms = clock();
+        let sighting = self.note(node, record.value.renewals, now_ms);
+        if !sighting.has_lapsed(now_ms) && !bug!("revoked_without_waiting") {
             return Ok(false);
         }
 
@@ -73,12 +93,40 @@ impl Observer {
         Ok(true)
     }
 
-    fn unchanged_ms(&self, node: &str, renewals: u64, now_ms: u64) -> u64 {
+    fn note(&self, node: &str, renewals: u64, now_ms: u64) -> Sighting {
+        let latest = Sighting { renewals, since_ms: now_ms };
         let mut seen = self.seen.lock();
-        let first = seen.entry(node.to_owned()).or_insert((renewals, now_ms));
-        if first.0 != renewals {
-            *first = (renewals, now_ms);
+        let sighting = seen.entry(node.to_owned()).or_insert(latest);
+        *sighting = sighting.followed_by(latest);
+        *sighting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_lapses_after_a_full_period_without_a_renewal() {
+        /// A node, its count of renewals, and the time.
+        type Reading = (&'static str, u64, u64);
+
+        let cases: [(&[Reading], bool, &str); 6] = [
+            (&[("a", 3, 5 * LAPSED_MS)], false, "the wait starts with the first reading"),
+            (&[("a", 3, 0), ("a", 3, LAPSED_MS - 1)], false, "the period is not over"),
+            (&[("a", 3, 0), ("a", 3, 1), ("a", 3, LAPSED_MS)], true, "a reading does not restart the wait"),
+            (&[("a", 3, 0), ("a", 4, 1), ("a", 4, LAPSED_MS)], false, "a renewal restarts the wait"),
+            (&[("a", 3, 0), ("a", 0, LAPSED_MS)], false, "so does a lower count"),
+            (&[("a", 3, 0), ("b", 3, LAPSED_MS)], false, "each node has its own wait"),
+        ];
+
+        for (readings, expected, why) in cases {
+            let observer = Observer::default();
+            let mut has_lapsed = false;
+            for &(node, renewals, now_ms) in readings {
+                has_lapsed = observer.note(node, renewals, now_ms).has_lapsed(now_ms);
+            }
+            assert_eq!(has_lapsed, expected, "{why}");
         }
-        now_ms.saturating_sub(first.1)
     }
 }

@@ -58,6 +58,13 @@ pub struct PlacementGroup {
     pub pending: u64,
 }
 
+/// What the cluster would lose without a node.
+#[derive(Debug, PartialEq)]
+enum Loss {
+    Copies,
+    Quorum,
+}
+
 impl CephState {
     /// The number of copies of the least protected data.
     pub fn copies(&self) -> usize {
@@ -97,6 +104,15 @@ impl CephState {
 
     /// Why a node must stay online now, if it must.
     pub fn reason_to_stay(&self, spec: &Spec, node: &str) -> Option<String> {
+        Some(match self.loss_without(spec, node)? {
+            Loss::Copies => {
+                format!("without node {node}, replicated volumes would have fewer than two copies and stop")
+            }
+            Loss::Quorum => format!("without node {node}, Ceph's monitors would have no quorum"),
+        })
+    }
+
+    fn loss_without(&self, spec: &Spec, node: &str) -> Option<Loss> {
         if !spec.has_daemon_on(node) {
             return None;
         }
@@ -105,12 +121,11 @@ impl CephState {
         let own_osds: Vec<_> = self.osds.iter().filter(|(uuid, _)| is_own(uuid)).map(|(_, osd)| osd.id).collect();
         let elsewhere = |group: &PlacementGroup| group.complete.iter().filter(|id| !own_osds.contains(id)).count();
         if self.groups.iter().any(|group| elsewhere(group) < COPIES - 1) {
-            return Some(format!("without node {node}, replicated volumes would have fewer than two copies and stop"));
+            return Some(Loss::Copies);
         }
 
         let other_monitors = self.quorum.iter().filter(|name| !is_own(name)).count();
-        (other_monitors * 2 <= self.monitors.len())
-            .then(|| format!("without node {node}, Ceph's monitors would have no quorum"))
+        (other_monitors * 2 <= self.monitors.len()).then_some(Loss::Quorum)
     }
 }
 
@@ -153,4 +168,90 @@ pub struct Survey {
     pub problems: Vec<String>,
     /// The spec under which the node holds data.
     pub spec: Option<Spec>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::{Daemon, Membership, Monitor, Osd};
+
+    /// The nodes `0`, `1` and so on, each with an OSD that has about this many usable GiB. Three have a monitor.
+    fn spec_of(usable_gib: &[u64]) -> Spec {
+        let mut spec = Spec::default();
+        for (node, gib) in usable_gib.iter().enumerate() {
+            let daemon = |role: &str| Daemon {
+                id: format!("{role}{node}"),
+                node: node.to_string(),
+                image: String::new(),
+                membership: Membership::Member,
+            };
+            let size_bytes = ((gib << 30) + OVERHEAD_BYTES).div_ceil(USABLE_PERCENT) * 100;
+
+            spec.osds.push(Osd { daemon: daemon("osd"), disk: None, size_bytes });
+            if node < COPIES {
+                spec.monitors.push(Monitor { daemon: daemon("mon"), address: [192, 0, 2, 1].into(), initial: true });
+            }
+        }
+        spec
+    }
+
+    /// Each word of `groups` has the OSDs that hold a placement group, and `quorum` has the monitors that are up.
+    fn ceph(groups: &str, quorum: &str) -> CephState {
+        let monitors = |digits: &str| digits.chars().map(|digit| format!("mon{digit}")).collect();
+        let group = |digits: &str| {
+            let osds: Vec<_> = digits.bytes().map(|digit| i64::from(digit - b'0')).collect();
+            PlacementGroup { assigned: osds.clone(), complete: osds, ..PlacementGroup::default() }
+        };
+
+        CephState {
+            monitors: monitors("012"),
+            quorum: monitors(quorum),
+            osds: (0..4).map(|id| (format!("osd{id}"), OsdState { id, ..OsdState::default() })).collect(),
+            groups: groups.split_whitespace().map(group).collect(),
+            ..CephState::default()
+        }
+    }
+
+    #[test]
+    fn a_node_stays_if_volumes_would_stop_without_it() {
+        for (groups, quorum, node, expected) in [
+            ("012 123", "012", "0", None),
+            ("01 123", "012", "0", Some(Loss::Copies)),
+            ("01 123", "012", "3", None),
+            ("012 123", "01", "0", Some(Loss::Quorum)),
+            ("012 123", "01", "2", None),
+            ("0", "0", "a node without daemons", None),
+        ] {
+            let loss = ceph(groups, quorum).loss_without(&spec_of(&[1, 1, 1, 1]), node);
+            assert_eq!(loss, expected, "node {node} with the groups {groups} and the quorum {quorum}");
+        }
+    }
+
+    #[test]
+    fn capacity_is_limited_by_the_fullest_machine() {
+        for (usable_gib, groups, expected_gib) in [
+            (vec![30, 30], "", 0),
+            (vec![30, 30, 30], "012", 30),
+            (vec![900, 60, 30], "", 30),
+            (vec![30, 30, 30, 30], "012 013 023 123", 40),
+            (vec![30, 30, 30, 30], "012 013 023 012", 30),
+        ] {
+            let capacity_bytes = ceph(groups, "").capacity_bytes(&spec_of(&usable_gib));
+            assert_eq!(capacity_bytes >> 30, expected_gib, "{usable_gib:?} with the groups {groups}");
+        }
+    }
+
+    #[test]
+    fn a_backup_reserves_no_space() {
+        let volume = |bytes| ("pvc".to_owned(), bytes);
+        for (images, expected) in [
+            (None, None),
+            (Some(vec![volume(10), (format!("{DELETED}1"), 5)]), Some(15)),
+            (Some(vec![volume(20), (format!("{TEMPORARY}1"), 10)]), Some(10)),
+            (Some(vec![(format!("{TEMPORARY}1"), 10)]), Some(0)),
+        ] {
+            let state = CephState { images: images.map(BTreeMap::from_iter), ..CephState::default() };
+            assert_eq!(state.reserved_bytes(), expected, "{:?}", state.images);
+        }
+    }
 }

@@ -4,7 +4,7 @@
 //! is blocklisted before another replaces it.
 
 use crate::records::{Record, Records};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use skiff_types::bug;
 use std::collections::BTreeSet;
@@ -38,6 +38,33 @@ struct Writer {
     is_withdrawn: bool,
 }
 
+/// What an attachment must do about a volume's record before it blocklists the recorded client.
+#[derive(Debug, PartialEq)]
+enum Takeover {
+    /// A later revision has authorized the recorded client, which must stay.
+    Stale,
+    /// Notify the client's node through the record.
+    Withdraw,
+    /// There is no client, or an earlier attempt has withdrawn it.
+    Proceed,
+}
+
+impl Writer {
+    fn takeover(&self, revision: u64) -> Takeover {
+        if revision < self.revision && !bug!("stale_attachment_accepted") {
+            Takeover::Stale
+        } else if self.client.is_some() && !self.is_withdrawn && !bug!("fenced_without_notice") {
+            Takeover::Withdraw
+        } else {
+            Takeover::Proceed
+        }
+    }
+
+    fn permits(&self, client: &Client) -> bool {
+        self.client.as_ref() == Some(client) && !self.is_withdrawn
+    }
+}
+
 pub fn record_name(image: &str) -> String {
     format!("skiff.writer.{image}")
 }
@@ -57,12 +84,15 @@ pub struct Fenced(Record<Writer>);
 /// Blocklists the volume's client, unless a later revision authorized it.
 pub async fn fence(ceph: &impl Blocklist, image: &str, revision: u64) -> Result<Fenced> {
     let mut record = load(ceph, image).await?;
-    let is_current = revision >= record.value.revision || bug!("stale_attachment_accepted");
-    ensure!(is_current, "the volume has been attached to another node since; see `kubectl get volumeattachments`");
-
-    if record.value.client.is_some() && !record.value.is_withdrawn && !bug!("fenced_without_notice") {
-        record.value.is_withdrawn = true;
-        record.store(ceph).await?;
+    match record.value.takeover(revision) {
+        Takeover::Stale => {
+            bail!("the volume has been attached to another node since; see `kubectl get volumeattachments`")
+        }
+        Takeover::Withdraw => {
+            record.value.is_withdrawn = true;
+            record.store(ceph).await?;
+        }
+        Takeover::Proceed => {}
     }
 
     if let Some(previous) = record.value.client.as_ref().filter(|_| !bug!("attached_without_blocklist")) {
@@ -93,8 +123,7 @@ impl Fenced {
 }
 
 pub async fn is_writer(ceph: &impl Records, image: &str, client: &Client) -> Result<bool> {
-    let writer = load(ceph, image).await?.value;
-    Ok(writer.client.as_ref() == Some(client) && !writer.is_withdrawn)
+    Ok(load(ceph, image).await?.value.permits(client))
 }
 
 /// Lets any attachment follow. The client stays recorded, so every attach fences in the same way.
@@ -121,4 +150,49 @@ pub async fn expire_entries(ceph: &impl Blocklist, machine: &str, is_running: im
         ceph.blocklist(&address, LINGER_SECONDS).await?;
     }
     fenced.store(ceph).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(machine: &str) -> Client {
+        Client { address: "192.0.2.1:0/7".into(), machine: machine.into() }
+    }
+
+    fn attached(revision: u64) -> Writer {
+        Writer { client: Some(client("a")), revision, is_withdrawn: false }
+    }
+
+    fn withdrawn(revision: u64) -> Writer {
+        Writer { is_withdrawn: true, ..attached(revision) }
+    }
+
+    #[test]
+    fn a_stale_attachment_never_displaces_the_writer() {
+        for (writer, revision, expected, why) in [
+            (Writer::default(), 0, Takeover::Proceed, "a new volume"),
+            (attached(5), 4, Takeover::Stale, "an older attachment"),
+            (attached(5), 5, Takeover::Withdraw, "the same attachment, after its client exited"),
+            (attached(5), 6, Takeover::Withdraw, "a newer attachment"),
+            (attached(0), 1, Takeover::Withdraw, "a released client is fenced too"),
+            (withdrawn(5), 6, Takeover::Proceed, "a repeated attempt"),
+            (withdrawn(5), 4, Takeover::Stale, "an older attachment during a takeover"),
+            (attached(5), u64::MAX, Takeover::Withdraw, "a deletion"),
+        ] {
+            assert_eq!(writer.takeover(revision), expected, "{why}");
+        }
+    }
+
+    #[test]
+    fn only_the_recorded_client_may_write_until_it_is_withdrawn() {
+        for (writer, machine, expected, why) in [
+            (attached(5), "a", true, "the recorded client"),
+            (attached(5), "b", false, "a new machine with the same address"),
+            (withdrawn(5), "a", false, "a withdrawn client"),
+            (Writer::default(), "a", false, "a client that is not recorded yet"),
+        ] {
+            assert_eq!(writer.permits(&client(machine)), expected, "{why}");
+        }
+    }
 }

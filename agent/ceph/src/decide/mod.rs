@@ -1,0 +1,6 @@
+//! The decisions that create, mount or delete data. They do no I/O: callers read the state, decide here, then act.
+
+pub mod attach;
+pub mod daemons;
+pub mod garbage;
+pub mod space;
