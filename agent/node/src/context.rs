@@ -116,31 +116,39 @@ async fn start_network(
     node_ips: &[IpAddr],
     welcome: &Welcome,
 ) -> anyhow::Result<Network> {
-    let all = |text: &str| Cidr::list(text).context("parsing the cluster's CIDRs from the server");
-    let like = |pods: Cidr, text: &str| {
-        let family = all(text)?.into_iter().filter(|range| range.is_of_family(pods.base()));
+    let parse = |text: &str| Cidr::list(text).context("parsing the cluster's CIDRs from the server");
+    let of_same_family = |pods: Cidr, text: &str| {
+        let family = parse(text)?.into_iter().filter(|range| range.is_of_family(pods.base()));
         let found = family.max_by_key(|range| range.contains(pods.base()));
         found.with_context(|| {
             format!("this node's pod CIDR is {pods}, but the cluster has only {text}: configure the same CIDRs on every server")
         })
     };
+
     let ranges = |pods| {
-        Ok(Ranges { pods, cluster: like(pods, &welcome.cluster_cidr)?, services: like(pods, &welcome.service_cidr)? })
+        Ok(Ranges {
+            pods,
+            cluster: of_same_family(pods, &welcome.cluster_cidr)?,
+            services: of_same_family(pods, &welcome.service_cidr)?,
+        })
     };
+
     let config = Config {
         node: options.node.clone(),
-        ranges: all(&welcome.pod_cidr)?.into_iter().map(ranges).collect::<anyhow::Result<_>>()?,
+        ranges: parse(&welcome.pod_cidr)?.into_iter().map(ranges).collect::<anyhow::Result<_>>()?,
         node_ips: node_ips.to_vec(),
         mtu: options.network.mtu,
         dns_ip: Some(welcome.cluster_dns.parse().context("the cluster DNS address from the server")?),
         state_dir: dir.join("network"),
         overlay: options.network.overlay(),
-        extra_cidrs: all(&welcome.cluster_cidr)?,
+        extra_cidrs: parse(&welcome.cluster_cidr)?,
         plugins: options.network.cni_dir.is_some(),
     };
+
     anyhow::ensure!(
         !config.plugins || config.overlay != Overlay::Wireguard,
         "--overlay wireguard cannot distinguish CNI interfaces from the physical network: omit --cni-dir, or use a plugin that encrypts"
     );
+
     tokio::task::spawn_blocking(move || Network::start(config)).await?.context("starting the node's network")
 }

@@ -43,13 +43,10 @@ pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
         let mut faults = faults(&read(dir, &network.pods()));
         faults.extend(data_faults(dir));
         faults.extend(network.degraded_warning().map(str::to_owned));
-        faults.extend(
-            names
-                .server
-                .dns_problems()
-                .iter()
-                .map(|message| format!("{message}; check /etc/resolv.conf, or set --dns-upstream")),
-        );
+        let dns_problems = names.server.dns_problems();
+        let advise = |message| format!("{message}; check /etc/resolv.conf, or set --dns-upstream");
+        faults.extend(dns_problems.iter().map(advise));
+
         let passages =
             network.probe().await.inspect_err(|error| faults.push(format!("could not probe any path: {error:#}")));
         Json(NodeDiagnostics {
@@ -58,6 +55,7 @@ pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
             now_ms: jiff::Timestamp::now().as_millisecond(),
         })
     };
+
     Router::new().route("/checkup", get(handler)).merge(probe_pods)
 }
 
@@ -93,17 +91,17 @@ fn read(dir: &Path, pods: &[skiff_network::AttachedPod]) -> HostReadings {
     let number = |name: &str| text(&format!("/proc/sys/net/{name}")).trim().parse().unwrap_or(0);
     let ips: Vec<_> = pods.iter().flat_map(|pod| &pod.ips).collect();
     let switches = [("ipv4/ip_forward", true), ("ipv6/conf/all/forwarding", false)].into_iter();
-    let off = switches.filter(|(name, four)| ips.iter().any(|ip| ip.is_ipv4() == *four) && number(name) == 0);
+    let off = switches.filter(|(name, is_ipv4)| ips.iter().any(|ip| ip.is_ipv4() == *is_ipv4) && number(name) == 0);
+
     let disk = nix::sys::statvfs::statvfs(dir).ok();
     let hierarchies =
         text("/proc/self/cgroup").lines().filter_map(|line| line.split(':').nth(1)).collect::<Vec<_>>().join(",");
+
     HostReadings {
         connections: (number("netfilter/nf_conntrack_count"), number("netfilter/nf_conntrack_max")),
         blocks: disk.map_or((0, 0), |disk| {
-            (
-                disk.blocks().saturating_sub(disk.blocks_free()),
-                disk.blocks().saturating_sub(disk.blocks_free()) + disk.blocks_available(),
-            )
+            let used = disk.blocks().saturating_sub(disk.blocks_free());
+            (used, used + disk.blocks_available())
         }),
         files: disk.map_or((0, 0), |disk| (disk.files().saturating_sub(disk.files_free()), disk.files())),
         controllers: text("/sys/fs/cgroup/cgroup.controllers") + &hierarchies,
@@ -112,7 +110,7 @@ fn read(dir: &Path, pods: &[skiff_network::AttachedPod]) -> HostReadings {
 }
 
 fn faults(readings: &HostReadings) -> Vec<String> {
-    let stocks = [
+    let usages = [
         (
             readings.connections,
             "the conntrack table",
@@ -121,7 +119,8 @@ fn faults(readings: &HostReadings) -> Vec<String> {
         (readings.blocks, "the disk of the data directory", "free some space, or pods will be evicted"),
         (readings.files, "the data directory's inode table", "remove small files, or pods will be evicted"),
     ];
-    let full = stocks.into_iter().filter_map(|((used, all), what, advice)| {
+
+    let full = usages.into_iter().filter_map(|((used, all), what, advice)| {
         let percent = used.saturating_mul(100).checked_div(all).filter(|percent| *percent >= 90)?;
         Some(format!("{what} is {percent} % full: {advice}"))
     });
@@ -136,6 +135,7 @@ fn faults(readings: &HostReadings) -> Vec<String> {
     let off = readings.unforwarded.iter().map(|name| {
         format!("net/{name} is 0 although the agent keeps setting it, so pods have no connectivity: find the program that resets it")
     });
+
     full.chain(absent).chain(off).collect()
 }
 

@@ -75,7 +75,10 @@ impl NodeState {
     }
 
     fn conditions(&self) -> Vec<Condition> {
-        let pressure = self.pressure.conditions().map(|one| (one.kind, one.holds, one.reason, one.message));
+        let pressure = self
+            .pressure
+            .conditions()
+            .map(|condition| (condition.kind, condition.holds, condition.reason, condition.message));
         let (reason, message) = match self {
             NodeState { is_shutting_down: true, .. } => ("KubeletNotReady", "node is shutting down"),
             NodeState { is_network_up: true, .. } => {
@@ -83,10 +86,10 @@ impl NodeState {
             }
             _ => ("KubeletNotReady", "the agent is starting, or cannot reach any other node (see NetworkUnavailable)"),
         };
-        let of_all = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
-        let of_all =
-            of_all.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
-        of_all.chain(self.ingress.clone()).chain(self.reachability.clone()).collect()
+        let common = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
+        let common =
+            common.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
+        common.chain(self.ingress.clone()).chain(self.reachability.clone()).collect()
     }
 }
 
@@ -99,16 +102,20 @@ impl Machine {
     pub fn read(options: &Options, addresses: &[IpAddr], dir: &Path, huge_pages: &[(u64, u64)]) -> Machine {
         let Options { node, labels, ingress, pressure, .. } = options;
         let memory = read("/proc/meminfo");
-        let kib =
-            memory.lines().find_map(|l| l.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<i64>().ok());
+        let kib = memory
+            .lines()
+            .find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<i64>().ok());
+
         let release = read("/etc/os-release");
         let os = release
             .lines()
-            .find_map(|l| l.strip_prefix("PRETTY_NAME="))
+            .find_map(|line| line.strip_prefix("PRETTY_NAME="))
             .unwrap_or("Linux")
             .trim_matches('"')
             .to_owned();
-        let disk = nix::sys::statvfs::statvfs(dir).map_or(0, |s| s.blocks() as i64 * s.fragment_size() as i64);
+
+        let disk =
+            nix::sys::statvfs::statvfs(dir).map_or(0, |stats| stats.blocks() as i64 * stats.fragment_size() as i64);
         let cpu_millis = std::thread::available_parallelism().map_or(1, |n| n.get() as i64) * 1000;
         let memory_bytes = kib.unwrap_or(0) * 1024;
         let capacity = NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes: disk };
@@ -116,6 +123,7 @@ impl Machine {
         // Huge pages are unavailable as ordinary memory.
         let set_aside: u64 = huge_pages.iter().map(|(_, bytes)| bytes).sum();
         allocatable.memory_bytes = allocatable.memory_bytes.saturating_sub_unsigned(set_aside).max(0);
+
         Machine {
             allocatable,
             huge_pages: huge_pages.to_vec(),
@@ -189,6 +197,7 @@ impl Machine {
                 "lastHeartbeatTime": now, "lastTransitionTime": now})
         };
         let conditions: Vec<_> = state.conditions().into_iter().map(condition).collect();
+
         let amounts = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
             let cpu = if cpu_millis % 1000 == 0 { (cpu_millis / 1000).to_string() } else { format!("{cpu_millis}m") };
             let mut all = json!({
@@ -202,6 +211,7 @@ impl Machine {
             }
             all
         };
+
         let NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.allocatable;
         let mut status = json!({
             "capacity": amounts(self.cpu_millis, self.memory_bytes, self.disk_bytes),
@@ -216,6 +226,7 @@ impl Machine {
             },
             "daemonEndpoints": {"kubeletEndpoint": {"Port": state.kubelet_port}},
         });
+
         for (resource, [all, healthy]) in &state.devices {
             status["capacity"][resource] = all.to_string().into();
             status["allocatable"][resource] = healthy.to_string().into();

@@ -23,9 +23,11 @@ pub async fn request(link: &Link, method: &str, path: &str, body: &Value) -> Res
         let begun = Instant::now();
         let response = tokio::time::timeout(REQUEST_TIMEOUT, send(link, &server, method, path, body)).await;
         let response = response.context("request timed out").flatten();
+
         let code = response.as_ref().map_or("<error>", |(code, _)| code.as_str());
         metrics::REQUESTS.add(&[("code", code), ("host", &server), ("method", method)], 1);
         metrics::REQUEST_DURATIONS.observe(&[("host", &server), ("verb", method)], begun.elapsed());
+
         match response {
             Ok((code, response)) if code.is_success() => return Ok(response),
             Ok((code, response)) => {
@@ -75,7 +77,8 @@ pub struct ApiNodeSource(pub Link, pub String);
 
 impl NodeSource for ApiNodeSource {
     fn node(&self) -> BoxFuture<'static, Result<Node, NodeError>> {
-        let (link, path) = (self.0.clone(), format!("/api/v1/nodes/{}", self.1));
+        let link = self.0.clone();
+        let path = format!("/api/v1/nodes/{}", self.1);
         Box::pin(async move {
             let node = request(&link, "GET", &path, &Value::Null).await.map_err(NodeError::ReadNode)?;
             Node::decode_exact(node.to_string().as_bytes()).map_err(|error| NodeError::ReadNode(error.to_string()))

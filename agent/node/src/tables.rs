@@ -66,7 +66,8 @@ fn set<T: Decode + PartialEq>(table: &mut ObjectMap<T>, object: &Object, settle:
 /// Preserves a deletion timestamp. A server that has just started may withhold a deletion that another server already
 /// sent.
 fn preserve_deletion(before: &Pod, now: &mut Pod) {
-    let (deleted, now) = (&before.metadata, &mut now.metadata);
+    let deleted = &before.metadata;
+    let now = &mut now.metadata;
     if deleted.deletion_timestamp.is_some() && now.deletion_timestamp.is_none() && deleted.uid == now.uid {
         now.deletion_timestamp.clone_from(&deleted.deletion_timestamp);
         now.deletion_grace_period_seconds = deleted.deletion_grace_period_seconds;
@@ -96,7 +97,9 @@ impl Tables {
 
     /// Applies an update. The first one of a session is a snapshot, which removes unlisted objects.
     pub fn apply(&mut self, objects: &[Object], revision: u64, is_snapshot: bool) {
-        let (slices, ingresses, known) = (self.slices.clone(), self.ingresses.clone(), self.desired.secrets.clone());
+        let slices = self.slices.clone();
+        let ingresses = self.ingresses.clone();
+        let known = self.desired.secrets.clone();
         let DesiredState { pods, config_maps, secrets, services, volumes, removals, revision: reached, synced } =
             &mut self.desired;
         if is_snapshot {
@@ -114,6 +117,7 @@ impl Tables {
             retain_listed(&mut self.peers, "peers", objects);
             retain_listed(&mut self.isolation, skiff_routing::isolation::RESOURCE, objects);
         }
+
         for object in objects {
             match object.resource.as_str() {
                 "pods" => set(pods, object, preserve_deletion),
@@ -138,7 +142,9 @@ impl Tables {
                 _ => {}
             }
         }
-        (*synced, *reached) = (true, revision);
+
+        *synced = true;
+        *reached = revision;
         self.select_proxy_secrets(&ingresses, &known);
         for ((namespace, name), before, after) in slices.differences(&self.slices) {
             if let Some(service) = before.and_then(|slice| service_of(slice, namespace)) {
@@ -159,12 +165,15 @@ impl Tables {
                 Some(((namespace.clone(), settings.behavior.access.basic?.secret), name.clone()))
             });
             changed.extend(before.iter().chain(&after).map(|(secret, _)| secret.clone()));
-            before.and_then(|entry| self.password_users.remove(&entry));
+            if let Some(entry) = before {
+                self.password_users.remove(&entry);
+            }
             self.password_users.extend(after);
         }
+
         for key in changed {
-            let has_user =
-                self.password_users.range((key.clone(), String::new())..).next().is_some_and(|one| one.0 == key);
+            let first_user = self.password_users.range((key.clone(), String::new())..).next();
+            let has_user = first_user.is_some_and(|(secret, _)| *secret == key);
             let is_pair = |secret: &Secret| {
                 secret.data.as_ref().is_some_and(|data| data.contains_key("tls.crt") && data.contains_key("tls.key"))
             };

@@ -36,6 +36,7 @@ pub(crate) fn routes(
     let backups = volumes::routes(data_dir, pods, replicated.clone(), link.clone());
     let survey = get(async move || Json(link.describe_servers().await));
     let debug = post(handle_debug).with_state(dataplane.clone());
+
     upgrade::router(dataplane)
         .merge(backups)
         .merge(replicated::routes(replicated.clone()))

@@ -175,6 +175,7 @@ impl Volumes {
                         Ok(Some(Saved { is_consistent, ..repository.save(list, None, &options)? }))
                     });
                 }
+
                 repository.save(&|| Pass::first(&volume, self.check()), Some(&pause), &options).map(Some)
             }
             Job::SaveReplicated { image, claim, is_idle, mut options } => {

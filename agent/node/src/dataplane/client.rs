@@ -55,16 +55,19 @@ impl Client {
         let update = tables.as_ref().map(|now| Update::between(self.sent.as_deref(), now)).unwrap_or_default();
         let update = Update { rules_failing_seconds, ..update };
         self.sent = tables;
+
         let exchange = async {
             protocol::write(&mut self.stream, &update).await?;
             protocol::read(&mut self.stream).await
         };
+
         // Counted in steps, so that a pause of this process or of the machine counts as one second only.
         let deadline = async {
             for _ in 0..RESPONSE_TIMEOUT_S {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         };
+
         tokio::select! {
             status = exchange => Ok((status.map_err(|_| anyhow::anyhow!("it has exited"))?, !update.is_empty())),
             () = deadline => {

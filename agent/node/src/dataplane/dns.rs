@@ -36,7 +36,9 @@ impl Dns {
         let (udp, tcp) = open(config.dns_ip, sockets).await?;
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
-        let (ip, address) = (config.dns_ip, udp.local_addr()?);
+
+        let ip = config.dns_ip;
+        let address = udp.local_addr()?;
         let redirect = if address.port() == DNS_PORT {
             let _ = DnsRedirect::remove(ip).inspect_err(|e| tracing::warn!("cannot remove the DNS redirect: {e:#}"));
             None
@@ -45,6 +47,7 @@ impl Dns {
             tracing::info!("another program holds port {DNS_PORT}, so cluster DNS is redirected to {address}");
             Some(redirect)
         };
+
         let registrations = vec![sockets.register(&udp)?, sockets.register(&tcp)?];
         let configured: Vec<_> = config.dns_upstreams.iter().flat_map(|text| text.parse()).collect();
         let bound = vec![(udp.try_into()?, tcp.try_into()?)];
@@ -56,7 +59,7 @@ impl Dns {
     pub fn maintain(&mut self) -> anyhow::Result<()> {
         let upstreams = upstreams(&self.configured, self.ip);
         if self.server.set_upstreams(&upstreams) {
-            let list: Vec<_> = upstreams.iter().map(|one| one.address().to_string()).collect();
+            let list: Vec<_> = upstreams.iter().map(|upstream| upstream.address().to_string()).collect();
             tracing::info!("resolv.conf changed: cluster DNS forwards to [{}]", list.join(", "));
         }
 

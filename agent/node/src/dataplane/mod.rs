@@ -92,6 +92,7 @@ impl DataPlane {
             ingress: options.network.ingress.clone(),
             proxy_protocol_from: options.network.ingress_proxy_protocol_from.iter().map(ToString::to_string).collect(),
         };
+
         Ok(DataPlane(Arc::new(Inner {
             link: link.clone(),
             runtime: runtime.clone(),
@@ -190,7 +191,8 @@ impl DataPlane {
 impl Inner {
     /// Syncs state to a process until it fails.
     async fn drive(&self) -> anyhow::Result<std::convert::Infallible> {
-        let (dir, mut wanted) = (self.link.dir(), self.wanted.subscribe());
+        let dir = self.link.dir();
+        let mut wanted = self.wanted.subscribe();
         let mut client = match Client::adopt(dir).await {
             Ok(client) => client,
             Err(_) => {
@@ -199,15 +201,18 @@ impl Inner {
                 Client::spawn(self.runtime.clone(), dir, &self.config).await?
             }
         };
+
         loop {
             let (sequence, tables) = wanted.borrow_and_update().clone();
             let has_state = tables.is_some();
             let failing_seconds = self.rules_failing_since.borrow().map_or(0, |since| since.elapsed().as_secs() as u32);
             let (status, has_changed) = client.sync(tables, failing_seconds).await?;
+
             let is_outdated = status.config != self.config;
             let poll = if self.report_responses(&status) { POLL_UNDER_TRAFFIC } else { POLL_EVERY };
             self.observe(status);
             self.applied.send_replace(sequence);
+
             // Without the cluster's state, the old process serves better than a new one could.
             if is_outdated && has_state {
                 tracing::info!(
@@ -224,7 +229,8 @@ impl Inner {
 
     /// Returns whether the proxy has sent responses since the previous status.
     fn report_responses(&self, Status { responses, .. }: &Status) -> bool {
-        let (total, errors) = (responses.iter().sum(), [0, 5].iter().filter_map(|class| responses.get(*class)).sum());
+        let total = responses.iter().sum();
+        let errors = [0, 5].iter().filter_map(|class| responses.get(*class)).sum();
         self.link.report_responses(Responses { at_ms: self.started.elapsed().as_millis() as u64, total, errors })
     }
 

@@ -88,15 +88,19 @@ async fn run(
     if first.is_snapshot {
         served.apply(&first);
     }
+
     // One takeover at a time: an agent that crashed may have left another process that is still starting.
     let lock = File::create(dir.join("dataplane.lock")).context("creating dataplane.lock")?;
     let lock = Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
-    let (mut predecessor, mut inherited) = (protocol::connect(&dir).await.ok(), Vec::new());
+
+    let mut predecessor = protocol::connect(&dir).await.ok();
+    let mut inherited = Vec::new();
     if let Some(predecessor) = &mut predecessor {
         anyhow::ensure!(first.is_snapshot, "another one is running, and this one has no state to replace it with");
         let received = timeout(PREDECESSOR_TIMEOUT, receive_sockets(predecessor)).await;
         inherited = received.map_err(io::Error::from).flatten().context("taking over the listening sockets")?;
     }
+
     let services = Services::start(config, Sockets::inherit(inherited), served).await;
     let (forward, updates) = mpsc::unbounded_channel();
     match predecessor {
@@ -107,8 +111,10 @@ async fn run(
         }
         None => drop((updates, first)),
     }
+
     let listener = protocol::listen(&dir).context("listening on dataplane.sock")?;
     drop(lock);
+
     let status = services.status(text.clone());
     let shared = Arc::new(Shared { config: text, services: Mutex::new(services), forward, replaced: Notify::new() });
     // If the agent has already exited, the next one adopts this process.
@@ -156,8 +162,10 @@ async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: 
     let lock_watch =
         watch_lock(dir).inspect_err(|error| tracing::debug!("cannot watch the agent's lock: {error}")).ok();
 
-    let (mut greetings, mut agents) = (JoinSet::new(), JoinSet::new());
+    let mut greetings = JoinSet::new();
+    let mut agents = JoinSet::new();
     agents.spawn(serve_agent(agent, shared.clone()));
+
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {

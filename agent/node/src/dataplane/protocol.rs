@@ -96,7 +96,8 @@ pub struct Status {
 impl Update {
     /// The changes from `before` to `now` that concern DNS and Ingress; a snapshot without `before`.
     pub fn between(before: Option<&Tables>, now: &Tables) -> Update {
-        let (mut update, empty) = (Update { is_snapshot: before.is_none(), ..Update::default() }, Tables::default());
+        let mut update = Update { is_snapshot: before.is_none(), ..Update::default() };
+        let empty = Tables::default();
         let before = before.unwrap_or(&empty);
         update.add("services", (&before.desired.services, &now.desired.services));
         update.add("endpointslices", (&before.slices, &now.slices));
@@ -154,7 +155,8 @@ pub async fn read<T: prost::Message + Default>(stream: &mut UnixStream) -> io::R
 /// Sends one byte with a descriptor attached.
 pub async fn write_tag_with(stream: &UnixStream, tag: u8, descriptor: BorrowedFd<'_>) -> io::Result<()> {
     let send = || {
-        let (bytes, descriptors) = ([tag], [descriptor.as_raw_fd()]);
+        let bytes = [tag];
+        let descriptors = [descriptor.as_raw_fd()];
         let rights = [ControlMessage::ScmRights(&descriptors)];
         Ok(sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(&bytes)], &rights, MsgFlags::MSG_NOSIGNAL, None)?)
     };
@@ -164,7 +166,8 @@ pub async fn write_tag_with(stream: &UnixStream, tag: u8, descriptor: BorrowedFd
 /// Receives one byte, and the descriptor that is attached to it.
 pub async fn read_tag(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
     let receive = || {
-        let (mut tag, mut control) = ([0], nix::cmsg_space!(RawFd));
+        let mut tag = [0];
+        let mut control = nix::cmsg_space!(RawFd);
         let mut buffers = [IoSliceMut::new(&mut tag)];
         let message = recvmsg::<()>(stream.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC)?;
         if message.bytes == 0 {

@@ -33,7 +33,9 @@ impl Services {
         let relays: Vec<Cidr> = config.proxy_protocol_from.iter().flat_map(|range| range.parse()).collect();
         let relays = Arc::new(move |from| relays.iter().any(|range| range.contains(from)));
         let ports = Ports { http: config.http_port, https: config.https_port };
-        let (zone, table) = (watch::Sender::new(Arc::new(served.zone.clone())), watch::Sender::default());
+
+        let zone = watch::Sender::new(Arc::new(served.zone.clone()));
+        let table = watch::Sender::default();
         publish_table(&table, &served.ingress);
         let proxy = skiff_ingress::Server::start_on(
             sockets.clone(),
@@ -43,10 +45,14 @@ impl Services {
             config.ingress.headers(),
             table.subscribe(),
         );
+
         let mut checks = HealthCheckServers::new(sockets.clone(), config.health_port, served.is_node_eligible());
         checks.update(&served.health);
-        let (proxy, checks, listening, dns) =
-            (Arc::new(proxy), Some(checks), ListenerStatus::default(), Err(String::new()));
+
+        let proxy = Arc::new(proxy);
+        let checks = Some(checks);
+        let listening = ListenerStatus::default();
+        let dns = Err(String::new());
         let mut services = Services { config, sockets, served, zone, table, dns, proxy, listening, checks };
         services.start_dns().await;
         services
@@ -132,8 +138,8 @@ impl Services {
     pub fn drain(&mut self) -> impl Future<Output = ()> + use<> {
         self.checks = None;
         self.sockets.close_unclaimed();
-        let (dns, proxy) =
-            (std::mem::replace(&mut self.dns, Err("cluster DNS is stopping".into())), self.proxy.clone());
+        let dns = std::mem::replace(&mut self.dns, Err("cluster DNS is stopping".into()));
+        let proxy = self.proxy.clone();
         let has_checks = !self.served.health.is_empty();
         async move {
             let dns = futures_util::future::OptionFuture::from(dns.ok().map(Dns::drain));

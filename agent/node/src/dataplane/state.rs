@@ -56,7 +56,8 @@ impl DataPlaneState {
     }
 
     fn update_service(&mut self, key: &Key) {
-        let (service, slices) = (self.tables.desired.services.get(key), self.tables.slices_of(key));
+        let service = self.tables.desired.services.get(key);
+        let slices = self.tables.slices_of(key);
         match service.and_then(|service| rules::health(service, &slices, &self.here)) {
             Some(check) => self.health.insert(key.clone(), check),
             None => self.health.remove(key),

@@ -40,6 +40,7 @@ fn differences(node: &Value, wanted: &[String], labels: &[(String, String)]) -> 
     let joined: Vec<_> = meta::annotation(node, JOIN_TAINTS).unwrap_or_default().split(',').collect();
     let actual: Vec<Taint> = skiff_json::from_value(node["spec"]["taints"].clone()).unwrap_or_default();
     let actual: Vec<_> = actual.iter().map(taints::format).collect();
+
     let missing = wanted.iter().filter(|taint| !joined.contains(&taint.as_str()) && !actual.contains(taint));
     let missing = missing.map(|taint| {
         format!(
@@ -47,10 +48,12 @@ fn differences(node: &Value, wanted: &[String], labels: &[(String, String)]) -> 
              Run `kubectl taint --overwrite node {name} {taint}`"
         )
     });
+
     let dropped = actual.iter().filter(|taint| joined.contains(&taint.as_str()) && !wanted.contains(taint));
     let dropped = dropped.map(|taint| {
         format!("--node-taint {taint} was dropped, but the Node keeps it. Run `kubectl taint node {name} {taint}-`")
     });
+
     let denied = labels.iter().filter(|(key, value)| is_restricted(key) && meta::label(node, key) != Some(value));
     let denied = denied.map(|(key, value)| {
         format!(
@@ -58,6 +61,7 @@ fn differences(node: &Value, wanted: &[String], labels: &[(String, String)]) -> 
              Run `kubectl label --overwrite node {name} {key}={value}`"
         )
     });
+
     dropped.chain(missing).chain(denied).collect()
 }
 

@@ -36,8 +36,10 @@ pub struct PressureArgs {
 
 impl PressureArgs {
     pub fn config(self) -> anyhow::Result<PressureConfig> {
-        let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
+        let high = self.image_gc_high_threshold;
+        let low = self.image_gc_low_threshold;
         ensure!(low < high, "--image-gc-low-threshold {low} must be less than --image-gc-high-threshold {high}");
+
         let eviction_soft = SoftEviction {
             thresholds: self.eviction_soft,
             periods: self.eviction_soft_grace_period,
@@ -48,6 +50,7 @@ impl PressureArgs {
                 "--eviction-soft lists {signal} without a grace period: set one, as in --eviction-soft-grace-period {signal}=90s"
             );
         }
+
         Ok(PressureConfig {
             eviction_hard: self.eviction_hard,
             eviction_soft,

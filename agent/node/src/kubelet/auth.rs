@@ -70,6 +70,7 @@ impl Authorizer {
             "DELETE" => "delete",
             _ => return Err((StatusCode::METHOD_NOT_ALLOWED, "Method not allowed".into())),
         };
+
         let subresources = subresources(request.uri.path());
         for subresource in subresources {
             let attributes = json!({"verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource, "name": self.node});
@@ -79,7 +80,9 @@ impl Authorizer {
                 return Ok(());
             }
         }
-        let (name, subresources) = (user["username"].as_str().unwrap_or_default(), subresources.join(" "));
+
+        let name = user["username"].as_str().unwrap_or_default();
+        let subresources = subresources.join(" ");
         let message = format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{subresources}])");
         Err((StatusCode::FORBIDDEN, message))
     }
@@ -109,19 +112,22 @@ impl Authorizer {
         if let Some((_, status)) = cached {
             return Ok(Some(status).filter(|status| status[verdict] == true));
         }
+
         let _turn = self.reviews.acquire().await;
-        let status = request(&self.link, "POST", path, &json!({"spec": spec})).await.map_err(|reason| {
+        let mut review = request(&self.link, "POST", path, &json!({"spec": spec})).await.map_err(|reason| {
             tracing::debug!("cannot review a request to the kubelet API: {reason}");
-            (
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the node cannot check credentials, because no server responds".to_owned(),
-            )
-        })?["status"]
-            .take();
-        let (has_passed, now, mut cache) = (status[verdict] == true, Instant::now(), cache());
+            let message = "the node cannot check credentials, because no server responds";
+            (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
+        })?;
+        let status = review["status"].take();
+
+        let has_passed = status[verdict] == true;
+        let now = Instant::now();
+        let mut cache = cache();
         cache.retain(|_, (until, _)| *until > now);
         if cache.len() < CACHED_MAX {
-            cache.insert(key, (now + if has_passed { PASSED_TTL } else { FAILED_TTL }, status.clone()));
+            let ttl = if has_passed { PASSED_TTL } else { FAILED_TTL };
+            cache.insert(key, (now + ttl, status.clone()));
         }
         Ok(has_passed.then_some(status))
     }

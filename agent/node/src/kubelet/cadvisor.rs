@@ -60,14 +60,17 @@ fn device_path(number: &str) -> String {
 /// Collects the metrics. Blocks on several file reads per container.
 pub fn gather(pods: &PodDirectory) -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let (pods, mut containers, mut links) = (pods.all(), Vec::new(), Vec::new());
+    let pods = pods.all();
+
+    let mut containers = Vec::new();
+    let mut links = Vec::new();
     for ((namespace, name), pod) in &pods {
-        let (Some(made), Some(spec)) = (&pod.sandbox, &pod.object.spec) else { continue };
+        let (Some(sandbox), Some(spec)) = (&pod.sandbox, &pod.object.spec) else { continue };
         for (container, seen) in &pod.containers {
             let Some(id) = &seen.running else { continue };
-            let own =
-                spec.containers.iter().chain(spec.init_containers.iter().flatten()).find(|one| one.name == *container);
-            let image = own.and_then(|own| own.image.as_deref()).unwrap_or_default();
+            let mut declared = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+            let declared = declared.find(|declared| declared.name == *container);
+            let image = declared.and_then(|declared| declared.image.as_deref()).unwrap_or_default();
             let labels = [
                 ("container", container.as_str()),
                 ("image", image),
@@ -75,11 +78,13 @@ pub fn gather(pods: &PodDirectory) -> String {
                 ("namespace", namespace),
                 ("pod", name),
             ];
-            containers.push((self::labels(&labels), made.container_stats(id), made.container_details(id)));
+            containers.push((self::labels(&labels), sandbox.container_stats(id), sandbox.container_details(id)));
         }
-        let helper = made.helper_pid().ok().filter(|_| pod.own_network);
+
+        let helper = sandbox.helper_pid().ok().filter(|_| pod.own_network);
         links.extend(helper.map(|pid| (namespace, name, read(&format!("/proc/{pid}/net/dev")))));
     }
+
     let mut out = String::new();
     for (name, help, value) in CONTAINER_METRICS {
         out += &family(
@@ -88,6 +93,7 @@ pub fn gather(pods: &PodDirectory) -> String {
             containers.iter().map(|(labels, stats, details)| (labels.clone(), value(stats, details))),
         );
     }
+
     for (name, key) in DISK_METRICS {
         let series = containers.iter().flat_map(|(labels, _, details)| {
             let with_device = |number| [&labels[..], &[("device", device_path(number))]].concat();
@@ -95,6 +101,7 @@ pub fn gather(pods: &PodDirectory) -> String {
         });
         out += &family(name, "Disk I/O of the container", series);
     }
+
     for (name, column) in NETWORK_METRICS {
         let series = links.iter().flat_map(|(namespace, pod, table)| {
             let rows = table.lines().filter_map(|line| line.trim().split_once(':')).filter(|(link, _)| *link != "lo");
@@ -105,8 +112,9 @@ pub fn gather(pods: &PodDirectory) -> String {
         });
         out += &family(name, "Traffic on a network interface of the pod", series);
     }
-    let (cores, memory) =
-        (std::thread::available_parallelism().map_or(1, usize::from), Memory::read(&read("/proc/meminfo")));
+
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let memory = Memory::read(&read("/proc/meminfo"));
     out += &single("machine_cpu_cores", "Processors", cores as f64);
     out += &single("machine_memory_bytes", "Memory", memory.capacity_bytes as f64);
     out

@@ -24,8 +24,11 @@ pub fn local_volumes(pods: &PodDirectory) -> Vec<VolumeStats> {
     let mut paths = BTreeMap::new();
     for (_, pod) in pods.all() {
         let volumes = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        paths.extend(volumes.filter_map(|one| Some((claim_of(&pod.object, one)?.0, pod.volume_path(&one.name)?))));
+        paths.extend(
+            volumes.filter_map(|volume| Some((claim_of(&pod.object, volume)?.0, pod.volume_path(&volume.name)?))),
+        );
     }
+
     let measure = |((namespace, claim), path): (_, std::path::PathBuf)| {
         let disk = nix::sys::statvfs::statvfs(&path).ok()?;
         let usage = |[total, free, available]: [u64; 3], size: u64| {
@@ -41,9 +44,10 @@ pub fn local_volumes(pods: &PodDirectory) -> Vec<VolumeStats> {
 
 /// Formats volume metrics for `/metrics`.
 pub fn metrics(volumes: &[VolumeStats]) -> String {
-    let of_claim = |one: &VolumeStats| labels(&[("namespace", &one.namespace), ("persistentvolumeclaim", &one.claim)]);
+    let of_claim =
+        |stats: &VolumeStats| labels(&[("namespace", &stats.namespace), ("persistentvolumeclaim", &stats.claim)]);
     let families = VOLUME_METRICS.map(|(_, name, of)| {
-        let series = volumes.iter().filter_map(|one| Some((of_claim(one), of(one)? as f64)));
+        let series = volumes.iter().filter_map(|stats| Some((of_claim(stats), of(stats)? as f64)));
         family(name, "Volume usage of a PVC, as its driver or file system reports it", series)
     });
     families.concat()
@@ -84,9 +88,11 @@ fn disks(entry: &mut Value, pod: &PodSnapshot, node: &Value, volumes: &[VolumeSt
     let Some(usage) = pod.disk_usage() else { return };
     let share = |used: DiskUsage| {
         let mut share = node.clone();
-        (share["usedBytes"], share["inodesUsed"]) = (used.bytes.into(), used.inodes.into());
+        share["usedBytes"] = used.bytes.into();
+        share["inodesUsed"] = used.inodes.into();
         share
     };
+
     entry["ephemeral-storage"] = share(usage.total());
     for container in entry["containers"].as_array_mut().into_iter().flatten() {
         let name = container["name"].as_str().unwrap_or_default();
@@ -94,12 +100,15 @@ fn disks(entry: &mut Value, pod: &PodSnapshot, node: &Value, volumes: &[VolumeSt
         container["rootfs"] = share(DiskUsage { bytes: both.bytes - logs.bytes, inodes: both.inodes - logs.inodes });
         container["logs"] = share(logs);
     }
+
     let claimed = |((namespace, claim), _): ((String, String), bool)| {
-        let stats = volumes.iter().find(|one| one.namespace == namespace && one.claim == claim)?;
+        let stats = volumes.iter().find(|stats| stats.namespace == namespace && stats.claim == claim)?;
         let mut shown: Value = VOLUME_METRICS.iter().filter_map(|(field, _, of)| Some((*field, of(stats)?))).collect();
-        (shown["time"], shown["pvcRef"]) = (node["time"].clone(), json!({"name": claim, "namespace": namespace}));
+        shown["time"] = node["time"].clone();
+        shown["pvcRef"] = json!({"name": claim, "namespace": namespace});
         Some(shown)
     };
+
     let shown = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| {
         let mut shown =
             usage.volumes.get(&volume.name).copied().map(share).or_else(|| claimed(claim_of(&pod.object, volume)?))?;

@@ -68,6 +68,7 @@ impl Listener {
                 continue;
             }
             let Some(slot) = limiter.try_acquire(source_of(from.ip())) else { continue };
+
             let connection = serve(tcp, tls.clone(), authorizer.clone(), self.routes.clone());
             tokio::spawn(async move {
                 if let Err(error) = connection.await {
@@ -82,11 +83,14 @@ impl Listener {
     async fn bind(&self) -> TcpListener {
         let has_ipv6 = self.addresses.iter().any(IpAddr::is_ipv6);
         let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-        let (port, mut has_warned) = (self.port, false);
+        let port = self.port;
+
+        let mut has_warned = false;
         loop {
             match TcpListener::bind((any, port)).await {
                 Ok(listener) => return listener,
-                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                Err(error) if !has_warned => {
+                    has_warned = true;
                     let message = format!(
                         "cannot serve the kubelet API on port {port}: {error}; free the port or set --kubelet-port"
                     );

@@ -127,7 +127,9 @@ impl Kubelet {
         dataplane_metrics: DataPlaneMetricsFn,
         extra_routes: Router,
     ) -> Kubelet {
-        let (node, data_dir, rates) = (node.to_owned(), data_dir.to_owned(), CpuRates::default());
+        let node = node.to_owned();
+        let data_dir = data_dir.to_owned();
+        let rates = CpuRates::default();
         Kubelet(Arc::new(Inner {
             node,
             disconnect,
@@ -254,6 +256,7 @@ async fn stats(
     if query.get("only_cpu_and_memory").is_some_and(|only| only == "true") {
         return Ok(Json(summary).into_response());
     }
+
     let volumes = kubelet.volumes().await;
     // Allow one walk at a time. It continues after its client disconnects, on a blocking thread that pod startup also
     // needs.
@@ -263,8 +266,10 @@ async fn stats(
         let _turn = turn;
         io::complete(summary, &kubelet.0.pods, &volumes)
     };
+
     let completed = tokio::task::spawn_blocking(walk).await;
-    Ok(Json(completed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?).into_response())
+    let summary = completed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?;
+    Ok(Json(summary).into_response())
 }
 
 /// Serves a container's log, with the options of `kubectl logs`.
@@ -281,6 +286,7 @@ async fn logs(
             (StatusCode::BAD_REQUEST, message)
         }),
     };
+
     let ago_ms = number("sinceSeconds")?.map(|seconds| seconds.saturating_mul(1000));
     let range = LogRange {
         tail_lines: number("tailLines")?.map(|lines| usize::try_from(lines).unwrap_or(usize::MAX)),
@@ -290,6 +296,7 @@ async fn logs(
         follow: flag("follow"),
     };
     let request = LogRequest { namespace, name, container, previous: flag("previous"), range };
+
     let lines = kubelet.0.pods.logs(&request).map_err(|error| {
         let code = match error {
             StreamError::NoPod { .. } | StreamError::NoContainer { .. } => StatusCode::NOT_FOUND,
@@ -297,6 +304,7 @@ async fn logs(
         };
         (code, format!("{error}\n"))
     })?;
+
     let body = Body::from_stream(ReceiverStream::new(lines));
     Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response())
 }

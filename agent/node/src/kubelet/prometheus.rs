@@ -20,25 +20,38 @@ fn timestamped(text: &str, at_ms: u64) -> String {
 pub fn resources(sample: &UsageSample) -> String {
     let pods = sample.pods.iter().map(|pod| (labels(&[("namespace", &pod.namespace), ("pod", &pod.name)]), pod));
     let containers = pods.clone().flat_map(|(of_pod, pod)| {
-        pod.containers.iter().map(move |one| ([labels(&[("container", &one.name)]), of_pod.clone()].concat(), one))
+        pod.containers
+            .iter()
+            .map(move |container| ([labels(&[("container", &container.name)]), of_pod.clone()].concat(), container))
     });
-    let (cpu, memory) = ("Cumulative CPU time, in core-seconds", "Working set, in bytes");
+
+    let cpu = "Cumulative CPU time, in core-seconds";
+    let memory = "Working set, in bytes";
     let measured = [
         family(
             "container_cpu_usage_seconds_total",
             cpu,
-            containers.clone().map(|(l, c)| (l, seconds(c.stats.cpu_usage_us))),
+            containers.clone().map(|(labels, container)| (labels, seconds(container.stats.cpu_usage_us))),
         ),
         family(
             "container_memory_working_set_bytes",
             memory,
-            containers.clone().map(|(l, c)| (l, c.stats.working_set_bytes as f64)),
+            containers.clone().map(|(labels, container)| (labels, container.stats.working_set_bytes as f64)),
         ),
         single("node_cpu_usage_seconds_total", cpu, seconds(sample.node.cpu_usage_us)),
         single("node_memory_working_set_bytes", memory, sample.node.working_set_bytes as f64),
-        family("pod_cpu_usage_seconds_total", cpu, pods.clone().map(|(l, pod)| (l, seconds(pod.stats.cpu_usage_us)))),
-        family("pod_memory_working_set_bytes", memory, pods.map(|(l, pod)| (l, pod.stats.working_set_bytes as f64))),
+        family(
+            "pod_cpu_usage_seconds_total",
+            cpu,
+            pods.clone().map(|(labels, pod)| (labels, seconds(pod.stats.cpu_usage_us))),
+        ),
+        family(
+            "pod_memory_working_set_bytes",
+            memory,
+            pods.map(|(labels, pod)| (labels, pod.stats.working_set_bytes as f64)),
+        ),
     ];
+
     let started = containers.map(|(labels, container)| (labels, container.started_ms as f64 / 1e3));
     timestamped(&measured.concat(), sample.at_ms)
         + &family("container_start_time_seconds", "Start time, in seconds since the epoch", started)

@@ -59,11 +59,12 @@ impl UsageSample {
             let size = disk.fragment_size();
             node.disk = [disk.blocks() * size, disk.blocks_available() * size, disk.files(), disk.files_available()];
         }
+
         let mut found = Vec::new();
         for ((namespace, name), pod) in pods.all() {
-            let Some(made) = pod.sandbox else { continue };
+            let Some(sandbox) = pod.sandbox else { continue };
             let running = pod.containers.into_iter().filter_map(|(name, container)| {
-                let stats = made.container_stats(&container.running?);
+                let stats = sandbox.container_stats(&container.running?);
                 Some(ContainerSample { name, started_ms: container.started_ms.unwrap_or_default(), stats })
             });
             let containers = running.collect();
@@ -72,10 +73,11 @@ impl UsageSample {
                 name,
                 uid: pod.uid,
                 start_ms: pod.start_ms,
-                stats: made.stats(),
+                stats: sandbox.stats(),
                 containers,
             });
         }
+
         UsageSample { at_ms: now_ms(), node, pods: found }
     }
 }

@@ -67,18 +67,19 @@ fn memory(at_ms: u64, stats: &Stats) -> Value {
 
 /// Builds the summary.
 pub fn of(node: &str, sample: &UsageSample, rates: &CpuCounters) -> Value {
-    let (at, own) = (sample.at_ms, &sample.node);
-    let [capacity, free, files, files_free] = own.disk;
+    let at = sample.at_ms;
+    let usage = &sample.node;
+    let [capacity, free, files, files_free] = usage.disk;
     json!({
         "node": {
             "nodeName": node,
-            "startTime": time(own.boot_ms),
-            "cpu": cpu(at, own.cpu_usage_us, rates.get("")),
+            "startTime": time(usage.boot_ms),
+            "cpu": cpu(at, usage.cpu_usage_us, rates.get("")),
             "memory": {
                 "time": time(at),
-                "availableBytes": own.memory_bytes.saturating_sub(own.working_set_bytes),
-                "usageBytes": own.used_bytes,
-                "workingSetBytes": own.working_set_bytes,
+                "availableBytes": usage.memory_bytes.saturating_sub(usage.working_set_bytes),
+                "usageBytes": usage.used_bytes,
+                "workingSetBytes": usage.working_set_bytes,
             },
             "fs": {
                 "time": time(at),
@@ -86,7 +87,7 @@ pub fn of(node: &str, sample: &UsageSample, rates: &CpuCounters) -> Value {
                 "inodesFree": files_free, "inodes": files, "inodesUsed": files.saturating_sub(files_free),
             },
         },
-        "pods": sample.pods.iter().map(|of| pod(at, of, rates)).collect::<Vec<_>>(),
+        "pods": sample.pods.iter().map(|sampled| pod(at, sampled, rates)).collect::<Vec<_>>(),
     })
 }
 

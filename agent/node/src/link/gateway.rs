@@ -41,10 +41,11 @@ impl Gateway {
     /// other `advertised` servers.
     pub fn target(&self, server: &str, advertised: &[String]) -> Option<SocketAddr> {
         let target: SocketAddr = server.parse().ok()?;
-        let on_same_host =
-            advertised.iter().flat_map(|one| one.parse()).filter(|one: &SocketAddr| one.ip() == target.ip());
-        (!advertised.contains(&self.address) && !target.ip().is_loopback() && on_same_host.count() == 1)
-            .then_some(target)
+        let addresses = advertised.iter().flat_map(|address| address.parse::<SocketAddr>());
+        let on_same_host = addresses.filter(|address| address.ip() == target.ip());
+        let is_eligible =
+            !advertised.contains(&self.address) && !target.ip().is_loopback() && on_same_host.count() == 1;
+        is_eligible.then_some(target)
     }
 
     /// Connects to `server`, directly or through the gateway.
@@ -76,9 +77,11 @@ impl Gateway {
             if has_address(&stream, server.ip()) {
                 return Some(stream);
             }
+
             let mut misses = self.misses();
             let (count, last) = misses.entry(server).or_insert((0, Instant::now()));
-            (*count, *last) = (count.saturating_add(1), Instant::now());
+            *count = count.saturating_add(1);
+            *last = Instant::now();
             if *count == MISSES_LOGGED {
                 tracing::warn!(
                     "cannot reach the server at {server}, directly or through {}; unless it is down, make it reachable: the leader must receive this node's heartbeats",

@@ -126,9 +126,11 @@ impl Link {
         usage.mark_changed();
         let mut health = self.inner.health.subscribe();
         health.mark_changed();
+
         let mut trusted = self.inner.trust.pem();
         let mut stance = skiff_identity::trust_fingerprint(&trusted, certificate);
         let mut sequence = 0;
+
         loop {
             // Parsing the certificates costs more than the rest of a heartbeat.
             let trusted_now = self.inner.trust.pem();
@@ -155,11 +157,13 @@ impl Link {
                 reached: std::mem::take(&mut reached),
                 responses: *self.inner.responses.lock(),
             };
+
             // Record the time before sending, because the servers count from arrival.
             sent.note(sequence);
             if send.send(beat).await.is_err() {
                 return;
             }
+
             tokio::select! {
                 _ = now.changed() => {}
                 _ = probe_results.recv_many(&mut reached, REACHED_MAX) => {}

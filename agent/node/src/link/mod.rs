@@ -244,14 +244,16 @@ impl Link {
 
     /// The advertised addresses, then that of `--server`.
     pub fn addresses(&self) -> Vec<String> {
-        let (mut all, given) = (self.advertised(), &self.inner.gateway.address);
+        let mut all = self.advertised();
+        let given = &self.inner.gateway.address;
         all.extend((!all.contains(given)).then(|| given.clone()));
         all
     }
 
     /// The addresses to try for a request, the one most likely to work first.
     pub fn servers(&self) -> Vec<String> {
-        let (mut all, current) = (self.addresses(), self.inner.current.lock());
+        let mut all = self.addresses();
+        let current = self.inner.current.lock();
         all.sort_by_key(|address| *address != *current);
         all
     }
@@ -322,7 +324,8 @@ impl Link {
 
     /// Emits a warning event for the node.
     pub fn warn(&self, reason: &str, message: String) {
-        let (uid, reason) = (self.inner.machine.name().into(), reason.into());
+        let uid = self.inner.machine.name().into();
+        let reason = reason.into();
         self.enqueue(Up::Event(pb::Event { uid, r#type: "Warning".into(), reason, message, ..Default::default() }));
     }
 
@@ -340,18 +343,18 @@ impl Link {
             Report::VolumeGone { name, uid } => {
                 self.inner.outbox.lock().volume_is_gone(pb::VolumeGone { name, uid });
             }
-            Report::Event(e) => self.enqueue(Up::Event(pb::Event {
-                namespace: e.namespace,
-                pod: e.name,
-                uid: e.uid,
-                r#type: if e.warning { "Warning" } else { "Normal" }.into(),
-                reason: e.reason,
-                message: e.message,
-                field_path: e.field_path,
-                name: e.series,
-                count: e.count,
-                first_unix_ms: i64::try_from(e.first_ms).unwrap_or(i64::MAX),
-                last_unix_ms: i64::try_from(e.last_ms).unwrap_or(i64::MAX),
+            Report::Event(event) => self.enqueue(Up::Event(pb::Event {
+                namespace: event.namespace,
+                pod: event.name,
+                uid: event.uid,
+                r#type: if event.warning { "Warning" } else { "Normal" }.into(),
+                reason: event.reason,
+                message: event.message,
+                field_path: event.field_path,
+                name: event.series,
+                count: event.count,
+                first_unix_ms: i64::try_from(event.first_ms).unwrap_or(i64::MAX),
+                last_unix_ms: i64::try_from(event.last_ms).unwrap_or(i64::MAX),
             })),
         }
         self.inner.wake.notify_one();
@@ -430,6 +433,7 @@ impl Link {
         let inner = &self.inner;
         let mut redial = inner.redial.subscribe();
         let (send, outgoing) = mpsc::channel(64);
+
         let object = inner.machine.object(&inner.state.lock());
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let is_restored = inner.outage.lock().is_restored(&self.addresses());
@@ -437,36 +441,43 @@ impl Link {
         let capabilities = skiff_proto::capabilities::of_agent();
         let register = pb::Register { node, node_json: object.to_string().into(), revision, capabilities };
         send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
+
         let mut client = grpc::client(self.channel(addr)?);
-        let ended = |status: &tonic::Status| match status.code() {
+        let to_error = |status: &tonic::Status| match status.code() {
             tonic::Code::Unauthenticated => NodeRemoved(status.message().to_owned()).into(),
             tonic::Code::AlreadyExists => self.halt_as_duplicate(status),
             tonic::Code::OutOfRange => grpc::status_to_error(addr, status).context(ServerBehind),
             _ => grpc::status_to_error(addr, status),
         };
         let response = client.session(self.pinned(ReceiverStream::new(outgoing))).await;
-        let response = response.inspect_err(|status| self.note_cluster_of(status)).map_err(|s| ended(&s))?;
+        let response =
+            response.inspect_err(|status| self.note_cluster_of(status)).map_err(|status| to_error(&status))?;
         let cluster = ServerCluster::of(response.metadata());
         let mut incoming = response.into_inner();
+
         inner.outbox.lock().start_session();
         inner.wake.notify_one();
         let enqueue = self.clone().send_loop(send);
+
         let handle_message = async {
-            let (mut decoder, mut is_first) = (Reassembler::default(), true);
+            let mut decoder = Reassembler::default();
+            let mut is_first = true;
             loop {
                 match incoming.message().await {
                     Ok(Some(message)) => {
-                        if std::mem::take(&mut is_first) {
+                        if is_first {
+                            is_first = false;
                             self.pin_first_cluster(&cluster);
                             self.note_connected(addr);
                         }
                         self.handle_message(&mut decoder, message).context("decoding a server message")?;
                     }
                     Ok(None) => return Ok(()),
-                    Err(status) => return Err(ended(&status)),
+                    Err(status) => return Err(to_error(&status)),
                 }
             }
         };
+
         tokio::select! {
             result = handle_message => result,
             result = enqueue => result,
@@ -479,11 +490,12 @@ impl Link {
         match message.message {
             Some(Message::Welcome(welcome)) => {
                 if !welcome.servers.is_empty() && *self.inner.servers.borrow() != welcome.servers {
-                    if let Err(e) = remember_servers(&self.inner.dir, &welcome.servers) {
-                        tracing::warn!("could not store the server addresses: {e:#}");
+                    if let Err(error) = remember_servers(&self.inner.dir, &welcome.servers) {
+                        tracing::warn!("could not store the server addresses: {error:#}");
                     }
                     self.inner.servers.send_replace(welcome.servers.clone());
                 }
+
                 self.update_trust(&welcome);
                 self.check_pod_range(&welcome);
                 self.inner.rejections.lock().accepted();
@@ -547,6 +559,7 @@ impl Link {
                 let message = pb::FromAgent { message: Some(message) };
                 tokio::time::timeout(SEND_TIMEOUT, send.send(message)).await??;
             }
+
             let correct_at = self.inner.corrections.lock().next;
             tokio::select! {
                 () = self.inner.wake.notified() => {}

@@ -31,7 +31,8 @@ impl Outage {
 
     /// Returns the addresses and their latest errors, during an outage that was logged.
     pub fn describe(&self, all: &[String]) -> Option<String> {
-        let causes: Vec<_> = all.iter().filter_map(|one| Some(format!("{one}: {}", self.causes.get(one)?))).collect();
+        let causes: Vec<_> =
+            all.iter().filter_map(|server| Some(format!("{server}: {}", self.causes.get(server)?))).collect();
         self.is_logged.then(|| causes.join("; "))
     }
 

@@ -60,9 +60,12 @@ impl Outbox {
         let pods: BTreeSet<_> = desired.pods.values().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
         self.statuses.retain(|uid, _| pods.contains(uid.as_str()));
         self.gone.retain(|uid, _| pods.contains(uid.as_str()));
-        let removals: BTreeSet<_> = desired.removals.values().filter_map(|one| one.metadata.uid.as_deref()).collect();
+
+        let removals: BTreeSet<_> =
+            desired.removals.values().filter_map(|volume| volume.metadata.uid.as_deref()).collect();
         self.volumes_gone.retain(|uid, _| removals.contains(uid.as_str()));
         self.sent_gone.retain(|uid| self.gone.contains_key(uid) || self.volumes_gone.contains_key(uid));
+
         for object in queued.iter().filter(|object| object.resource == "pods") {
             let pod = desired.pods.get(&(object.namespace.clone(), object.name.clone()));
             let mut conditions = pod.iter().filter_map(|pod| pod.status.as_ref()?.conditions.as_ref()).flatten();

@@ -30,10 +30,13 @@ struct KnownServers {
 /// Loads the node's identity from `dir`, or joins with the token.
 pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
     let Options { node, server, token, taints, .. } = options;
-    let (ca, certificate, key, known) =
-        (dir.join("ca.crt"), dir.join("node.crt"), dir.join("node.key"), dir.join("servers.json"));
+    let ca = dir.join("ca.crt");
+    let certificate = dir.join("node.crt");
+    let key = dir.join("node.key");
+    let known = dir.join("servers.json");
     let given = grpc::server_address(server).context("--server");
     let token: Option<Token> = token.as_deref().map(str::parse).transpose()?;
+
     if let Some(own) = grpc::read_pair(&certificate, &key)? {
         let ca = std::fs::read_to_string(&ca).with_context(|| format!("reading {}", ca.display()))?;
         if let Some(token) = &token
@@ -44,8 +47,9 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
                 dir.display()
             );
         }
-        let servers = std::fs::read(&known).ok().and_then(|k| skiff_json::from_slice::<KnownServers>(&k).ok());
-        let servers = servers.map(|k| k.servers).unwrap_or_default();
+
+        let servers = std::fs::read(&known).ok().and_then(|known| skiff_json::from_slice::<KnownServers>(&known).ok());
+        let servers = servers.map(|known| known.servers).unwrap_or_default();
         // A mistyped flag must not stop a node that already has server addresses.
         let given = given.or_else(|error| match servers.first() {
             Some(known) => {
@@ -59,12 +63,14 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
         // expired token must not block startup.
         return Ok(Enrolled { ca, own, servers, given });
     }
+
     let given = given?;
     let token = token.context("this machine is not part of a cluster yet: pass --token (from `skiff token create`)")?;
     let old_key = std::fs::read_to_string(&key).ok();
     let (key_pem, signing_request) = skiff_identity::request(old_key.as_deref())?;
     // Store the key first, because losing it would lose the node name claimed with it.
     write(&key, &key_pem)?;
+
     let response = join(server, &token, join_request(node, taints, &token, signing_request)).await?;
     write(&ca, &response.ca)?;
     write(&certificate, &response.certificate)?;
@@ -72,12 +78,15 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
     if servers.is_empty() {
         servers.push(given.clone());
     }
+
     remember_servers(dir, &servers)?;
     Ok(Enrolled { ca: response.ca, own: CertPair { certificate: response.certificate, key: key_pem }, servers, given })
 }
 
 fn join_request(node: &str, taints: &[String], token: &Token, signing_request: String) -> pb::JoinRequest {
-    let (token, name, taints) = (token.to_string(), node.to_owned(), taints.to_vec());
+    let token = token.to_string();
+    let name = node.to_owned();
+    let taints = taints.to_vec();
     pb::JoinRequest { token, name, taints, signing_request, ..Default::default() }
 }
 
@@ -112,7 +121,7 @@ pub async fn serving_certificate(
 const FORMER_CA_FILE: &str = "ca.former";
 
 fn hashes(pem: &str) -> Result<Vec<String>, skiff_identity::Error> {
-    skiff_identity::split_certificates(pem).iter().map(|one| skiff_identity::hash(one)).collect()
+    skiff_identity::split_certificates(pem).iter().map(|certificate| skiff_identity::hash(certificate)).collect()
 }
 
 fn former_hashes(dir: &Path) -> anyhow::Result<Vec<String>> {
@@ -126,7 +135,8 @@ fn former_hashes(dir: &Path) -> anyhow::Result<Vec<String>> {
 
 /// Replaces the trusted CA bundle (PEM) and persists it.
 pub fn trust(dir: &Path, trust: &Trust, bundle: &str) -> anyhow::Result<()> {
-    let (now, mut former) = (hashes(bundle)?, former_hashes(dir)?);
+    let now = hashes(bundle)?;
+    let mut former = former_hashes(dir)?;
     Trust::new(bundle)?;
     let go: Vec<_> = hashes(&trust.pem())?.into_iter().filter(|h| !now.contains(h) && !former.contains(h)).collect();
     former.extend(go);

@@ -90,23 +90,27 @@ impl DerivedNetworkState {
             let external = |service: &&Key| now.desired.services.get(service).is_some_and(|s| rules::is_external(s));
             services.extend(now.desired.services.keys().filter(external).cloned());
         }
-        let own = now.nodes.get(&(String::new(), self.here.node.clone()));
-        let zone = own.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"));
+
+        let own_node = now.nodes.get(&(String::new(), self.here.node.clone()));
+        let zone = own_node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"));
         if self.here.zone.as_ref() != zone {
             self.here.zone = zone.cloned();
             services.extend(now.desired.services.keys().cloned());
         }
+
         for key in &services {
             // A malformed Service must not block the others.
             let _ =
                 supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key, now));
         }
+
         self.applied = now.clone();
     }
 
     fn update_service(&mut self, key: &Key, now: &Tables) {
         let (namespace, name) = key;
-        let (service, slices) = (now.desired.services.get(key), now.slices_of(key));
+        let service = now.desired.services.get(key);
+        let slices = now.slices_of(key);
         let ports = service.map(|service| rules::ports(service, &slices, &self.here, &self.protected));
         self.rules.set(namespace, name, ports.unwrap_or_default());
         match service.filter(|service| skiff_api::ingress::announcer(service) == Some(&self.here.node)) {
@@ -120,19 +124,22 @@ impl DerivedNetworkState {
         for ((group, _), before, after) in applied.peers.differences(&now.peers) {
             self.policies.change_group(group, &members(before), &members(after));
         }
-        let (before, after) = (&applied.desired.pods, &now.desired.pods);
+
+        let before = &applied.desired.pods;
+        let after = &now.desired.pods;
         let policies = applied.policies.differences(&now.policies);
         let mut namespaces: BTreeSet<&str> = policies.map(|((namespace, _), ..)| namespace.as_str()).collect();
         let input = |pod: &Arc<Pod>| (uid(pod).to_owned(), PodTraits::of(pod));
-        for ((namespace, _), was, is) in before.differences(after) {
-            if was.map(input) != is.map(input) {
+        for ((namespace, _), old, new) in before.differences(after) {
+            if old.map(input) != new.map(input) {
                 namespaces.insert(namespace);
-                if let Some(was) = was {
-                    self.policies.set_pod(uid(was), None);
-                    self.policy_warnings.remove(uid(was));
+                if let Some(old) = old {
+                    self.policies.set_pod(uid(old), None);
+                    self.policy_warnings.remove(uid(old));
                 }
             }
         }
+
         // The pods of a namespace share its limit, so they are evaluated together, oldest first.
         for name in namespaces {
             let mut namespace = NamespaceEvaluator::new(now.policies.namespace(name).map(|policy| &**policy).collect());
@@ -153,7 +160,8 @@ impl DerivedNetworkState {
         self.policies.set_pod(uid(pod), isolation);
         self.policy_warnings.remove(uid(pod));
         if let Some(message) = problem.flatten() {
-            let (reason, api_uid) = ("NetworkPolicyTooLarge".into(), pod.metadata.uid.clone().unwrap_or_default());
+            let reason = "NetworkPolicyTooLarge".into();
+            let api_uid = pod.metadata.uid.clone().unwrap_or_default();
             let event =
                 PodEvent { namespace, name, uid: api_uid, warning: true, reason, message, ..PodEvent::default() };
             self.policy_warnings.insert(uid(pod).to_owned(), event);
@@ -165,10 +173,13 @@ impl DerivedNetworkState {
         let mut differs = false;
         for key in changed {
             let ips: Vec<_> =
-                now.desired.services.get(key).into_iter().flat_map(|one| rules::assigned_ips(one)).collect();
+                now.desired.services.get(key).into_iter().flat_map(|service| rules::assigned_ips(service)).collect();
             differs |= self.assigned.remove(key).unwrap_or_default() != ips;
-            self.assigned.extend((!ips.is_empty()).then(|| (key.clone(), ips)));
+            if !ips.is_empty() {
+                self.assigned.insert(key.clone(), ips);
+            }
         }
+
         if differs {
             self.protected.assigned.clear();
             for ((namespace, _), ip) in self.assigned.iter().flat_map(|(key, ips)| ips.iter().map(move |ip| (key, ip)))
@@ -192,13 +203,16 @@ impl DerivedNetworkState {
                 }
             }
         }
+
         if moved {
             let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
             self.peers = Arc::new(others.filter_map(|(_, place)| place.peer.clone()).collect());
         }
+
         if !moved && self.servers == servers {
             return false;
         }
+
         self.servers = servers.to_vec();
         let nodes = self.nodes.values().flat_map(|place| place.addresses.iter());
         let addresses = nodes.chain(servers).copied().collect();

@@ -87,7 +87,8 @@ pub async fn rotate_keys(agent: &Agent) -> TaskResult {
 async fn run_step(link: &Link, network: &Network, node: &str, published: Option<&str>) -> anyhow::Result<Duration> {
     let [current, next] = [CURRENT, NEXT].map(|name| link.dir().join(name));
     let claim = |file| NodeKeyPair::load(file).map(|pair| pair.claim(node));
-    let age = current.metadata().and_then(|file| file.modified()).ok().and_then(|made| made.elapsed().ok());
+    let age = current.metadata().and_then(|file| file.modified()).ok().and_then(|modified| modified.elapsed().ok());
+
     match step(published, claim(&current).as_deref(), claim(&next).as_deref(), age.unwrap_or_default()) {
         RotationStep::Idle => return Ok(CHECK_INTERVAL),
         RotationStep::PublishNext => {

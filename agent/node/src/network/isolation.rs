@@ -64,6 +64,7 @@ impl<'a> NamespaceEvaluator<'a> {
         if let Some(known) = self.decided.get(&key) {
             return known.clone();
         }
+
         let excess = policies.iter().find_map(|policy| policy.excess());
         let written: Size =
             policies.iter().map(|policy| policy.size).filter(|size| !size.exceeds(Size::POLICY_MAX)).sum();
@@ -82,6 +83,7 @@ impl<'a> NamespaceEvaluator<'a> {
                 (Isolation { ingress, egress }, Some(reason))
             }
         };
+
         self.decided.insert(key, decision.clone());
         decision
     }
@@ -89,14 +91,16 @@ impl<'a> NamespaceEvaluator<'a> {
     /// Adds the chains that no earlier pod has, if they fit.
     fn charge(&mut self, isolation: &Isolation) -> bool {
         let chains = [&isolation.ingress, &isolation.egress].into_iter().enumerate();
-        let chains =
-            chains.filter_map(|(direction, allowed)| allowed.as_ref().map(|one| ((direction, one.name.clone()), one)));
+        let chains = chains.filter_map(|(direction, allowed)| {
+            allowed.as_ref().map(|allowed| ((direction, allowed.name.clone()), allowed))
+        });
         let new: Vec<_> = chains.filter(|(key, _)| !self.chains.contains(key)).collect();
         let sizes = new.iter().map(|(_, allowed)| Size { rules: allowed.lines.len(), elements: allowed.elements() });
         let used: Size = sizes.chain([self.used]).sum();
         if used.exceeds(Size::NAMESPACE_MAX) {
             return false;
         }
+
         self.used = used;
         self.chains.extend(new.into_iter().map(|(key, _)| key));
         true
@@ -105,7 +109,8 @@ impl<'a> NamespaceEvaluator<'a> {
 
 /// Computes a pod's isolation under the policies of its namespace.
 fn isolation<'a>(pod: &PodTraits, policies: impl IntoIterator<Item = &'a NetworkPolicy>) -> Isolation {
-    let (mut ingress, mut egress) = (None::<Vec<AllowRule>>, None::<Vec<AllowRule>>);
+    let mut ingress = None::<Vec<AllowRule>>;
+    let mut egress = None::<Vec<AllowRule>>;
     for policy in policies.into_iter().filter(|policy| policy.selects(&pod.labels)) {
         if let Some(rules) = &policy.ingress {
             ingress.get_or_insert_default().extend(rules.iter().flat_map(|rule| ingress_lines(rule, pod)));
@@ -133,17 +138,19 @@ fn egress_lines(rule: &Rule) -> Vec<AllowRule> {
     let Some(ports) = &rule.ports else { return with_every(peers) };
     let numbered = joined(ports.iter().flat_map(|port| numbers(port, &PodTraits::default())).collect());
     let mut lines: Vec<_> = peers.iter().flat_map(|peers| with(peers.clone(), &numbered)).collect();
+
     let selectors: Vec<_> = rule.peers.iter().flatten().filter(|peer| matches!(peer, Peer::Pods(_))).collect();
     for port in ports {
         let (Some(protocol), Number::Named(name)) = (Protocol::from_name(Some(&port.protocol)), &port.number) else {
             continue;
         };
-        let called = |peer| Ports::Named(protocol, Selection::with_port(peer, &port.protocol, name).id().to_owned());
+        let named_port =
+            |peer| Ports::Named(protocol, Selection::with_port(peer, &port.protocol, name).id().to_owned());
         // Selected pods with this named port form a separate group. An IP block matches any pod with the port and an
         // address in the block.
-        lines.extend(selectors.iter().map(|peer| AllowRule { peers: Peers::Any, ports: called(Some(*peer)) }));
+        lines.extend(selectors.iter().map(|peer| AllowRule { peers: Peers::Any, ports: named_port(Some(*peer)) }));
         let others = peers.iter().filter(|peers| !matches!(peers, Peers::Group(_)));
-        lines.extend(others.map(|peers| AllowRule { peers: peers.clone(), ports: called(None) }));
+        lines.extend(others.map(|peers| AllowRule { peers: peers.clone(), ports: named_port(None) }));
     }
     lines
 }

@@ -97,11 +97,13 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
         let names = sample(peers.iter().map(|peer| peer.name.as_str()).collect(), &order, turn);
         let survey = |name: &String| tokio::spawn(fault(network.clone(), name.clone()));
         let mut surveys: FuturesUnordered<_> = names.iter().map(survey).collect();
+
         // Skip the wait if no probe result could block readiness.
         if !is_ready && witnesses(link, &names).await.is_some_and(|count| count < WITNESSES_MIN) {
             is_ready = true;
             mark_ready(link);
         }
+
         let mut faults = Vec::new();
         while let Some(Ok(Some(fault))) = surveys.next().await {
             faults.push(fault);
@@ -117,6 +119,7 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
                 }
             },
         };
+
         if !is_ready && !matches!(now, Reachability::Suspect | Reachability::CutOff) {
             is_ready = true;
             mark_ready(link);
@@ -126,7 +129,9 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
             tracing::debug!(?now, ?faults, "the reachability of other nodes has changed");
             report_condition(link, now.condition(faults.first().map_or("", String::as_str)));
         }
-        (reachability, turn) = (now, turn + 1);
+        reachability = now;
+        turn += 1;
+
         surveys.count().await;
         tokio::time::sleep(PAUSE_MIN).await;
         // In a small cluster, probe a new node immediately. In a large one, nodes join too often for that.
@@ -167,12 +172,14 @@ async fn witnesses(link: &Link, names: &[String]) -> Option<usize> {
     if names.len() < WITNESSES_MIN {
         return Some(0);
     }
+
     let mut requests = JoinSet::new();
     for channel in link.servers().iter().flat_map(|server| link.channel(server)) {
         let names = NodeNames { names: names.to_vec() };
         requests
             .spawn(async move { tokio::time::timeout(SERVER_TIMEOUT, grpc::client(channel).witnesses(names)).await });
     }
+
     loop {
         match requests.join_next().await? {
             Ok(Ok(Ok(response))) => return Some(response.into_inner().names.len()),

@@ -85,8 +85,11 @@ impl ImageSource for ClusterImages {
         pull_configs: Vec<Vec<u8>>,
         progress: watch::Sender<PullProgress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
-        let (store, registry, link, transfers) =
-            (self.store.clone(), self.registry.clone(), self.link.clone(), self.transfers.clone());
+        let store = self.store.clone();
+        let registry = self.registry.clone();
+        let link = self.link.clone();
+        let transfers = self.transfers.clone();
+
         Box::pin(async move {
             let here = || store.resolve(&image).map(|found| found.id.to_string());
             let wants_cluster = match (policy, here()) {
@@ -97,12 +100,14 @@ impl ImageSource for ClusterImages {
             if !wants_cluster {
                 return registry.ensure(image, policy, pull_configs, progress).await;
             }
+
             let transfer = transfers.lock(&image).await;
             let here = here();
             let is_usable = here.is_some() && policy == PullPolicy::IfNotPresent;
             let is_missing = here.is_none();
             let stored = from_cluster(&store, &link, &image, here, &progress).await;
             drop(transfer);
+
             match stored {
                 // An image imported into the cluster needs no registry, regardless of the pull policy.
                 ClusterFetch::UpToDate | ClusterFetch::Fetched => {
@@ -181,9 +186,11 @@ async fn from_cluster(
         if here.as_ref() == Some(&stored.digest) {
             return ClusterFetch::UpToDate;
         }
+
         let Err(error) = transfer::fetch_unpacked(store, channel, &stored, &ProgressMeter::new(&report)).await else {
             return ClusterFetch::Fetched;
         };
+
         tracing::warn!(addr, image, "failed to fetch an image from a server: {error:#}");
         let image = image.to_owned();
         if error.downcast_ref().is_some_and(skiff_runtime::Error::is_disk_full) {

@@ -80,23 +80,25 @@ impl PodNetwork for PodLinks {
         ports: Vec<HostPort>,
         [ingress_bandwidth, egress_bandwidth]: [Option<u64>; 2],
     ) -> BoxFuture<'static, Result<Vec<IpAddr>, NodeError>> {
-        let (network, plugins) = (self.0.clone(), self.1.clone());
+        let network = self.0.clone();
+        let plugins = self.1.clone();
         Box::pin(async move {
             let host_ports = ports
                 .into_iter()
-                .filter_map(|p| {
+                .filter_map(|port| {
                     Some(skiff_network::HostPort {
-                        host_ip: p.host_ip.parse().ok(),
-                        host_port: p.host_port,
-                        container_port: p.container_port,
-                        protocol: skiff_network::Protocol::from_name(Some(&p.protocol))?,
+                        host_ip: port.host_ip.parse().ok(),
+                        host_port: port.host_port,
+                        container_port: port.container_port,
+                        protocol: skiff_network::Protocol::from_name(Some(&port.protocol))?,
                     })
                 })
                 .collect();
-            let wishes = PodNetworkOptions { host_ports, ingress_bandwidth, egress_bandwidth };
+            let options = PodNetworkOptions { host_ports, ingress_bandwidth, egress_bandwidth };
+
             let attached = match plugins {
-                Some(plugins) => plugins.attach([&pod.namespace, &pod.name, &pod.uid], &netns, wishes).await,
-                None => network.attach(&pod.uid, &netns, wishes).await,
+                Some(plugins) => plugins.attach([&pod.namespace, &pod.name, &pod.uid], &netns, options).await,
+                None => network.attach(&pod.uid, &netns, options).await,
             };
             attached.map_err(|error| NodeError::Attach(format!("{error:#}")))
         })
@@ -118,7 +120,8 @@ impl PodNetwork for PodLinks {
     }
 
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), NodeError>> {
-        let (network, plugins) = (self.0.clone(), self.1.clone());
+        let network = self.0.clone();
+        let plugins = self.1.clone();
         Box::pin(async move {
             let detached = match plugins {
                 Some(plugins) => plugins.detach(&uid).await,

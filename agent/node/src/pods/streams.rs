@@ -43,6 +43,7 @@ pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> Task
     let mut calls = agent.link.calls().await;
     let mut served = ActiveStreams::new();
     let mut tasks = JoinSet::new();
+
     loop {
         let (channel, call) = tokio::select! {
             call = calls.recv() => match call {
@@ -56,6 +57,7 @@ pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> Task
                 continue;
             }
         };
+
         if call.over {
             // Dropping the stream closes the program's stdin, or kills it if it has a terminal.
             if let Some(token) = served.remove(&call.id) {
@@ -63,7 +65,10 @@ pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> Task
             }
             continue;
         }
-        let (kubelet, token, id) = (kubelet.clone(), CancellationToken::new(), call.id.clone());
+
+        let kubelet = kubelet.clone();
+        let token = CancellationToken::new();
+        let id = call.id.clone();
         served.insert(id.clone(), token.clone());
 
         let span = call_span(&call);
@@ -106,12 +111,13 @@ async fn serve_call(
     let (send, outgoing) = mpsc::channel(32);
     send.send(pb::Frame { id: call.id, ..Default::default() }).await?;
     let mut incoming = grpc::client(channel).attach(ReceiverStream::new(outgoing)).await?.into_inner();
+
     let result = match call.kind {
         Some(pb::call::Kind::Logs(request)) => logs(&pods, request, &send, &mut incoming).await,
         Some(pb::call::Kind::Exec(request)) => exec(&pods, &request, &send, &mut incoming).await,
         Some(pb::call::Kind::Attach(request)) => match pods.attach(&exec_request(&request, None)).await {
             Ok(stream) => run(stream, None, request.tty, &send, &mut incoming).await,
-            Err(e) => Err(e),
+            Err(error) => Err(error),
         },
         Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &send, &mut incoming).await,
         Some(pb::call::Kind::Http(_)) => {
@@ -128,9 +134,10 @@ async fn serve_call(
         }
         None => Err(StreamError::Unsupported),
     };
-    if let Err(e) = result {
-        let _ = send.send(frame(STATUS, failure_status(&e.to_string()).to_string())).await;
+    if let Err(error) = result {
+        let _ = send.send(frame(STATUS, failure_status(&error.to_string()).to_string())).await;
     }
+
     // Close the sending half and wait for the server to close the other once its client has read everything. Dropping
     // the stream earlier would discard data in flight.
     drop(send);
@@ -162,6 +169,7 @@ async fn logs(
             follow: request.follow,
         },
     })?;
+
     loop {
         tokio::select! {
             line = lines.recv() => match line {
@@ -221,6 +229,7 @@ async fn run(
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
     let ExecStream { stdin, mut output, resize, exit, cancel_guard: _interest } = stream;
+
     // The directions are independent, so output flows even if the program does not read its input.
     let down = async {
         while let Some(out) = output.recv().await {
@@ -234,8 +243,10 @@ async fn run(
         }
         exit.await.ok()
     };
+
     let up = async {
-        let (mut stdin, mut first) = (stdin, first);
+        let mut stdin = stdin;
+        let mut first = first;
         loop {
             let input = match first.take() {
                 Some(frame) => frame,
@@ -245,6 +256,7 @@ async fn run(
                     _ => return None,
                 },
             };
+
             match input.channel {
                 STDIN => {
                     if let Some(to) = &stdin
@@ -265,6 +277,7 @@ async fn run(
             }
         }
     };
+
     let Some(exit) = (tokio::select! { ended = down => ended, gone = up => gone }) else { return Ok(()) };
     let code = exit?;
     let _ = send.send(frame(STATUS, ended(code).to_string())).await;
@@ -315,6 +328,7 @@ async fn relay<C>(
     C: AsyncRead + AsyncWrite,
 {
     let (mut read, mut write) = tokio::io::split(connection);
+
     let down = async {
         let mut buffer = vec![0; chunk_bytes];
         loop {
@@ -329,6 +343,7 @@ async fn relay<C>(
             }
         }
     };
+
     let up = async {
         while let Ok(Some(input)) = incoming.message().await {
             if input.channel == CLOSE {
@@ -339,6 +354,7 @@ async fn relay<C>(
             }
         }
     };
+
     tokio::select! { () = down => {}, () = up => {} }
 }
 

@@ -50,8 +50,9 @@ impl Cluster for NodeApi {
             // The session's server comes first. A channel to any other may lead to a machine that is off.
             let servers = self.link.servers();
             let cached = self.cached.lock().await.clone().filter(|(server, _)| Some(server) == servers.first());
-            let fresh =
-                servers.into_iter().filter_map(|server| self.link.channel(&server).ok().map(|one| (server, one)));
+            let fresh = servers
+                .into_iter()
+                .filter_map(|server| self.link.channel(&server).ok().map(|channel| (server, channel)));
 
             let mut reason = "no server is available".to_owned();
             for (server, channel) in cached.into_iter().chain(fresh) {

@@ -48,7 +48,8 @@ impl LayerClient {
         // All peers use one server name, but they do not share TLS sessions.
         tls.resumption = rustls::client::Resumption::disabled();
         let (_, request) = skiff_identity::request(Some(&own.pair().key))?;
-        let (tls, key_hash) = (Arc::new(tls).into(), skiff_identity::request_key_hash(&request)?);
+        let tls = Arc::new(tls).into();
+        let key_hash = skiff_identity::request_key_hash(&request)?;
         Ok(LayerClient { link: link.clone(), node: node.to_owned(), port, tls, key_hash, skipped: Mutex::default() })
     }
 
@@ -57,8 +58,10 @@ impl LayerClient {
     }
 
     fn pick_peers(&self) -> Vec<(String, IpAddr)> {
-        let (tables, mut skipped) = (self.link.tables().borrow().clone(), self.skipped());
+        let tables = self.link.tables().borrow().clone();
+        let mut skipped = self.skipped();
         skipped.retain(|_, until| *until > Instant::now());
+
         let mut all: Vec<_> = tables.nodes.values().filter_map(|node| name_and_address(node)).collect();
         all.retain(|(name, _)| *name != self.node && !skipped.contains_key(name));
         all.sort_by_cached_key(|_| rand::random::<u32>());
@@ -84,6 +87,7 @@ impl LayerClient {
         for (peer, address) in self.pick_peers() {
             responses.push(async move { (peer, self.query(address, layer).await) });
         }
+
         while let Some((peer, response)) = responses.next().await {
             match response {
                 Ok(mut stream) => {

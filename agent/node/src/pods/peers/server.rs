@@ -46,13 +46,15 @@ pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, l
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
+
         open.retain(|(_, task)| !task.is_finished());
         if server.link.is_in_drill()
             || open.len() >= CONNECTIONS_MAX
-            || open.iter().filter(|(of, _)| *of == from.ip()).count() >= CONNECTIONS_PER_IP_MAX
+            || open.iter().filter(|(source, _)| *source == from.ip()).count() >= CONNECTIONS_PER_IP_MAX
         {
             continue;
         }
+
         let server = server.clone();
         let task = tokio::spawn(async move {
             if let Err(error) = server.handle(tcp).await {
@@ -74,7 +76,8 @@ impl LayerServer {
             anyhow::Ok((stream, layer, turn))
         };
         let (stream, layer, _turn) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-        let (store, mut to) = (self.store.clone(), BlockingWriter(stream));
+        let store = self.store.clone();
+        let mut to = BlockingWriter(stream);
         let BlockingWriter(mut stream) =
             spawn_blocking(move || store.send_layer(&layer, &mut to).map(|()| to)).await??;
         Ok(timeout(WRITE_TIMEOUT, stream.shutdown()).await??)
@@ -89,7 +92,8 @@ impl LayerServer {
             shown.and_then(|der| skiff_identity::certificate_key_hash(der)).context("the peer sent no certificate")?;
         let tables = self.link.tables().borrow().clone();
         ensure!(tables.nodes.values().any(|node| key_of(node) == Some(&key)), "the peer's key belongs to no node");
-        let (mut requested, store) = ([0; 32], self.store.clone());
+        let mut requested = [0; 32];
+        let store = self.store.clone();
         stream.read_exact(&mut requested).await?;
         let find = move || store.shared_layers().into_iter().find(|layer| ticket(layer, &key) == requested);
         Ok((stream, spawn_blocking(find).await?.context("the layer is not on this node")?))

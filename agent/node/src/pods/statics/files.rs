@@ -32,7 +32,8 @@ pub struct ManifestFiles(BTreeMap<PathBuf, ManifestFile>);
 impl ManifestFiles {
     /// Rescans the directories and returns the current pods and any problems.
     pub fn scan(&mut self, dirs: &[PathBuf], node: &str) -> (ObjectMap<Pod>, Vec<String>) {
-        let (mut pods, mut problems) = (ObjectMap::default(), Vec::new());
+        let mut pods = ObjectMap::default();
+        let mut problems = Vec::new();
         for dir in dirs {
             match list(dir) {
                 Ok(paths) => {
@@ -42,6 +43,7 @@ impl ManifestFiles {
                 Err(error) => problems.push(format!("listing the static pods in {}: {error}", dir.display())),
             }
         }
+
         for (path, file) in &self.0 {
             let mut complain =
                 |reason: &str| problems.push(format!("{} is not a valid static pod: {reason}", path.display()));
@@ -70,10 +72,14 @@ impl ManifestFile {
     fn read(&mut self, path: &Path, node: &str) {
         let mut text = Vec::new();
         if let Err(error) = std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut text)) {
-            (self.text, self.error) = (None, Some(error.to_string()));
+            self.text = None;
+            self.error = Some(error.to_string());
         } else if self.text.as_ref() != Some(&text) {
             match pod(&text, node) {
-                Ok(pod) => (self.pod, self.error) = (Some(pod), None),
+                Ok(pod) => {
+                    self.pod = Some(pod);
+                    self.error = None;
+                }
                 Err(error) => self.error = Some(format!("{error:#}")),
             }
             self.text = Some(text);
@@ -84,6 +90,7 @@ impl ManifestFile {
 /// Parses a manifest, with the API's defaulting and validation.
 fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     ensure!((text.len() as u64) < BYTES_MAX, "it is too large");
+
     // The parser's later lines quote the file, which must not leak into events.
     let written: Value = skiff_api::yaml::from_str(str::from_utf8(text)?)
         .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
@@ -91,6 +98,7 @@ fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
         meta::api_version(&written) == "v1" && meta::kind(&written) == "Pod" && written["spec"].is_object(),
         "it must contain one v1 Pod with a spec"
     );
+
     let kind = kinds::by_resource("", "v1", "pods").context("the Pod kind is not registered")?;
     let schema = kind.schema().context("pods have no schema")?;
     if let Some(error) = schema.type_error(&written) {
@@ -99,12 +107,14 @@ fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     if let Some(unknown) = schema.unknown_fields(&written).first() {
         bail!("{unknown}");
     }
+
     let namespace = Some(meta::namespace(&written)).filter(|name| !name.is_empty()).unwrap_or("default");
     let name = format!("{}-{node}", meta::name(&written));
     let uid = static_uid(namespace, &name, &written.to_string());
-    let own = &written["metadata"];
-    let metadata = json!({"namespace": namespace, "name": name, "uid": uid, "labels": own["labels"], "annotations": own["annotations"]});
+    let declared = &written["metadata"];
+    let metadata = json!({"namespace": namespace, "name": name, "uid": uid, "labels": declared["labels"], "annotations": declared["annotations"]});
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": written["spec"]});
+
     schema.normalize(&mut pod);
     meta::set_annotation(&mut pod, "kubernetes.io/config.source", "file");
     meta::set_annotation(&mut pod, "kubernetes.io/config.hash", &uid);
@@ -112,6 +122,7 @@ fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     // Evicting the mirror would not stop the pod.
     pod["spec"]["tolerations"] = json!([{"operator": "Exists", "effect": "NoExecute"}]);
     defaults::apply_defaults(&kind, &mut pod);
+
     if let Some(error) = validate::create(&kind, &pod).first() {
         bail!("{error}");
     }

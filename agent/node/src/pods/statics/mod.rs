@@ -173,23 +173,25 @@ impl StaticPods {
             if reported.is_empty() {
                 self.out_of_sync.notified().await;
             }
+
             let owned = |(key, pod): (&Key, &Arc<Pod>)| (key.clone(), pod.clone());
             let stale: Vec<_> = self.state().stale().map(owned).collect();
             let unmirrored: Vec<_> = self.state().unmirrored().map(owned).collect();
+
             let mut problems = Vec::new();
             for ((namespace, name), pod) in stale {
                 let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod.metadata.uid}});
-                let done =
-                    request(&self.link, "DELETE", &format!("/api/v1/namespaces/{namespace}/pods/{name}"), &options)
-                        .await;
-                problems
-                    .extend(done.err().map(|reason| format!("deleting the mirror pod {namespace}/{name}: {reason}")));
+                let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
+                if let Err(reason) = request(&self.link, "DELETE", &path, &options).await {
+                    problems.push(format!("deleting the mirror pod {namespace}/{name}: {reason}"));
+                }
             }
             for ((namespace, name), pod) in unmirrored {
-                let done = self.create_mirror(&namespace, &pod).await;
-                problems
-                    .extend(done.err().map(|reason| format!("creating the mirror pod {namespace}/{name}: {reason}")));
+                if let Err(reason) = self.create_mirror(&namespace, &pod).await {
+                    problems.push(format!("creating the mirror pod {namespace}/{name}: {reason}"));
+                }
             }
+
             self.link.report_round(as_result(&problems));
             self.report_problems(&mut reported, problems);
             tokio::time::sleep(if reported.is_empty() { SCAN_INTERVAL } else { RETRY }).await;
@@ -209,8 +211,9 @@ impl StaticPods {
 
     /// Reports problems that are not in `reported` as node events.
     fn report_problems(&self, reported: &mut Vec<String>, problems: Vec<String>) {
-        for message in problems.iter().filter(|one| !reported.contains(one)).cloned() {
-            let (uid, reason) = (self.node.clone(), "FailedStaticPod".into());
+        for message in problems.iter().filter(|problem| !reported.contains(problem)).cloned() {
+            let uid = self.node.clone();
+            let reason = "FailedStaticPod".into();
             self.link.report(Report::Event(PodEvent { uid, warning: true, reason, message, ..PodEvent::default() }));
         }
         *reported = problems;
