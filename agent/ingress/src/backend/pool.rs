@@ -144,11 +144,15 @@ impl Pool {
     ) -> Option<Arc<PodEndpoint>> {
         let begin = [rand::random_range(0..all.len().max(1)), rand::random_range(0..all.len().max(1))];
         let picked = pick_two(all, tried, begin)?;
-        let (number, mut pods) = (tls.map_or(0, |tls| tls.id), self.pods.lock());
-        let mut pod = |at| pods.entry((at, number)).or_insert_with(|| Arc::new(PodEndpoint::new(at, tls))).clone();
+
+        let connector_id = tls.map_or(0, |tls| tls.id);
+        let mut pods = self.pods.lock();
+        let mut pod =
+            |at| pods.entry((at, connector_id)).or_insert_with(|| Arc::new(PodEndpoint::new(at, tls))).clone();
         let first = pod(picked[0]);
         let second = (picked[1] != picked[0]).then(|| pod(picked[1]));
         drop(pods);
+
         Some(second.filter(|second| second.in_flight() < first.in_flight()).unwrap_or(first))
     }
 
@@ -244,6 +248,7 @@ impl PodEndpoint {
         let not_sent = |reason| SendError::NotSent { reason };
         *request.uri_mut() = self.absolute_uri(request).ok_or_else(|| not_sent("the request has no host".into()))?;
         let shared = &self.shared[workers::current()];
+
         loop {
             let pooled = shared.lock().clone().filter(|pooled| !pooled.is_closed());
             let is_pooled = pooled.is_some();
@@ -254,6 +259,7 @@ impl PodEndpoint {
                     shared.lock().insert(new).clone()
                 }
             };
+
             let mut sent = if request.body().is_repeatable() {
                 let body = request.body_mut().take();
                 with_head_of(request, body)
@@ -261,10 +267,12 @@ impl PodEndpoint {
                 std::mem::take(request)
             };
             *sent.version_mut() = Version::HTTP_2;
+
             let mut error = match connection.try_send_request(sent).await {
                 Ok(response) => return Ok(response.map(PodBody::Http2)),
                 Err(error) => error,
             };
+
             let unsent = error.take_message();
             let reason = error_chain(&error.into_error());
             let Some(unsent) = unsent else {

@@ -67,10 +67,12 @@ impl<'r> Check<'r> {
         if access.satisfy_any && is_allowed && !access.allowed.is_empty() {
             return Ok(Grant::default());
         }
+
         let has_login = access.basic.is_some() || access.external.is_some();
         if !(is_allowed || (access.satisfy_any && has_login)) {
             return Err(forbidden());
         }
+
         let basic = match &access.basic {
             Some(basic) => Some(self.basic(basic).await.map(|()| Grant::default())),
             None => None,
@@ -106,20 +108,23 @@ impl<'r> Check<'r> {
             tracing::info!(route = self.rule.action.source, reason, "external authentication failed");
             LocalReply::new(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service of this route failed")
         };
+
         let path = self.request.url(&auth.url.path).parse::<PathAndQuery>().ok();
         let path = path.filter(|path| !has_dot_segments(path.path())).ok_or_else(|| bad_request("invalid path"))?;
         let response = tokio::time::timeout(AUTH_TIMEOUT, self.query(auth, path)).await;
         let response = response.map_err(|_| failed("no response"))?.map_err(|reason| failed(&reason))?;
-        let all = |name: HeaderName| response.headers.get_all(name).into_iter().cloned();
+
+        let values = |name: HeaderName| response.headers.get_all(name).into_iter().cloned();
         match response.status {
             status if status.is_success() => {
                 let names = auth.response_headers.iter().filter_map(|name| HeaderName::try_from(name).ok());
-                let request_headers = names.flat_map(|name| all(name.clone()).map(move |value| (name.clone(), value)));
-                Ok(Grant { request_headers: request_headers.collect(), cookies: all(SET_COOKIE).collect() })
+                let request_headers =
+                    names.flat_map(|name| values(name.clone()).map(move |value| (name.clone(), value)));
+                Ok(Grant { request_headers: request_headers.collect(), cookies: values(SET_COOKIE).collect() })
             }
             StatusCode::UNAUTHORIZED => Err(match &auth.sign_in {
-                Some(sign_in) => self.request.redirect(302, sign_in).with(SET_COOKIE, all(SET_COOKIE)),
-                None => unauthorized().with(WWW_AUTHENTICATE, all(WWW_AUTHENTICATE)),
+                Some(sign_in) => self.request.redirect(302, sign_in).with(SET_COOKIE, values(SET_COOKIE)),
+                None => unauthorized().with(WWW_AUTHENTICATE, values(WWW_AUTHENTICATE)),
             }),
             StatusCode::FORBIDDEN => Err(forbidden()),
             status => Err(failed(&format!("unexpected status {status}"))),
@@ -129,10 +134,12 @@ impl<'r> Check<'r> {
     /// Sends the request's headers to the authentication server. Its response body is never passed on.
     async fn query(&self, auth: &ExternalAuth, path: PathAndQuery) -> Result<response::Parts, String> {
         let server = self.server(auth, path).await?;
-        let (mut tried, mut last) = (Vec::new(), "auth-url leads to no usable address".to_owned());
+        let mut tried = Vec::new();
+        let mut last = "auth-url leads to no usable address".to_owned();
         for _ in 0..ATTEMPTS_MAX {
             let Some(pod) = self.pool.next(&server.addresses, &tried, server.tls) else { break };
-            let (_busy, mut request) = (InFlightGuard::new(pod.clone()), self.auth_request(auth, &server.path)?);
+            let _busy = InFlightGuard::new(pod.clone());
+            let mut request = self.auth_request(auth, &server.path)?;
             match pod.send(&mut request, server.protocol).await {
                 Ok(response) => return Ok(response.into_parts().0),
                 Err(error) => last = error.into_reason(),
@@ -150,11 +157,13 @@ impl<'r> Check<'r> {
             let backend = self.table.backend(target).ok_or_else(|| format!("Service {target} does not exist"))?;
             Ok(AuthServer { addresses: backend.endpoints.clone(), protocol: backend.protocol, tls, path })
         };
+
         let requested = self.request.target;
         let tls = self.annotated.auth_tls.as_ref();
         if let Some(target) = &self.annotated.auth_target {
             return self.permitted(of_service(target, connector(tls)?, path)?, Some(target));
         }
+
         let is_own_host = |host: &&String| **host == requested.host && matches!(auth.url.port, 80 | 443);
         if let Some(host) = auth.url.host.as_ref().filter(|host| !is_own_host(host)) {
             let addresses = self.state.resolve(host, auth.url.port).await;
@@ -175,9 +184,11 @@ impl<'r> Check<'r> {
                 .await
                 .map_err(|reply| reply.message)?,
         };
+
         let rule = rule.as_ref().filter(|rule| is_trusted(rule) && !rule.is_guarded());
         let missing = "auth-url needs a rule without access restrictions on the same host";
         let (rule, share) = rule.and_then(|rule| Some((rule, rule.action.shares.first()?))).ok_or(missing)?;
+
         let target = RequestTarget { raw_host: requested.raw_host.clone(), host: requested.host.clone(), path };
         let groups = path_groups(rule, &target, self.matcher).await.map_err(|reply| reply.message)?;
         let variables = Variables { target: &target, groups: &groups, ..self.request };
@@ -208,21 +219,23 @@ impl<'r> Check<'r> {
         let mut request = Request::new(Upload::default());
         *request.method_mut() = auth.method.parse().map_err(|_| "auth-method is invalid")?;
         *request.uri_mut() = path.clone().into();
-        let all = request.headers_mut();
-        all.clone_from(self.request.headers);
-        all.remove(CONTENT_LENGTH);
-        headers::to_pod(all, self.origin, &target.raw_host);
+
+        let fields = request.headers_mut();
+        fields.clone_from(self.request.headers);
+        fields.remove(CONTENT_LENGTH);
+        headers::to_pod(fields, self.origin, &target.raw_host);
+
         let url = [scheme.as_bytes(), b"://", target.raw_host.as_bytes(), target.path.as_str().as_bytes()].concat();
-        let own = [
+        let original = [
             ("x-original-url", url),
             ("x-original-uri", target.path.as_str().into()),
             ("x-original-method", method.as_str().into()),
             ("x-auth-request-redirect", self.request.text(&auth.request_redirect)),
         ];
         let host = auth.url.host.as_ref().map(|host| ("host", host.as_bytes().to_vec()));
-        for (name, value) in own.into_iter().chain(host) {
-            headers::remove_spellings(all, name);
-            all.insert(name, HeaderValue::try_from(value).map_err(|_| format!("{name} is invalid"))?);
+        for (name, value) in original.into_iter().chain(host) {
+            headers::remove_spellings(fields, name);
+            fields.insert(name, HeaderValue::try_from(value).map_err(|_| format!("{name} is invalid"))?);
         }
         Ok(request)
     }

@@ -36,15 +36,18 @@ impl<'t> Changes<'t> {
         let too_many = || LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, "too many requests from your address");
         let admit = |limits| check.state.admit(limits, request.client, Instant::now()).ok_or_else(too_many);
         let slot = behavior.limits.as_ref().map(admit).transpose()?;
+
         let mut grant = check.run().await?;
         if let Some((code, to)) = &behavior.redirect {
             return Err(request.redirect(*code, to));
         }
+
         for (name, value) in &behavior.headers {
             if let Ok(value) = HeaderValue::try_from(request.text(value)) {
                 grant.request_headers.insert(*name, value);
             }
         }
+
         let endpoints = |at: usize| {
             let backend =
                 check.rule.action.shares.get(at).and_then(|share| check.table.backend(share.target.as_ref()?));
@@ -58,21 +61,25 @@ impl<'t> Changes<'t> {
             Some(affinity) => session_pod(affinity, request.headers, endpoints(backend)),
             None => behavior.hash_by.as_ref().and_then(|key| hashed_pod(&request.text(key), endpoints(backend))),
         };
+
         let path = behavior.rewrite.as_ref().map(|to| request.rewrite(to)).transpose()?;
         Ok(Changes { behavior, backend, pod, slot, path, grant, is_https: request.scheme == "https" })
     }
 
     /// Runs after the proxy has set its own headers.
     pub fn edit_request(&self, request: &mut request::Parts) {
-        let (access, all): (_, &mut HeaderMap) = (&self.behavior.access, &mut request.headers);
+        let access = &self.behavior.access;
+        let fields: &mut HeaderMap = &mut request.headers;
         if access.basic.is_some() {
-            all.remove(AUTHORIZATION);
+            fields.remove(AUTHORIZATION);
         }
+
         // Pods trust these, so a client's values must go even if the authentication server sent none.
         for name in access.external.iter().flat_map(|external| &external.response_headers) {
-            headers::remove_spellings(all, name);
+            headers::remove_spellings(fields, name);
         }
-        all.extend(self.grant.request_headers.clone());
+        fields.extend(self.grant.request_headers.clone());
+
         if let Some(path) = &self.path {
             request.uri = path.clone().into();
         }

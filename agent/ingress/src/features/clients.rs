@@ -89,17 +89,22 @@ impl IngressState {
         if limits.exempt.iter().any(|range| range.contains(address)) {
             return Some(Slot::default());
         }
+
         let mut clients = self.clients.lock();
         if clients.len() >= CLIENTS_MAX {
             // Forget the half that is furthest from its limit.
-            let mut times: Vec<_> = clients.values().map(|one| one.paid_at[0].max(one.paid_at[1])).collect();
+            let mut times: Vec<_> = clients.values().map(|client| client.paid_at[0].max(client.paid_at[1])).collect();
             let median = *times.select_nth_unstable(CLIENTS_MAX / 2).1;
-            clients.retain(|_, one| Arc::strong_count(&one.requests) > 1 || one.paid_at.iter().any(|at| *at > median));
+            clients.retain(|_, client| {
+                Arc::strong_count(&client.requests) > 1 || client.paid_at.iter().any(|at| *at > median)
+            });
         }
+
         let client = clients.entry(address).or_insert_with(|| Client { paid_at: [now; 2], requests: Slot::default() });
         if limits.connections.is_some_and(|max| Arc::strong_count(&client.requests) > max as usize) {
             return None;
         }
+
         let mut paid_at = client.paid_at;
         for (at, (interval, burst)) in paid_at.iter_mut().zip(limits.rates).filter_map(|(at, rate)| Some((at, rate?))) {
             if at.saturating_duration_since(now) > interval.saturating_mul(burst) {
@@ -107,6 +112,7 @@ impl IngressState {
             }
             *at = now.max(*at) + interval;
         }
+
         client.paid_at = paid_at;
         Some(client.requests.clone())
     }
@@ -117,15 +123,19 @@ impl IngressState {
         if self.verified.lock().contains(&key) {
             return true;
         }
+
         let turn = self.turns.hashing.clone().lock_owned().await;
         // A browser sends its first requests in parallel.
         if self.verified.lock().contains(&key) {
             return true;
         }
+
         // The task holds both, because it continues if the client disconnects.
-        let (held, hash) = ((turn, HASHING.acquire().await), hash.to_owned());
+        let held = (turn, HASHING.acquire().await);
+        let hash = hash.to_owned();
         let outcome = tokio::task::spawn_blocking(move || (passwords::verify(&hash, &password), held)).await;
         let Ok((true, _held)) = outcome else { return false };
+
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
@@ -136,10 +146,11 @@ impl IngressState {
 
     /// The addresses of an authentication server.
     pub async fn resolve(&self, host: &str, port: u16) -> Vec<SocketAddr> {
-        let (mut cached, name) = (self.resolved.clone().lock_owned().await, (host.to_owned(), port));
-        let is_fresh = |one: &&Resolved| {
-            let lifetime = if one.addresses.is_empty() { Duration::from_secs(1) } else { ADDRESS_LIFETIME };
-            one.name == name && one.at.elapsed() < lifetime
+        let mut cached = self.resolved.clone().lock_owned().await;
+        let name = (host.to_owned(), port);
+        let is_fresh = |resolved: &&Resolved| {
+            let lifetime = if resolved.addresses.is_empty() { Duration::from_secs(1) } else { ADDRESS_LIFETIME };
+            resolved.name == name && resolved.at.elapsed() < lifetime
         };
         if let Some(known) = cached.as_ref().filter(is_fresh) {
             return known.addresses.clone();

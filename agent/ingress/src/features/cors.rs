@@ -33,16 +33,19 @@ impl CorsRequest {
 
     /// For an Ingress, every `OPTIONS` request is a preflight, and a wildcard stands for one label.
     pub fn for_ingress<B>(request: &Request<B>, cors: &Cors) -> CorsRequest {
-        let (own, any) = (CorsRequest::from_request(request), HeaderValue::from_static("*"));
+        let requested = CorsRequest::from_request(request);
+        let any = HeaderValue::from_static("*");
         let is_listed = |origin: &str| {
             let labels = |text: &str| text.matches('.').count();
-            let fits = |one: &String| one == origin || (labels(one) == labels(origin) && allows(one, origin));
+            let fits =
+                |allowed: &String| allowed == origin || (labels(allowed) == labels(origin) && allows(allowed, origin));
             cors.allow_origins.iter().any(fits)
         };
-        let origin = own.origin.filter(|origin| origin.to_str().is_ok_and(is_listed));
-        let origin = origin.or_else(|| cors.allow_origins.iter().any(|one| one == "*").then(|| any.clone()));
-        let method = (request.method() == Method::OPTIONS).then(|| own.method.unwrap_or(any));
-        CorsRequest { origin, method, headers: own.headers, is_of_ingress: true }
+
+        let origin = requested.origin.filter(|origin| origin.to_str().is_ok_and(is_listed));
+        let origin = origin.or_else(|| cors.allow_origins.iter().any(|allowed| allowed == "*").then(|| any.clone()));
+        let method = (request.method() == Method::OPTIONS).then(|| requested.method.unwrap_or(any));
+        CorsRequest { origin, method, headers: requested.headers, is_of_ingress: true }
     }
 
     /// Preflight requests are not forwarded to pods.
@@ -56,18 +59,21 @@ impl CorsRequest {
         for name in of_pod {
             headers.remove(name);
         }
+
         // Set even for disallowed origins, so that a cache does not serve this response to an allowed one.
         headers.append(VARY, HeaderValue::from_static("origin"));
         let is_allowed = |origin: &HeaderValue| {
             origin.to_str().is_ok_and(|origin| cors.allow_origins.iter().any(|allowed| allows(allowed, origin)))
         };
         let Some(origin) = self.origin.filter(|origin| self.is_of_ingress || is_allowed(origin)) else { return };
+
         let spelled_out = cors.allow_credentials.then(|| list(headers.keys().map(HeaderName::as_str)));
         let mut set = |name: HeaderName, value: Option<HeaderValue>| value.map(|value| headers.insert(name, value));
         set(ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin));
         set(ACCESS_CONTROL_ALLOW_CREDENTIALS, cors.allow_credentials.then(|| HeaderValue::from_static("true")));
         let any = spelled_out.unwrap_or(Some(HeaderValue::from_static("*")));
         set(ACCESS_CONTROL_EXPOSE_HEADERS, listed(&cors.expose_headers, any));
+
         if self.method.is_some() || self.is_of_ingress {
             set(ACCESS_CONTROL_ALLOW_METHODS, listed(&cors.allow_methods, self.method));
             set(ACCESS_CONTROL_ALLOW_HEADERS, listed(&cors.allow_headers, self.headers));

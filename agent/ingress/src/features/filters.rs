@@ -51,7 +51,8 @@ pub fn path(original: &PathAndQuery, prefix: &str, new: Option<&NewPath>) -> Str
 
 /// The redirect URL for a request with this scheme, host and port.
 pub fn location(to: &Redirect, (scheme, host, port): (&str, &str, u16), path: &str) -> String {
-    let (scheme, host) = (to.scheme.as_deref().unwrap_or(scheme), to.hostname.as_deref().unwrap_or(host));
+    let scheme = to.scheme.as_deref().unwrap_or(scheme);
+    let host = to.hostname.as_deref().unwrap_or(host);
     let usual = if scheme == "https" { 443 } else { 80 };
     match to.port.unwrap_or(if to.scheme.is_some() { usual } else { port }) {
         port if port == usual => format!("{scheme}://{host}{path}"),

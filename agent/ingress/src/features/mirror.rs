@@ -51,16 +51,18 @@ impl Mirrors {
             tracing::debug!(pod = %pod.at, "request not mirrored: too many copies in flight");
             return;
         };
+
         let (body, progress) = request.body_mut().copy(&self.bytes);
-        let (mut copy, busy) = (with_head_of(request, body), InFlightGuard::new(pod.clone()));
+        let mut copy = with_head_of(request, body);
+        let busy = InFlightGuard::new(pod.clone());
         tokio::spawn(async move {
             let _held = (permit, busy);
-            let Some(Ok(response)) =
-                progress.with_idle_timeout(MIRROR_TIMEOUT, pin!(pod.send(&mut copy, protocol))).await
-            else {
+            let sent = progress.with_idle_timeout(MIRROR_TIMEOUT, pin!(pod.send(&mut copy, protocol))).await;
+            let Some(Ok(response)) = sent else {
                 tracing::debug!(pod = %pod.at, "mirror backend did not respond");
                 return;
             };
+
             // Drain the body so that the connection can be reused.
             let mut body = response.into_body();
             let rest = async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };

@@ -40,7 +40,8 @@ impl Passwords {
     /// With `is_map`, each key is a user. Otherwise the key `auth` holds lines of `USER:HASH`.
     pub fn new(secret: &Secret, is_map: bool) -> Passwords {
         let entries = secret.data.iter().flatten().filter(|(key, _)| is_map || *key == "auth");
-        let (mut hashes, mut has_problem) = (BTreeMap::new(), false);
+        let mut hashes = BTreeMap::new();
+        let mut has_problem = false;
         for (key, value) in entries {
             let text = String::from_utf8_lossy(&value.0);
             let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);

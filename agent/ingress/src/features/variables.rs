@@ -56,12 +56,14 @@ impl Variables<'_> {
     }
 
     fn expand(&self, template: &Template, is_url: bool) -> Vec<u8> {
-        let (target, mut all) = (self.target, Vec::new());
+        let target = self.target;
+        let mut expanded = Vec::new();
         for piece in &template.0 {
-            let set = if all.contains(&b'?') { NOT_IN_QUERY_VALUE } else { NOT_IN_PATH };
+            let set = if expanded.contains(&b'?') { NOT_IN_QUERY_VALUE } else { NOT_IN_PATH };
             let encoded = |value: &[u8], set| percent_encode(value, set).to_string().into_bytes();
             let field = |value: &[u8]| if is_url { encoded(value, set) } else { value.to_vec() };
-            all.extend(match piece {
+
+            expanded.extend(match piece {
                 Piece::Text(text) => text.as_bytes().to_vec(),
                 Piece::Group(number) => {
                     let path = decoded(target.path.path());
@@ -81,7 +83,7 @@ impl Variables<'_> {
                 Piece::Cookie(name) => field(cookie(self.headers, name).unwrap_or_default()),
             });
         }
-        all
+        expanded
     }
 
     /// The new path and query. The request's query is appended unless the target ends with `?`.

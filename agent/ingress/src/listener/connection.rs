@@ -73,6 +73,7 @@ impl ConnectionHandler {
     async fn serve_tls(&self, mut conn: ClientStream, mut origin: ClientInfo) -> io::Result<()> {
         let (hello, client_hello) = timeout(HANDSHAKE_TIMEOUT, accept::hello(&mut conn.stream)).await??;
         origin.server_name = Some(accept::name(&hello.client_hello()));
+
         let (protocol, verifier) = self.site_requirements(&origin)?;
         let config = match (protocol, &verifier) {
             (Some(Protocol::Tls), _) => return self.proxy_stream(conn, &origin, Some(&client_hello)).await,
@@ -81,10 +82,12 @@ impl ConnectionHandler {
             (_, None) => self.tls.http.clone(),
         };
         drop(client_hello);
+
         let stream = timeout(HANDSHAKE_TIMEOUT, StartHandshake::from_parts(hello, conn).into_stream(config)).await??;
         if protocol == Some(Protocol::TlsTerminated) {
             return self.proxy_stream(stream, &origin, None).await;
         }
+
         let (_, session) = stream.get_ref();
         if let Some(verifier) = verifier {
             origin.client_cert = ClientCertificate::new(session.peer_certificates().unwrap_or_default(), &verifier);
@@ -111,14 +114,17 @@ impl ConnectionHandler {
 
     /// The connection's route, and the pods to try in order.
     fn pods(&self, origin: &ClientInfo, is_passed_through: bool) -> Option<(String, Vec<Arc<PodEndpoint>>)> {
-        let (table, host) = (self.proxy.table.borrow(), origin.server_name.as_deref().unwrap_or_default());
+        let table = self.proxy.table.borrow();
+        let host = origin.server_name.as_deref().unwrap_or_default();
         let site = table.routes.site(self.entry, host).filter(|site| site.serves_address(origin.local))?;
         // The site may have changed during the handshake to one whose pods must not receive raw bytes.
         site.protocol.filter(|protocol| matches!(protocol, Protocol::Tcp | Protocol::Tls | Protocol::TlsTerminated))?;
+
         let action = &site.first(host)?.action;
         let share = filters::pick_weighted(&action.shares)?;
         let backend = table.backend(share.target.as_ref()?)?;
         let tls = table.backend_connector(site, share.tls.as_ref().filter(|_| !is_passed_through))?;
+
         let mut tried = Vec::new();
         let next = || self.proxy.pool.next(&backend.endpoints, &tried, tls).inspect(|pod| tried.push(pod.at));
         Some((action.source.clone(), std::iter::from_fn(next).take(ATTEMPTS_MAX).collect()))
@@ -136,10 +142,12 @@ impl ConnectionHandler {
         if !self.proxy.quota.admit(&origin.charge, &route) {
             return Err(io::Error::other(format!("the namespace of {route} has too many connections")));
         }
+
         for pod in pods {
             let _busy = InFlightGuard::new(pod.clone());
             let Ok(mut stream) = Box::pin(pod.dial(None)).await else { continue };
-            let (client, host) = (origin.client, origin.server_name.as_deref().unwrap_or_default());
+            let client = origin.client;
+            let host = origin.server_name.as_deref().unwrap_or_default();
             tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.at);
             stream.write_all(client_hello.unwrap_or_default()).await?;
             return copy_both(conn, stream, self.head_timeout).await;
@@ -151,12 +159,16 @@ impl ConnectionHandler {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (visits, mut draining) = (Activity::new(), self.proxy.draining.subscribe());
+        let activity = Activity::new();
+        let mut draining = self.proxy.draining.subscribe();
         let is_uploading = Arc::new(AtomicBool::new(false));
         let context = Arc::new((self.proxy.clone(), origin, is_uploading.clone()));
-        let (visited, shared) = (visits.clone(), context.clone());
+
+        let service_activity = activity.clone();
+        let shared = context.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (visit, shared) = (is_http2.then(|| visited.begin()), shared.clone());
+            let visit = is_http2.then(|| service_activity.begin());
+            let shared = shared.clone();
             // Boxed once, to avoid copying the future at each step before it is spawned.
             Box::pin(async move {
                 let (proxy, origin, is_uploading) = &*shared;
@@ -176,6 +188,7 @@ impl ConnectionHandler {
                 Ok::<_, Infallible>(response.map(|body| body.with_guard(visit)))
             })
         });
+
         if !is_http2 {
             let relayed = relay::serve(&self.proxy, &context.1, stream, self.head_timeout);
             let Some((stream, input, deadline)) = relayed.await? else { return Ok(()) };
@@ -185,22 +198,25 @@ impl ConnectionHandler {
             let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
             return connection.await.map_err(io::Error::other);
         }
+
         let drain = async { drop(draining.wait_for(|is| *is).await) };
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_INTERVAL);
         builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);
         let [stream, batch] = Batched::pair(stream);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+
         tokio::select! {
             ended = batch.drive(connection.as_mut()) => return ended,
-            () = visits.idle(self.head_timeout) => {}
+            () = activity.idle(self.head_timeout) => {}
             () = drain => {}
         }
+
         connection.as_mut().graceful_shutdown();
         // A client that ignores GOAWAY is disconnected after a second timeout.
         tokio::select! {
             ended = batch.drive(connection) => ended,
-            () = visits.idle(2 * self.head_timeout) => Ok(()),
+            () = activity.idle(2 * self.head_timeout) => Ok(()),
         }
     }
 }
@@ -212,8 +228,11 @@ async fn copy_both(
     pod: impl AsyncRead + AsyncWrite,
     linger: Duration,
 ) -> io::Result<()> {
-    let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
-    let (mut up, mut down) = (pin!(copy_one(from_client, to_pod)), pin!(copy_one(from_pod, to_client)));
+    let (from_client, to_client) = tokio::io::split(client);
+    let (from_pod, to_pod) = tokio::io::split(pod);
+
+    let mut up = pin!(copy_one(from_client, to_pod));
+    let mut down = pin!(copy_one(from_pod, to_client));
     tokio::select! {
         ended = &mut up => { ended?; down.await }
         ended = &mut down => { ended?; timeout(linger, up).await? }

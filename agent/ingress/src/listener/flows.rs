@@ -92,7 +92,8 @@ impl Flow {
     fn is_valid(&mut self, table: &Arc<Table>, entry: ListenPort, ends: UdpEndpoints) -> bool {
         let before = std::mem::replace(&mut self.table, Arc::downgrade(table));
         let shares = || action(table, entry, ends).into_iter().flat_map(|action| &action.shares);
-        let backends = || shares().filter(|one| one.weight > 0).filter_map(|one| table.backend(one.target.as_ref()?));
+        let backends =
+            || shares().filter(|share| share.weight > 0).filter_map(|share| table.backend(share.target.as_ref()?));
         before.ptr_eq(&self.table) || backends().any(|backend| backend.endpoints.contains(&self.pod))
     }
 }
@@ -114,15 +115,19 @@ impl Flows {
         table: watch::Receiver<Arc<Table>>,
         mut draining: watch::Receiver<bool>,
     ) {
-        let (port, _closing) = (Arc::new(port), PortGuard(self, entry.port));
-        let (mut buffer, mut sweeps) = (vec![0; DATAGRAM_BYTES_MAX], tokio::time::interval(SWEEP_INTERVAL));
+        let port = Arc::new(port);
+        let _closing = PortGuard(self, entry.port);
+        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+        let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
         let mut drain = std::pin::pin!(async { drop(draining.wait_for(|is| *is).await) });
+
         loop {
             let received = tokio::select! {
                 received = port.receive(&mut buffer) => Some(received),
                 _ = sweeps.tick() => None,
                 () = &mut drain => return tokio::time::sleep(LINGER).await,
             };
+
             let table = table.borrow().clone();
             match received {
                 Some(Ok((length, ends))) => self.forward(&buffer[..length], (&port, entry, ends), &table),
@@ -136,7 +141,8 @@ impl Flows {
 
     fn forward(&self, datagram: &[u8], from: (&Arc<UdpPort>, ListenPort, UdpEndpoints), table: &Arc<Table>) {
         let (_, entry, ends) = from;
-        let (key, mut all) = ((entry.port, ends), self.all());
+        let key = (entry.port, ends);
+        let mut all = self.all();
         if !all.get_mut(&key).is_some_and(|flow| flow.is_valid(table, entry, ends)) {
             all.remove(&key);
             let Some(flow) = self.open_flow(from, table) else { return };

@@ -96,9 +96,13 @@ impl Server {
         headers: HeaderOptions,
         table: watch::Receiver<Arc<Table>>,
     ) -> Server {
-        let (pool, https_port, draining) = (Pool::default(), ports.https, watch::Sender::new(false));
-        let (mirrors, flows) = (Mirrors::default(), Flows::new(limits.flows));
-        let (quota, upgrade_idle_timeout) = (Quota::new(limits.connections), limits.upgrade_idle_timeout);
+        let pool = Pool::default();
+        let https_port = ports.https;
+        let draining = watch::Sender::new(false);
+        let mirrors = Mirrors::default();
+        let flows = Flows::new(limits.flows);
+        let quota = Quota::new(limits.connections);
+        let upgrade_idle_timeout = limits.upgrade_idle_timeout;
         let response_counts = Default::default();
         let proxy = Arc::new(Proxy {
             table,
@@ -114,6 +118,7 @@ impl Server {
             response_counts,
             draining,
         });
+
         let limiter = ConnectionLimiter::new(&limits);
         let shared_state =
             Arc::new(Shared { proxy: proxy.clone(), limiter: limiter.clone(), flows, relays, limits, sockets });
@@ -180,22 +185,30 @@ async fn run_listeners(
     ports: Ports,
     status_tx: watch::Sender<ListenerStatus>,
 ) -> TaskResult {
-    let (mut table, mut draining) = (shared_state.proxy.table.clone(), shared_state.proxy.draining.subscribe());
+    let mut table = shared_state.proxy.table.clone();
+    let mut draining = shared_state.proxy.draining.subscribe();
     let own = [(ports.http, Transport::Plain), (ports.https, Transport::Tls)].into_iter();
     let own: Vec<_> =
         own.filter_map(|(port, transport)| Some(ListenPort { port: port?, transport, has_ingresses: true })).collect();
+
     let mut open = OpenPorts::new();
     while !*draining.borrow() {
         let newest = table.borrow_and_update().clone();
         let now = reconcile_ports(&shared_state, &own, &newest, &mut open).await;
-        let again = !now.errors.is_empty() || !now.gateway_errors.is_empty();
-        status_tx.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+        let should_retry = !now.errors.is_empty() || !now.gateway_errors.is_empty();
+        status_tx.send_if_modified(|before| {
+            let is_changed = *before != now;
+            *before = now.clone();
+            is_changed
+        });
+
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return Ok(()) },
             _ = draining.changed() => {}
-            () = tokio::time::sleep(BIND_RETRY_INTERVAL), if again => {}
+            () = tokio::time::sleep(BIND_RETRY_INTERVAL), if should_retry => {}
         }
     }
+
     // UDP ports stop reading on their own, and relay outstanding responses first.
     open.retain(|entry, _| entry.transport == Transport::Datagram);
     for drained in open.values_mut().filter_map(|port| port.drained.take()) {
@@ -222,12 +235,14 @@ async fn reconcile_ports(
             shared => of_gateways.push(ListenPort { port, transport, has_ingresses: shared.is_some() }),
         }
     }
+
     let gone: Vec<_> =
         open.extract_if(.., |entry, _| !of_ingresses.contains(entry) && !of_gateways.contains(entry)).collect();
     for (_, port) in gone {
         // Wait for the close, because the port may be rebound immediately for another protocol.
         port.task.shutdown().await;
     }
+
     let wanted = of_ingresses.iter().map(|entry| (*entry, false)).chain(of_gateways.iter().map(|entry| (*entry, true)));
     for (entry, is_of_gateway) in wanted.collect::<Vec<_>>() {
         match ensure_open(shared_state, entry, open).await {
@@ -239,6 +254,7 @@ async fn reconcile_ports(
             }
         }
     }
+
     let secrets = table.routes.listeners().flat_map(Site::all_secrets);
     let unusable: BTreeSet<_> = secrets.filter(|secret| table.certificates.invalid.contains_key(*secret)).collect();
     // Those of Gateways come first, because the report is cut short and their status depends on it.
@@ -255,7 +271,8 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut O
 
     let task = Tasks::new(()).about(entry.transport.socket(entry.port).to_string());
     if entry.transport == Transport::Datagram {
-        let ((port, at), shared_state) = (UdpPort::open(&shared_state.sockets, entry.port)?, shared_state.clone());
+        let (port, at) = UdpPort::open(&shared_state.sockets, entry.port)?;
+        let shared_state = shared_state.clone();
         let draining = shared_state.proxy.draining.subscribe();
         let (serving, drained) = oneshot::channel();
         task.spawn_once("ingress-port", async move {
@@ -266,8 +283,11 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut O
         open.insert(entry, OpenPort { bound: at, task, drained: Some(drained) });
         return Ok(at);
     }
+
     let (listener, registration) = shared_state.sockets.listen(entry.port)?;
-    let (at, proxy) = (listener.local_addr()?.port(), shared_state.proxy.clone());
+    let at = listener.local_addr()?.port();
+    let proxy = shared_state.proxy.clone();
+
     // Accepted connections inherit these options, so the kernel closes dead or stalled ones.
     let ClientLimits { head_timeout, stall_timeout, .. } = shared_state.limits;
     setsockopt(&listener, sockopt::KeepAlive, &true)?;
@@ -298,7 +318,9 @@ async fn accept_loop(
             Ok((stream, from)) => {
                 // Acquired after `accept`, so that idle listeners hold no slots.
                 let Some(permit) = shared_state.limiter.acquire().await else { return Ok(()) };
-                let (shared, handler, from) = (shared_state.clone(), handler.clone(), from.ip().to_canonical());
+                let shared = shared_state.clone();
+                let handler = handler.clone();
+                let from = from.ip().to_canonical();
                 let stream = stream.into_std();
                 shared_state.proxy.workers.spawn(async move {
                     if let Err(error) = admit(&shared, &handler, (stream, permit), from).await {

@@ -27,8 +27,11 @@ pub async fn read_client_address(stream: &mut (impl AsyncRead + Unpin), relay: I
         while !header.ends_with(b"\n") && header.len() < LINE_BYTES_MAX {
             header.push(stream.read_u8().await.ok()?);
         }
-        header.is_ascii().then_some(())?;
+        if !header.is_ascii() {
+            return None;
+        }
     }
+
     Some(match HeaderResult::parse(&header) {
         HeaderResult::V1(read) => match read.ok()?.addresses {
             v1::Addresses::Tcp4(ends) => ends.source_address.into(),

@@ -37,20 +37,20 @@ fn bind(port: u16) -> io::Result<OwnedFd> {
     let open =
         |family| socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None);
     // One socket for both families, where the kernel has IPv6.
-    let (own, any) = match open(AddressFamily::Inet6) {
-        Ok(own) => {
-            setsockopt(&own, sockopt::Ipv6V6Only, &false)?;
-            setsockopt(&own, sockopt::Ipv6RecvPacketInfo, &true)?;
-            (own, IpAddr::from(Ipv6Addr::UNSPECIFIED))
+    let (fd, any) = match open(AddressFamily::Inet6) {
+        Ok(fd) => {
+            setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
+            setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true)?;
+            (fd, IpAddr::from(Ipv6Addr::UNSPECIFIED))
         }
         Err(_) => {
-            let own = open(AddressFamily::Inet)?;
-            setsockopt(&own, sockopt::Ipv4PacketInfo, &true)?;
-            (own, IpAddr::from(Ipv4Addr::UNSPECIFIED))
+            let fd = open(AddressFamily::Inet)?;
+            setsockopt(&fd, sockopt::Ipv4PacketInfo, &true)?;
+            (fd, IpAddr::from(Ipv4Addr::UNSPECIFIED))
         }
     };
-    socket::bind(own.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
-    Ok(own)
+    socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
+    Ok(fd)
 }
 
 impl UdpPort {
@@ -58,7 +58,8 @@ impl UdpPort {
     pub fn open(sockets: &Sockets, port: u16) -> io::Result<(UdpPort, u16)> {
         let inherited = sockets.claim(SockType::Datagram, (Ipv4Addr::UNSPECIFIED, port).into());
         let socket = UdpSocket::from_std(inherited.map_or_else(|| bind(port), Ok)?.into())?;
-        let (at, _registration) = (socket.local_addr()?.port(), sockets.register(&socket)?);
+        let at = socket.local_addr()?.port();
+        let _registration = sockets.register(&socket)?;
         Ok((UdpPort { socket, _registration }, at))
     }
 
@@ -69,18 +70,21 @@ impl UdpPort {
             let mut pieces = [IoSliceMut::new(buffer)];
             let message: socket::RecvMsg<'_, '_, SockaddrStorage> =
                 socket::recvmsg(self.socket.as_raw_fd(), &mut pieces, Some(&mut control), MsgFlags::empty())?;
+
             let local = message.cmsgs()?.find_map(|cmsg| match cmsg {
                 ControlMessageOwned::Ipv6PacketInfo(to) => Some(IpAddr::from(to.ipi6_addr.s6_addr)),
                 ControlMessageOwned::Ipv4PacketInfo(to) => Some(IpAddr::from(to.ipi_addr.s_addr.to_ne_bytes())),
                 _ => None,
             });
             let client = message.address.and_then(|from| {
-                let of_six = from.as_sockaddr_in6().map(|from| SocketAddr::from(*from));
-                of_six.or_else(|| from.as_sockaddr_in().map(|from| SocketAddr::from(*from)))
+                let ipv6 = from.as_sockaddr_in6().map(|from| SocketAddr::from(*from));
+                ipv6.or_else(|| from.as_sockaddr_in().map(|from| SocketAddr::from(*from)))
             });
+
             let (client, local) = client.zip(local).ok_or_else(|| io::Error::other("a datagram has no addresses"))?;
             Ok((message.bytes, UdpEndpoints { client, local }))
         };
+
         self.socket.async_io(Interest::READABLE, read).await
     }
 

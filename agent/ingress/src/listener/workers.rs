@@ -36,17 +36,19 @@ struct Worker {
 impl Workers {
     /// Runs a connection's task on the thread that has the fewest.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut all = self.0.lock();
-        if all.len() < THREADS && all.iter().all(|worker| Arc::strong_count(&worker.load) > 1) {
-            match Worker::start(all.len()) {
-                Ok(worker) => all.push(worker),
+        let mut workers = self.0.lock();
+        if workers.len() < THREADS && workers.iter().all(|worker| Arc::strong_count(&worker.load) > 1) {
+            match Worker::start(workers.len()) {
+                Ok(worker) => workers.push(worker),
                 Err(error) => tracing::warn!(%error, "failed to start a proxy thread; using the existing ones"),
             }
         }
-        let worker = all.iter().min_by_key(|worker| Arc::strong_count(&worker.load));
-        let (runtime, load) =
-            (worker.map_or_else(Handle::current, |one| one.runtime.clone()), worker.map(|one| one.load.clone()));
-        drop(all);
+
+        let worker = workers.iter().min_by_key(|worker| Arc::strong_count(&worker.load));
+        let runtime = worker.map_or_else(Handle::current, |worker| worker.runtime.clone());
+        let load = worker.map(|worker| worker.load.clone());
+        drop(workers);
+
         // Boxed, because the block would hold the large future twice.
         let task = Box::pin(task);
         runtime.spawn(async move {
@@ -59,17 +61,20 @@ impl Workers {
 impl Worker {
     fn start(index: usize) -> io::Result<Worker> {
         // The runtime is sent only to a thread that exists, because dropping it in a task would panic.
-        let ((send_runtime, runtime), (_stop, stopped)) = (oneshot::channel::<Runtime>(), oneshot::channel());
+        let (send_runtime, runtime) = oneshot::channel::<Runtime>();
+        let (_stop, stopped) = oneshot::channel();
         std::thread::Builder::new().name("ingress".into()).spawn(move || {
             CURRENT.set(index);
             runtime.blocking_recv().map(|runtime| runtime.block_on(stopped))
         })?;
+
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(64)
             .on_thread_park(skiff_daemon::memory::release_if_due)
             .enable_io()
             .enable_time()
             .build()?;
+
         let handle = runtime.handle().clone();
         let _ = send_runtime.send(runtime).map_err(Runtime::shutdown_background);
         Ok(Worker { runtime: handle, load: Arc::default(), _stop })

@@ -86,9 +86,11 @@ impl ClientInfo {
             ("x-forwarded-for", address.clone()),
             ("x-real-ip", address),
         ];
+
         let lines = forwarded.iter().flat_map(|(name, value)| [name.as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
         let forwarded_lines = lines.collect::<Vec<_>>().concat();
         let forwarded = forwarded.map(|(name, value)| (HeaderName::from_static(name), value));
+
         ClientInfo {
             client,
             local,
@@ -176,12 +178,14 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) 
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
+
     let cookies = || headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes);
     if cookies().nth(1).is_some()
-        && let Ok(one) = HeaderValue::from_bytes(&cookies().collect::<Vec<_>>().join(&b"; "[..]))
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies().collect::<Vec<_>>().join(&b"; "[..]))
     {
-        headers.insert(COOKIE, one);
+        headers.insert(COOKIE, joined);
     }
+
     headers.insert(HOST, host.clone());
     headers.insert(
         const { HeaderName::from_static("x-forwarded-host") },
@@ -195,9 +199,9 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) 
 /// Removes a header, also where it is spelled with `_` for `-`.
 pub fn remove_spellings(headers: &mut HeaderMap, name: &str) {
     let fold = |letter: u8| if matches!(letter, b'_' | b'.') { b'-' } else { letter.to_ascii_lowercase() };
-    let found = headers.keys().filter(|one| one.as_str().bytes().map(fold).eq(name.bytes().map(fold)));
-    for one in found.cloned().collect::<Vec<_>>() {
-        headers.remove(one);
+    let found = headers.keys().filter(|spelling| spelling.as_str().bytes().map(fold).eq(name.bytes().map(fold)));
+    for spelling in found.cloned().collect::<Vec<_>>() {
+        headers.remove(spelling);
     }
 }
 

@@ -126,13 +126,16 @@ impl Proxy {
 
         let is_logged = tracing::enabled!(target: "access", tracing::Level::DEBUG);
         let started = is_logged.then(|| (Instant::now(), request.method().clone()));
-        let (table, mut requested, mut route) = (self.table.borrow().clone(), None, "");
+        let table = self.table.borrow().clone();
+        let mut requested = None;
+        let mut route = "";
         let mut queued_rule = None;
+
         let response = async {
             validate(&request)?;
             let requested = &*requested.insert(RequestTarget::from_request(&request)?);
-            if let Some(to_client_response) = table.routes.challenge(requested.path.path()) {
-                return Ok(Response::new(ResponseBody::Local(Some(to_client_response.clone().into()))));
+            if let Some(challenge_response) = table.routes.challenge(requested.path.path()) {
+                return Ok(Response::new(ResponseBody::Local(Some(challenge_response.clone().into()))));
             }
 
             let site = site_for(&table, origin, requested)?;
@@ -150,6 +153,7 @@ impl Proxy {
                 // Boxed, so that other requests do not pay for the size of this future.
                 return Ok(Box::pin(self.serve_annotated(annotated, &decision, (origin, requested), request)).await);
             }
+
             let cors = decision.filters().rev().find_map(|filters| filters.cors.as_ref());
             let cors = cors.map(|cors| (cors, Box::new(CorsRequest::from_request(&request))));
             let mut response = match cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight()) {
@@ -158,12 +162,14 @@ impl Proxy {
                     self.apply_rule(&decision, (origin, requested), request).await.unwrap_or_else(LocalReply::response)
                 }
             };
+
             // Errors need CORS headers too, or the page could not read their status.
             if let Some((cors, cors_request)) = cors {
                 cors_request.apply(cors, response.headers_mut());
             }
             Ok(response)
         };
+
         let counter = self.count_response();
         let mut response = response.await.unwrap_or_else(LocalReply::response);
         if let Some(hsts) = self.headers.hsts_for(origin) {
@@ -174,7 +180,8 @@ impl Proxy {
         counter.finish(response.status());
         if let Some((started, method)) = started {
             let url = requested.map(|requested| format!("{}{}", requested.host, requested.path.path()));
-            let (port, took_ms) = (origin.entry.port, started.elapsed().as_millis() as u64);
+            let port = origin.entry.port;
+            let took_ms = started.elapsed().as_millis() as u64;
             tracing::debug!(target: "access", client = %origin.client, port, %method, url, route, status, took_ms);
         }
         response
@@ -205,7 +212,8 @@ impl Proxy {
         let decision = self.admit(table, site, rule, (origin, requested)).ok()?;
         let share = decision.share?;
         let none = Filters::default();
-        let (service, terms) = (share.target.as_ref()?, &rule.action.terms);
+        let service = share.target.as_ref()?;
+        let terms = &rule.action.terms;
         let to = decision.upstream(service, share.tls.as_ref(), false).ok()?;
         let is_plain = rule.annotated.is_none()
             && rule.action.shares.len() == 1
@@ -222,17 +230,21 @@ impl Proxy {
         (origin, target): (&ClientInfo, &RequestTarget),
         request: Request<ClientBody>,
     ) -> Response<ResponseBody> {
-        let (&RouteDecision { table, site, choice: rule, .. }, behavior) = (decision, &*annotated.behavior);
+        let &RouteDecision { table, site, choice: rule, .. } = decision;
+        let behavior = &*annotated.behavior;
         let cors = behavior.cors.as_ref().map(|cors| (cors, CorsRequest::for_ingress(&request, cors)));
         // Browsers send no credentials with a preflight, so it comes before authentication.
         let is_preflight = cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight());
+
         let response = async {
             if is_preflight {
                 let mut response = Response::new(ResponseBody::Local(None));
                 *response.status_mut() = StatusCode::NO_CONTENT;
                 return Ok(response);
             }
-            let ((head, body), state) = (request.into_parts(), &*self.states.get(&rule.action.source));
+
+            let (head, body) = request.into_parts();
+            let state = &*self.states.get(&rule.action.source);
             let matcher = &self.matcher;
             let groups = path_groups(rule, target, matcher).await?;
             let request = Variables {
@@ -243,12 +255,14 @@ impl Proxy {
                 headers: &head.headers,
                 groups: &groups,
             };
+
             let check = Check { table, pool: &self.pool, matcher, site, rule, annotated, state, origin, request };
             let changes = Changes::decide(behavior, check).await?;
             let share = rule.action.shares.get(changes.backend);
             let decision = RouteDecision { table, site, choice: rule, share, changes: Some(&changes) };
             self.apply_rule(&decision, (origin, target), Request::from_parts(head, body)).await
         };
+
         let mut response = response.await.unwrap_or_else(LocalReply::response);
         if let Some((cors, cors_request)) = cors {
             cors_request.apply(cors, response.headers_mut());
@@ -273,6 +287,7 @@ impl Proxy {
             let message = "this route's namespace has too many connections on this node; try again later";
             return Err(LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
+
         let is_forced = choice.annotated.as_ref().is_some_and(|annotated| annotated.behavior.force_https);
         let wants_https = is_forced || (site.has_tls && choice.action.terms.to_https && self.https_port.is_some());
         // An ACME challenge comes before there is a certificate.
@@ -285,6 +300,7 @@ impl Proxy {
             };
             return Err(redirect(&to, choice, (origin, requested)));
         }
+
         Ok(RouteDecision { table, site, choice, share: filters::pick_weighted(&choice.action.shares), changes: None })
     }
 
@@ -311,6 +327,7 @@ impl Proxy {
                     .inspect_err(|reply| log_failure(target, from.1, reply))?
             }
         };
+
         for edits in decision.filters().filter_map(|filters| filters.response.as_ref()) {
             filters::edit_headers(response.headers_mut(), edits);
         }
@@ -329,16 +346,21 @@ impl Proxy {
         if length.is_some_and(|length| length > terms.body_bytes_max) {
             return Err(body_too_large(terms));
         }
+
         let protocol = headers::upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
         let client = protocol.as_ref().map(|_| hyper::upgrade::on(&mut request));
         let (mut parts, body) = request.into_parts();
         let (body, progress) = Upload::new(body, terms.body_bytes_max);
+
         headers::to_pod(&mut parts.headers, origin, &requested.raw_host);
         if let Some(protocol) = protocol {
             headers::set_upgrade(&mut parts.headers, protocol);
         }
         parts.uri = rewritten(decision, requested, &mut parts.headers)?;
-        decision.changes.inspect(|changes| changes.edit_request(&mut parts));
+        if let Some(changes) = decision.changes {
+            changes.edit_request(&mut parts);
+        }
+
         let mut request = Request::from_parts(parts, body);
         let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
         if needs_buffering(&request, to.app_protocol) {
@@ -354,6 +376,7 @@ impl Proxy {
             sent = self.send(&mut request, &progress, to, terms) => sent?,
             Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(gateway_timeout(limit)),
         };
+
         let mut idle_timeout = self.upgrade_idle_timeout;
         if let Some(changes) = decision.changes {
             changes.edit_response(&mut response, busy.pod.at, &decision.choice.when.path);
@@ -365,8 +388,9 @@ impl Proxy {
     }
 
     fn mirror(&self, decision: &RouteDecision<'_>, request: &mut Request<Upload>) {
-        for one in decision.filters().flat_map(|filters| &filters.mirrors).filter(|one| mirror::is_sampled(one)) {
-            if let Ok(to) = decision.upstream(&one.target, one.tls.as_ref(), is_grpc(request, decision.choice))
+        let mirrors = decision.filters().flat_map(|filters| &filters.mirrors);
+        for sampled in mirrors.filter(|candidate| mirror::is_sampled(candidate)) {
+            if let Ok(to) = decision.upstream(&sampled.target, sampled.tls.as_ref(), is_grpc(request, decision.choice))
                 && let Some(pod) = self.pool.next(&to.backend.endpoints, &[], to.tls)
             {
                 self.mirrors.copy(request, pod, to.app_protocol);
@@ -515,9 +539,11 @@ fn to_client_response(
         headers::upgrade(response.headers()).filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
     headers::to_client(response.headers_mut());
     *response.version_mut() = Version::default();
+
     let Some((protocol, (client, charge, idle_timeout))) = protocol.zip(client) else {
         return response.map(|body| ResponseBody::Streamed { body, deadline, _busy: busy, _visit: None });
     };
+
     headers::set_upgrade(response.headers_mut(), protocol);
     let (head, body) = response.into_parts();
     tokio::spawn(async move {

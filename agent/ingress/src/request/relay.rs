@@ -62,13 +62,17 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     head_timeout: Duration,
 ) -> io::Result<Option<(S, Input, Instant)>> {
     let mut client = Client { stream, input: Input::new(), timer: Box::pin(tokio::time::sleep(head_timeout)) };
-    let (mut routable, mut output, mut is_last) = (Routable::default(), Vec::new(), false);
+    let mut routable = Routable::default();
+    let mut output = Vec::new();
+    let mut is_last = false;
     let hsts = proxy.headers.hsts_for(origin);
+
     while !is_last {
         let deadline = Instant::now() + head_timeout;
         if client.input.bytes.is_empty() && poll_fn(|cx| client.poll_request(deadline, cx)).await? == 0 {
             break;
         }
+
         let table = proxy.table.borrow().clone();
         let request = routable.read(&client.input.bytes, origin, table.routes.matches_headers(), &mut output);
         let routed = request.zip(routable.target.as_ref()).and_then(|(request, target)| {
@@ -78,6 +82,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         let Some((request, target, route)) = routed else {
             return Ok(Some((client.stream, client.input, deadline)));
         };
+
         client.input.bytes.advance(request.length);
         let counter = proxy.count_response();
         let mut exchange = Exchange { proxy, method: routable.request.method(), hsts, request, output: &mut output };
@@ -88,12 +93,14 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                 (exchange.fail(&reply), None)
             }
         };
+
         is_last = exchange.request.is_last || response.status == StatusCode::SWITCHING_PROTOCOLS;
         counter.finish(response.status);
         // A long response must not retain an old table.
         drop(table);
         client.respond(&mut output, &mut response).await?;
     }
+
     client.stream.shutdown().await.map(|()| None)
 }
 
@@ -219,6 +226,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
                 }
                 continue;
             };
+
             let Ok(data) = frame.into_data() else { continue };
             if response.is_chunked {
                 let _ = write!(output, "{:x}\r\n", data.len());
@@ -230,6 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             }
             output.extend_from_slice(if response.is_chunked { b"\r\n" } else { b"" });
         }
+
         output.extend_from_slice(if response.is_chunked { b"0\r\n\r\n" } else { b"" });
         self.write(output, &[]).await?;
         output.shrink_to(2 * COPY_BYTES_MAX);

@@ -74,6 +74,7 @@ impl RequestTarget {
                 Authority::try_from(host.as_bytes()).map_err(|_| bad_request("invalid Host header"))?
             }
         };
+
         let path = RequestTarget::path_of(request)?;
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         let raw_host = authority.as_str().rsplit('@').next().unwrap_or_default();

@@ -59,29 +59,35 @@ impl Routable {
         needs_headers: bool,
         output: &mut Vec<u8>,
     ) -> Option<SimpleRequest> {
-        let (mut fields, mut parsed) = ([const { MaybeUninit::uninit() }; FIELDS_MAX], httparse::Request::new(&mut []));
+        let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+        let mut parsed = httparse::Request::new(&mut []);
         let input = &input[..input.len().min(REQUEST_BYTES_MAX)];
         let httparse::Status::Complete(head_length) = parsed.parse_with_uninit_headers(input, &mut fields).ok()? else {
             return None;
         };
+
         let path = parsed.path.filter(|path| path.starts_with('/') && parsed.version == Some(1))?;
-        *self.request.method_mut() = parsed
-            .method?
-            .parse()
-            .ok()
-            .filter(|method: &Method| !matches!(*method, Method::CONNECT | Method::TRACE))?;
+        let method: Method = parsed.method?.parse().ok()?;
+        if matches!(method, Method::CONNECT | Method::TRACE) {
+            return None;
+        }
+        *self.request.method_mut() = method;
         *self.request.uri_mut() = Uri::try_from(path).ok()?;
+
         let path = self.request.uri().path_and_query()?.as_str();
         output.clear();
         extend(output, [self.request.method().as_str().as_bytes(), b" ", path.as_bytes(), b" HTTP/1.1\r\n"]);
         let (host, mut simple) = copy_fields(parsed.headers, output)?;
         simple.length = head_length.checked_add(simple.body_length)?;
         let body = input.get(head_length..simple.length)?;
+
         self.request.headers_mut().clear();
         for field in parsed.headers.iter().filter(|_| needs_headers) {
-            let (name, value) = (HeaderName::try_from(field.name).ok()?, HeaderValue::from_bytes(field.value).ok()?);
+            let name = HeaderName::try_from(field.name).ok()?;
+            let value = HeaderValue::from_bytes(field.value).ok()?;
             self.request.headers_mut().append(name, value);
         }
+
         let host = self.set_target(host)?.raw_host.as_bytes();
         extend(
             output,
@@ -104,7 +110,11 @@ impl Routable {
 
 /// Copies the fields that go to the pod unchanged, and returns the host. `None` if the request is not simple.
 fn copy_fields<'i>(fields: &[httparse::Header<'i>], output: &mut Vec<u8>) -> Option<(&'i [u8], SimpleRequest)> {
-    let (mut host, mut length, mut has_cookie, mut simple) = (None, None, false, SimpleRequest::default());
+    let mut host = None;
+    let mut length = None;
+    let mut has_cookie = false;
+    let mut simple = SimpleRequest::default();
+
     for field in fields {
         let start = output.len();
         let is_copied = match write_field(output, field) {
@@ -134,6 +144,7 @@ fn copy_fields<'i>(fields: &[httparse::Header<'i>], output: &mut Vec<u8>) -> Opt
             output.truncate(start);
         }
     }
+
     if let Some(length) = length {
         write_length(output, length);
         simple.body_length = length.try_into().ok()?;
@@ -165,6 +176,7 @@ pub fn write_head(
 ) -> bool {
     output.clear();
     extend(output, [b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", head.reason.as_bytes(), b"\r\n"]);
+
     let connection = head.fields.iter().filter(|field| field.name.eq_ignore_ascii_case("connection"));
     let named: Vec<_> =
         connection.flat_map(|field| list(field.value)).filter(|name| !headers::is_hop_by_hop(name)).collect();
@@ -174,7 +186,7 @@ pub fn write_head(
         let name = write_field(output, field);
         if name == b"content-length"
             || headers::is_hop_by_hop(name)
-            || named.iter().any(|one| one.eq_ignore_ascii_case(name))
+            || named.iter().any(|option| option.eq_ignore_ascii_case(name))
         {
             output.truncate(start);
         } else {
@@ -184,6 +196,7 @@ pub fn write_head(
             }
         }
     }
+
     let is_chunked = !matches!(head.framing.decoder, Decoder::Length(_));
     let may_have_length = method == Method::HEAD || !matches!(head.status.as_u16(), 101 | 204 | 304);
     if is_chunked {

@@ -19,10 +19,12 @@ pub async fn run(
     early: BytesMut,
     idle_timeout: Duration,
 ) {
-    let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
+    let (from_client, to_client) = tokio::io::split(client);
+    let (from_pod, to_pod) = tokio::io::split(pod);
     // A copy, which releases the read buffer.
     let from_pod = io::Cursor::new(early.to_vec()).chain(from_pod);
     drop(early);
+
     let activity = Activity::new();
     let both = async { tokio::try_join!(copy(from_client, to_pod, &activity), copy(from_pod, to_client, &activity)) };
     tokio::select! {

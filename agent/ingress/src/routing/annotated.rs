@@ -87,15 +87,18 @@ impl Annotated {
         by_pattern: Option<usize>,
         endpoints: impl Fn(usize) -> &'t [SocketAddr],
     ) -> usize {
-        let affinity = self.behavior.affinity.as_ref().filter(|one| one.covers_canaries && !self.canaries.is_empty());
-        let has_session = |at: &usize| affinity.is_some_and(|one| session_pod(one, headers, endpoints(*at)).is_some());
+        let affinity =
+            self.behavior.affinity.as_ref().filter(|affinity| affinity.covers_canaries && !self.canaries.is_empty());
+        let has_session =
+            |at: &usize| affinity.is_some_and(|affinity| session_pod(affinity, headers, endpoints(*at)).is_some());
         let is_chosen = |at: &usize| {
             let canary = &self.canaries[at - 1];
             let by_weight = || rand::random_range(0..canary.weight_total) < canary.weight;
             !endpoints(*at).is_empty() && requested(canary, headers, by_pattern == Some(*at)).unwrap_or_else(by_weight)
         };
-        let all = self.canaries.len();
-        (0..=all).find(has_session).or_else(|| (1..=all).find(is_chosen)).unwrap_or(0)
+
+        let count = self.canaries.len();
+        (0..=count).find(has_session).or_else(|| (1..=count).find(is_chosen)).unwrap_or(0)
     }
 }
 
@@ -159,7 +162,8 @@ pub fn session_cookie(affinity: &Affinity, pod: &SocketAddr, path: &str, is_http
     let Affinity { cookie: name, attributes, .. } = affinity;
     let path =
         affinity.path.clone().or_else(|| cookie_attribute(cookie_path(path)).ok().filter(|path| !path.is_empty()));
-    let (path, secure) = (path.as_deref().unwrap_or("/"), if is_https || affinity.is_secure { "; Secure" } else { "" });
+    let path = path.as_deref().unwrap_or("/");
+    let secure = if is_https || affinity.is_secure { "; Secure" } else { "" };
     format!("{name}={:016x}; Path={path}{attributes}{secure}; HttpOnly", hash(hash_key(name.as_bytes()), pod))
         .try_into()
         .ok()

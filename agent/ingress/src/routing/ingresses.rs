@@ -84,16 +84,21 @@ fn text(path: &HTTPIngressPath) -> &str {
 
 /// Merges the Ingresses into sites, by host key.
 pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<String, Site> {
-    let ingresses: Vec<_> = ingresses.into_iter().filter(|one| one.spec.is_some()).map(restored).collect();
-    let sources: Vec<_> = ingresses.iter().map(|one| Source::new(one)).collect();
-    let (canaries, mut claims, mut twins) = (canaries(&sources), Vec::new(), Vec::new());
+    let ingresses: Vec<_> = ingresses.into_iter().filter(|ingress| ingress.spec.is_some()).map(restored).collect();
+    let sources: Vec<_> = ingresses.iter().map(|ingress| Source::new(ingress)).collect();
+    let canaries = canaries(&sources);
+
+    let mut claims = Vec::new();
     for source in &sources {
         let created = source.ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
         let times = ClaimTimes::new(created, source.annotation(CLAIMED_AT));
         claims.extend(source.paths.keys().map(|host| (times.since(host), source, host.as_str())));
     }
     claims.sort_by_key(|(since, source, _)| (*since, source.namespace, source.name));
-    let (mut owners, mut hosts) = (Owners::default(), BTreeMap::new());
+
+    let mut owners = Owners::default();
+    let mut hosts = BTreeMap::new();
+    let mut twins = Vec::new();
     for (since, source, host) in claims {
         let share_with = source.annotation(SHARE_WITH).unwrap_or_default();
         let claim = HostClaim { host, namespace: source.namespace, is_gateway: false, share_with };
@@ -103,6 +108,7 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
             twins.extend(source.www_twin(host).filter(|_| tenant == source.namespace).map(|twin| (twin, source, host)));
         }
     }
+
     for (twin, source, host) in &twins {
         if owners.owner(twin).is_none_or(|owner| owner == source.namespace) && !hosts.contains_key(twin.as_str()) {
             let to = Template(vec![Piece::Scheme, Piece::Text(format!("://{host}")), Piece::RequestUri]);
@@ -113,17 +119,18 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
             hosts.insert(twin, Host { tenant: source.namespace, has_tls, secrets, paths });
         }
     }
+
     let site = |key: &str, host: &Host<'_>| {
         let mut keys = single_label_keys(key).to_vec();
         keys.dedup();
-        let own = || keys.iter().filter_map(|key| hosts.get(*key)).filter(|other| other.tenant == host.tenant);
+        let same_tenant = || keys.iter().filter_map(|key| hosts.get(*key)).filter(|other| other.tenant == host.tenant);
         Site {
             protocol: None,
             since: host.paths.since,
-            has_tls: own().any(|one| one.has_tls),
-            secrets: own().flat_map(|one| one.secrets.clone()).collect(),
+            has_tls: same_tenant().any(|other| other.has_tls),
+            secrets: same_tenant().flat_map(|other| other.secrets.clone()).collect(),
             hosts: [(key.to_owned(), host.paths.clone())].into(),
-            fallbacks: Fallbacks(own().skip(1).map(|one| one.paths.clone()).collect()),
+            fallbacks: Fallbacks(same_tenant().skip(1).map(|other| other.paths.clone()).collect()),
             ..Site::default()
         }
     };
@@ -183,12 +190,14 @@ impl<'i> Source<'i> {
         if self.settings.canary.is_some() {
             return;
         }
-        let (paths, own) = (Arc::make_mut(&mut merged.paths), self.paths.get(host).into_iter().flatten());
+
+        let paths = Arc::make_mut(&mut merged.paths);
+        let own_paths = self.paths.get(host).into_iter().flatten();
         let denial = || {
             Arc::new(RouteRule { action: self.action(Vec::new()), is_denied: true, is_guest, ..RouteRule::default() })
         };
         if let Some(scope) = self.settings.denial.as_ref().map(|denial| denial.scope) {
-            let closed = own.map(|path| self.restricted_path(path));
+            let closed = own_paths.map(|path| self.restricted_path(path));
             let closed = closed.chain((scope == Scope::Hosts && !is_guest).then_some(DeniedPath::All));
             paths.restricted.extend(closed.map(|path| (path, denial())));
             if self.default_backend().is_some() && (!is_guest || paths.default.is_none()) {
@@ -196,6 +205,7 @@ impl<'i> Source<'i> {
             }
             return;
         }
+
         let rule = |path: Option<&HTTPIngressPath>, backend| {
             let canaries = canaries.get(&(self.namespace, host, path.map(text))).map_or(&[][..], Vec::as_slice);
             self.rule(path, backend, canaries).map(|rule| Arc::new(RouteRule { is_guest, ..rule }))
@@ -204,7 +214,8 @@ impl<'i> Source<'i> {
         if let Some(root) = self.settings.app_root.clone().filter(|_| !is_guest) {
             paths.add(self.redirect(Match { path: "/".into(), is_exact: true, ..Match::default() }, (302, root)));
         }
-        for path in own {
+
+        for path in own_paths {
             match rule(Some(path), &path.backend) {
                 Some(rule) => {
                     let is_restricted = rule.is_guarded() && rule.pattern.is_none();
@@ -247,8 +258,10 @@ impl<'i> Source<'i> {
         } else if behavior.rewrite.is_some() && (path.is_empty() || !self.settings.rewrites(path)) {
             Arc::make_mut(&mut behavior).rewrite = None;
         }
+
         let pattern = self.settings.pattern(path, kind).filter(|_| !is_challenge && !path.is_empty());
         let pattern = pattern.transpose().ok()?;
+
         let share = |weight, backend| {
             let target = target(self.namespace, backend)?;
             let tls = behavior.backend_tls.then(|| unverified(&target));
@@ -258,6 +271,7 @@ impl<'i> Source<'i> {
         let canaries = canaries.filter_map(|(canary, backend)| Some((canary.canary.clone()?, share(0, *backend)?)));
         let (canaries, mut shares): (Vec<_>, Vec<_>) = canaries.unzip();
         shares.insert(0, share(1, backend)?);
+
         // `ImplementationSpecific` is treated as `Prefix`.
         let literal = if pattern.is_some() { path } else { literal_path(path, kind) };
         let when = Match { path: literal.into(), is_exact: kind == "Exact", ..Match::default() };

@@ -39,7 +39,8 @@ pub struct Routes {
 impl Routes {
     /// Merges Ingresses and Gateway parts. Routes created in the same second stay in input order.
     pub fn new<'a>(all: impl IntoIterator<Item = &'a Ingress>, parts: impl IntoIterator<Item = &'a Part>) -> Routes {
-        let (mut merged, mut routes) = (Routes { ingresses: ingresses::sites(all), ..Routes::default() }, Vec::new());
+        let mut merged = Routes { ingresses: ingresses::sites(all), ..Routes::default() };
+        let mut routes = Vec::new();
         for part in parts {
             match part {
                 Part::Listeners(listeners) => listeners.iter().for_each(|listener| merged.listen(listener)),
@@ -68,10 +69,12 @@ impl Routes {
             rule.matches.iter().map(move |when| RouteRule::new(when.clone(), action.clone()))
         });
         let choices: Vec<_> = choices.collect();
+
         for at in &route.attachments {
             let socket = Socket { port: at.port, is_udp: at.is_udp };
             let site = self.listeners.get_mut(&socket).and_then(|(_, sites)| sites.get_mut(key(&at.listener_host)));
             let Some(site) = site else { continue };
+
             for host in &at.hosts {
                 let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
                 let paths =

@@ -168,8 +168,9 @@ impl RouteRule {
         let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
         budget.spend((1 + conditions) * (RULE_STEPS + target_bytes / 8))?;
 
-        let has_header = |one: &Pair| request.headers().get_all(&one.name).iter().any(|value| *value == one.value);
-        let has_parameter = |one: &Pair| parameter(request, &one.name).is_some_and(|is| *is == *one.value.as_bytes());
+        let has_header = |pair: &Pair| request.headers().get_all(&pair.name).iter().any(|value| *value == pair.value);
+        let has_parameter =
+            |pair: &Pair| parameter(request, &pair.name).is_some_and(|value| *value == *pair.value.as_bytes());
         let mut is_match = last.as_deref().is_none_or(|last| request.uri().path().rsplit('/').next() == Some(last))
             && method.as_deref().is_none_or(|method| request.method() == method)
             && headers.iter().all(has_header)

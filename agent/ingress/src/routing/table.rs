@@ -108,7 +108,7 @@ impl Table {
 
     /// The Secrets without users or with an unsupported hash.
     pub(crate) fn unusable_passwords(&self) -> Vec<String> {
-        self.passwords.iter().filter(|(_, one)| one.has_problem).map(|((secret, _), _)| secret.clone()).collect()
+        self.passwords.iter().filter(|(_, file)| file.has_problem).map(|((secret, _), _)| secret.clone()).collect()
     }
 
     pub fn set_backend(&mut self, target: &Target, backend: Option<Backend>) {

@@ -22,7 +22,8 @@ struct SniResolver(watch::Receiver<Arc<Table>>, ListenPort);
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (table, name) = (self.0.borrow(), name(&hello));
+        let table = self.0.borrow();
+        let name = name(&hello);
         table.certificates.find(table.routes.site(self.1, &name)?, &name, hello.signature_schemes()).cloned()
     }
 }
@@ -65,12 +66,14 @@ impl ServerConfigs {
 
 /// Reads the ClientHello, and returns it with all bytes consumed.
 pub async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
-    let (mut acceptor, mut received) = (Acceptor::default(), Vec::with_capacity(2048));
+    let mut acceptor = Acceptor::default();
+    let mut received = Vec::with_capacity(2048);
     loop {
         let known = received.len();
         if known > HELLO_BYTES_MAX || stream.read_buf(&mut received).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let mut new = &received[known..];
         while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
         match acceptor.accept() {

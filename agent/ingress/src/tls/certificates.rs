@@ -84,12 +84,16 @@ impl Certificates {
                 (Some(pair), Some(known)) if known.pair == pair => Ok(known.clone()),
                 (Some(pair), _) => read(&pair).map(|ready| Arc::new(Certificate { pair, ready: ready.into() })),
             };
-            all.broken.extend((exists && certificate.is_err()).then(|| secret_key.clone()));
+
+            if exists && certificate.is_err() {
+                all.broken.push(secret_key.clone());
+            }
             match certificate {
                 Ok(certificate) => drop(all.secrets.insert(secret_key.clone(), certificate)),
                 Err(reason) => drop(all.invalid.insert(secret_key.clone(), reason)),
             }
         }
+
         all.trust = self.trust.next(routes, |secret_key| Some(all.secrets.get(secret_key)?.ready.clone()));
         all
     }
@@ -98,7 +102,9 @@ impl Certificates {
     pub(crate) fn find(&self, site: &Site, name: &str, schemes: &[SignatureScheme]) -> Option<&Arc<CertifiedKey>> {
         let mut all = site.secrets.iter().filter_map(|secret_key| Some(&self.secrets.get(secret_key)?.ready));
         let has_choice = site.protocol.is_some() && site.secrets.len() > 1;
-        let best = all.clone().find(|one| has_choice && is_for(one, name) && one.key.choose_scheme(schemes).is_some());
+        let best = all
+            .clone()
+            .find(|candidate| has_choice && is_for(candidate, name) && candidate.key.choose_scheme(schemes).is_some());
         best.or_else(|| all.next())
     }
 }

@@ -81,18 +81,20 @@ fn has_exact_san(certificate: &[u8], wanted: &AltName) -> bool {
 impl ServerCertVerifier for BackendVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         _server_name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let parsed = ParsedCertificate::try_from(own)?;
+        let parsed = ParsedCertificate::try_from(presented)?;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
+
         let is_for =
             |host: &str| ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok());
-        let fits = |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || has_exact_san(own, name);
+        let fits =
+            |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || has_exact_san(presented, name);
         match self.names.iter().any(fits) {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(CertificateError::NotValidForName.into()),

@@ -109,21 +109,23 @@ impl Trust {
                 });
                 all.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));
             }
+
             let secret = site.client_secret.as_deref().unwrap_or_default();
             for tls in site.rules().flat_map(RouteRule::backend_tls) {
                 if all.connector(site, tls).is_some() {
                     continue;
                 }
-                let own = key(secret);
-                let inputs = TrustInputs::new(routes, tls.authorities.names(), own.as_ref());
+
+                let client_key = key(secret);
+                let inputs = TrustInputs::new(routes, tls.authorities.names(), client_key.as_ref());
                 let connector = inputs.make(self.connector(site, tls), |from| {
                     let is_system = tls.authorities == Authorities::System;
-                    Connector::new(tls, if is_system { SYSTEM_ROOTS.clone() } else { from.roots() }, own)
+                    Connector::new(tls, if is_system { SYSTEM_ROOTS.clone() } else { from.roots() }, client_key)
                 });
                 all.backend_connectors
                     .entry(tls.clone())
                     .or_default()
-                    .extend(connector.map(|one| (secret.to_owned(), one)));
+                    .extend(connector.map(|connector| (secret.to_owned(), connector)));
             }
         }
         all

@@ -65,6 +65,7 @@ impl PodBody {
             }
             return PodBody::Complete(data);
         }
+
         PodBody::Http1(Box::new(Download {
             connection: Some(connection),
             framing,
@@ -79,9 +80,11 @@ impl Download {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Frame<Bytes>>>> {
         if let Some(Poll::Ready(outcome)) = self.upload.as_mut().map(|upload| Pin::new(&mut upload.task).poll(cx)) {
             // The write half has gone with the task.
-            (self.upload, self.framing.is_reusable) = (None, false);
+            self.upload = None;
+            self.framing.is_reusable = false;
             outcome??;
         }
+
         while let Some(connection) = &mut self.connection {
             let frame = self.framing.decoder.decode(&mut connection.input.bytes)?;
             if self.framing.decoder.is_done() {
@@ -93,6 +96,7 @@ impl Download {
                 return Poll::Ready(Ok(frame));
             }
         }
+
         Poll::Ready(Ok(None))
     }
 
@@ -136,7 +140,8 @@ impl Body for PodBody {
                     Ok(frame) => Poll::Ready(frame.map(Ok)),
                     // hyper discards what it has not yet written when a body fails, so it gets a turn to write.
                     Err(error) => {
-                        (download.error, download.framing.is_reusable) = (Some(error), false);
+                        download.error = Some(error);
+                        download.framing.is_reusable = false;
                         cx.waker().wake_by_ref();
                         Poll::Pending
                     }

@@ -21,13 +21,16 @@ pub async fn send(
 ) -> io::Result<Response<PodBody>> {
     connection.output.clear();
     let (encoder, is_reusable) = encode_head(request, &mut connection.output);
+
     let (response, upload) = if encoder == Encoder::Length(0) {
         connection.stream.write_all(&connection.output).await?;
         connection.stream.flush().await?;
-        (read_head(&mut connection.stream, &mut connection.input, request.method(), to_response).await?, None)
+        let response = read_head(&mut connection.stream, &mut connection.input, request.method(), to_response).await?;
+        (response, None)
     } else {
         Box::pin(send_with_body(&mut connection, request, encoder)).await?
     };
+
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Ok(response.map(|_| PodBody::Upgraded(connection)));
     }
@@ -66,6 +69,7 @@ async fn send_with_body(
     let body = request.body_mut().take();
     let progress = body.progress.clone();
     let (mut reader, mut writer) = tokio::io::split(stream);
+
     let mut sending = Box::pin(async move {
         match upload(&mut writer, head, body, encoder).await {
             Ok(()) => Ok(Some(writer)),
@@ -73,6 +77,7 @@ async fn send_with_body(
             Err(UploadError::Body(error)) => Err(error),
         }
     });
+
     let mut sent = None;
     let mut response = {
         let mut reading = std::pin::pin!(read_head(&mut reader, &mut connection.input, request.method(), to_response));
@@ -87,6 +92,7 @@ async fn send_with_body(
     if sent.is_none() && response.status() == StatusCode::SWITCHING_PROTOCOLS {
         sent = Some(sending.as_mut().await?);
     }
+
     let rest = sent.is_none().then(|| UploadTask { task: tokio::spawn(async { sending.await.map(drop) }), progress });
     connection.stream = match sent.flatten() {
         Some(writer) => reader.unsplit(writer),

@@ -56,21 +56,27 @@ fn write_field(output: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
 
 /// Appends the head to `output`. Also returns whether the request allows the connection to be reused.
 pub fn encode_head(request: &Request<impl Body>, output: &mut Vec<u8>) -> (Encoder, bool) {
-    let (uri, body) = (request.uri(), request.body());
+    let uri = request.uri();
+    let body = request.body();
     let [mark, query] = uri.query().map_or([""; 2], |query| ["?", query]);
     for part in [request.method().as_str(), " ", uri.path(), mark, query, " HTTP/1.1\r\n"] {
         output.extend_from_slice(part.as_bytes());
     }
-    let (mut declared, mut is_reusable) = (None, true);
+
+    let mut declared = None;
+    let mut is_reusable = true;
     for (name, value) in request.headers() {
         if name == CONTENT_LENGTH {
             declared = number(value.as_bytes(), 10);
         } else if name != TRANSFER_ENCODING {
-            is_reusable &= name != CONNECTION || !list(value.as_bytes()).any(|one| one.eq_ignore_ascii_case(b"close"));
+            is_reusable &=
+                name != CONNECTION || !list(value.as_bytes()).any(|option| option.eq_ignore_ascii_case(b"close"));
             write_field(output, name, value);
         }
     }
-    let encoder = match if body.is_end_stream() { Some(0) } else { body.size_hint().exact().or(declared) } {
+
+    let length = if body.is_end_stream() { Some(0) } else { body.size_hint().exact().or(declared) };
+    let encoder = match length {
         Some(length) => Encoder::Length(length),
         None => Encoder::Chunked(announced_trailers(request.headers())),
     };
@@ -79,6 +85,7 @@ pub fn encode_head(request: &Request<impl Body>, output: &mut Vec<u8>) -> (Encod
         output.extend_from_slice(b"connection: close\r\n");
         is_reusable = false;
     }
+
     match encoder {
         Encoder::Length(0) if declared.is_none() => {}
         Encoder::Length(length) => drop(write!(output, "content-length: {length}\r\n")),
@@ -110,6 +117,7 @@ where
     B: Body<Data = Bytes, Error = Box<dyn std::error::Error + Send + Sync>> + Unpin,
 {
     let failed = |reason| UploadError::Body(io::Error::other(reason));
+
     let mut trailers = HeaderMap::new();
     while encoder != Encoder::Length(0) {
         let frame = match poll_fn(|cx| Poll::Ready(Pin::new(&mut body).poll_frame(cx))).await {
@@ -119,6 +127,7 @@ where
                 poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
             }
         };
+
         let Some(frame) = frame.transpose().map_err(failed)? else { break };
         match (frame.into_data(), &mut encoder) {
             (Ok(data), _) if data.is_empty() => {}
@@ -137,6 +146,7 @@ where
             }
         }
     }
+
     match encoder {
         Encoder::Length(0) => Ok(()),
         Encoder::Length(_) => Err(failed("the request body is shorter than its Content-Length".into())),

@@ -61,33 +61,37 @@ pub fn parse<T>(
     let is_end = |bytes: &[u8]| matches!(bytes, [b'\n', b'\r', b'\n'] | [_, b'\n', b'\n']);
     if seen == 0 || input[seen.saturating_sub(2)..].windows(3).any(is_end) {
         loop {
-            let (mut fields, mut parsed) =
-                ([const { MaybeUninit::uninit() }; FIELDS_MAX], httparse::Response::new(&mut []));
+            let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+            let mut parsed = httparse::Response::new(&mut []);
             let outcome =
                 httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, input, &mut fields);
             let httparse::Status::Complete(end) = outcome.map_err(invalid)? else { break };
+
             let status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(invalid)?;
             if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
                 input.advance(end);
                 continue;
             }
+
             let found = FramingHeaders::of(parsed.headers);
             let framing = found.framing(method, status, parsed.version == Some(1))?;
-            let (length, reason) =
-                (found.length.flatten().filter(|_| found.is_chunked.is_none()), parsed.reason.unwrap_or_default());
+            let length = found.length.flatten().filter(|_| found.is_chunked.is_none());
+            let reason = parsed.reason.unwrap_or_default();
             let converted =
                 convert(&Head { bytes: &input[..end], status, reason, fields: parsed.headers, length, framing })?;
             input.advance(end);
             return Ok(Some(converted));
         }
     }
+
     if input.len() > HEAD_BYTES_MAX { Err(invalid("the response headers are too long")) } else { Ok(None) }
 }
 
 pub fn to_response(head: &Head<'_>) -> io::Result<Response<Framing>> {
     // A copy, so that an HPACK table that holds one value does not retain the read buffer.
     let copy = Bytes::copy_from_slice(head.bytes);
-    let (mut headers, mut length) = (HeaderMap::with_capacity(head.fields.len() + SPARE_FIELDS), head.length);
+    let mut headers = HeaderMap::with_capacity(head.fields.len() + SPARE_FIELDS);
+    let mut length = head.length;
     for field in head.fields {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(invalid)?;
         if name == CONTENT_LENGTH {
@@ -99,12 +103,15 @@ pub fn to_response(head: &Head<'_>) -> io::Result<Response<Framing>> {
         } else if name == TRANSFER_ENCODING || (name == CONNECTION && field.value.eq_ignore_ascii_case(b"keep-alive")) {
             continue;
         }
+
         let start = field.value.as_ptr().addr().saturating_sub(head.bytes.as_ptr().addr());
         let value = if field.value.is_empty() { Bytes::new() } else { copy.slice(start..start + field.value.len()) };
         headers.append(name, HeaderValue::from_maybe_shared(value).map_err(invalid)?);
     }
+
     let mut response = Response::new(head.framing);
-    (*response.status_mut(), *response.headers_mut()) = (head.status, headers);
+    *response.status_mut() = head.status;
+    *response.headers_mut() = headers;
     if Some(head.reason) != head.status.canonical_reason() {
         response.extensions_mut().insert(ReasonPhrase::try_from(head.reason.as_bytes()).map_err(invalid)?);
     }
