@@ -98,14 +98,15 @@ pub fn device_names(allocation: &Allocation) -> impl Iterator<Item = String> {
     allocation
         .cdi_devices
         .iter()
-        .map(|one| one.name.clone())
+        .map(|device| device.name.clone())
         .chain(lists.flat_map(|(_, list)| list.split(',').map(String::from)))
 }
 
 /// Returns the edits for these devices, in order. Later directories take precedence. An invalid file affects only its
 /// own devices.
 pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, DeviceError> {
-    let (mut specs, mut broken) = (Vec::new(), String::new());
+    let mut specs = Vec::new();
+    let mut broken = String::new();
     for (rank, dir) in dirs.iter().enumerate() {
         let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
         for file in files.filter(|file| file.extension().is_some_and(|end| end == "json" || end == "yaml")) {
@@ -137,22 +138,26 @@ fn read(file: &Path) -> Result<Spec, String> {
 }
 
 fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, String> {
-    let (mut all, mut used) = (Vec::new(), BTreeSet::new());
+    let mut all = Vec::new();
+    let mut used = BTreeSet::new();
     let mut seen = BTreeSet::new();
+
     for name in names.iter().filter(|name| seen.insert(*name)) {
-        let (kind, own) = name.split_once('=').unwrap_or((name, ""));
+        let (kind, device_name) = name.split_once('=').unwrap_or((name, ""));
         let of_kind = specs.iter().enumerate().filter(|(_, (_, spec))| spec.kind == kind);
         let mut found: Vec<_> = of_kind
-            .filter_map(|(at, (rank, spec))| Some((rank, at, spec.devices.iter().find(|one| one.name == own)?)))
+            .filter_map(|(at, (rank, spec))| {
+                Some((rank, at, spec.devices.iter().find(|device| device.name == device_name)?))
+            })
             .collect();
         found.sort_by_key(|(rank, ..)| *rank);
         let (rank, at, device) = found.pop().ok_or_else(|| format!("unresolvable CDI device {name:.200}"))?;
         if found.last().is_some_and(|(other, ..)| *other == rank) {
             return Err(format!("CDI device {name} is defined in two files in the same directory; remove one"));
         }
-        for edits in
-            used.insert(at).then_some(&specs[at].1.container_edits).into_iter().chain([&device.container_edits])
-        {
+
+        let spec_edits = used.insert(at).then_some(&specs[at].1.container_edits);
+        for edits in spec_edits.into_iter().chain([&device.container_edits]) {
             if let Some(what) = edits.unsupported() {
                 return Err(format!(
                     "CDI device {name} needs {what}, which this node does not support; only env, deviceNodes, bind mounts, hooks and additionalGids are supported"
@@ -164,6 +169,7 @@ fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, Strin
             all.push(edits.clone());
         }
     }
+
     Ok(all)
 }
 

@@ -54,8 +54,8 @@ impl ClaimManager {
     pub fn cdi_names(&self, pod: &str, entry: &str, request: &str) -> Vec<String> {
         let all = self.records.borrow();
         all.iter()
-            .filter(|one| one.pod == pod && one.entry == entry)
-            .flat_map(|one| one.names(request))
+            .filter(|record| record.pod == pod && record.entry == entry)
+            .flat_map(|record| record.names(request))
             .cloned()
             .collect()
     }
@@ -72,40 +72,30 @@ impl ClaimManager {
 
     /// Unprepares all of a pod's claims, continuing after errors.
     pub async fn unprepare(&self, pod: &str) -> Result<(), DeviceError> {
-        let own: Vec<_> = self.records.borrow().iter().filter(|one| one.pod == pod).cloned().collect();
+        let records: Vec<_> = self.records.borrow().iter().filter(|record| record.pod == pod).cloned().collect();
         let mut outcome = Ok(());
-        for record in own {
-            outcome = outcome.and(
-                Box::pin(self.release(&record))
-                    .await
-                    .map_err(|reason| format!("the claim {:?}: {reason}", record.entry)),
-            );
+        for record in records {
+            let released = Box::pin(self.release(&record)).await;
+            outcome = outcome.and(released.map_err(|reason| format!("the claim {:?}: {reason}", record.entry)));
         }
         Ok(outcome?)
     }
 
     async fn prepare_entry(&self, pod: &Pod, entry: &PodResourceClaim) -> Result<(), String> {
         let generated = pod.status.as_ref().and_then(|status| {
-            status
-                .resource_claim_statuses
-                .as_ref()?
-                .iter()
-                .find(|one| one.name == entry.name)?
-                .resource_claim_name
-                .as_ref()
+            let statuses = status.resource_claim_statuses.as_ref()?;
+            statuses.iter().find(|status| status.name == entry.name)?.resource_claim_name.as_ref()
         });
         let name =
             entry.resource_claim_name.as_ref().or(generated).ok_or("it has not been created from its template yet")?;
+
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let claim = self
-            .mounts
-            .cluster
-            .find(&format!("/apis/resource.k8s.io/v1/namespaces/{namespace}/resourceclaims/{name}"))
-            .await
-            .map_err(|error| error.to_string())?;
+        let path = format!("/apis/resource.k8s.io/v1/namespaces/{namespace}/resourceclaims/{name}");
+        let claim = self.mounts.cluster.find(&path).await.map_err(|error| error.to_string())?;
         if claim.is_null() {
             return Err(format!("resourceclaim {name:?} not found"));
         }
+
         for record in PreparedClaim::all(pod.metadata.uid.as_deref().unwrap_or_default(), &entry.name, &claim)? {
             self.prepare_record(record).await?;
         }
@@ -119,12 +109,14 @@ impl ClaimManager {
         if let Some(other) = self.records.borrow().iter().find(|other| record.waits_for(other)) {
             return Err(format!("pod {} has not released its devices yet", other.pod));
         }
+
         self.replace(&record, Some(record.clone())).await?;
         let call = driver.node_prepare_resources(ClaimList { claims: vec![record.claim.clone()] });
         let response = call_driver("NodePrepareResources", call).await?.claims.remove(&record.claim.uid);
-        check_claim_result("NodePrepareResources", response.as_ref().map(|one| one.error.as_str()))?;
-        self.replace(&record, Some(PreparedClaim { devices: response.unwrap_or_default().devices, ..record.clone() }))
-            .await
+        check_claim_result("NodePrepareResources", response.as_ref().map(|result| result.error.as_str()))?;
+
+        let prepared = PreparedClaim { devices: response.unwrap_or_default().devices, ..record.clone() };
+        self.replace(&record, Some(prepared)).await
     }
 
     async fn release(&self, record: &PreparedClaim) -> Result<(), String> {
@@ -135,10 +127,8 @@ impl ClaimManager {
             let response =
                 call_driver("NodeUnprepareResources", self.dial(record).await?.node_unprepare_resources(request))
                     .await?;
-            check_claim_result(
-                "NodeUnprepareResources",
-                response.claims.get(&record.claim.uid).map(|one| one.error.as_str()),
-            )?;
+            let result = response.claims.get(&record.claim.uid);
+            check_claim_result("NodeUnprepareResources", result.map(|result| result.error.as_str()))?;
         }
         self.replace(record, None).await
     }
@@ -154,9 +144,12 @@ impl ClaimManager {
     }
 
     async fn replace(&self, old: &PreparedClaim, new: Option<PreparedClaim>) -> Result<(), String> {
-        let (_turn, file, is_removal) = (self.writing.lock().await, self.file.clone(), new.is_none());
-        let all: Vec<_> = self.records.borrow().iter().filter(|one| !one.is(old)).cloned().chain(new).collect();
+        let _turn = self.writing.lock().await;
+        let file = self.file.clone();
+        let is_removal = new.is_none();
+        let all: Vec<_> = self.records.borrow().iter().filter(|record| !record.is(old)).cloned().chain(new).collect();
         let saved = tokio::task::spawn_blocking(move || (prepared::save(&file, &all), all)).await;
+
         match saved.map_err(|error| error.to_string())? {
             // A full disk must not block pod termination. A record that reappears is unprepared again.
             (Err(error), _) if !is_removal => Err(format!("writing {}: {error}", self.file.display())),

@@ -86,23 +86,30 @@ impl DeviceManager {
     fn register(&self, resource: String, socket: PathBuf) {
         tracing::debug!(resource, "a device plugin has registered");
         self.update_ledger(|ledger| ledger.resources.insert(resource.clone()));
+
         let mut generation = 0;
         self.offers.send_modify(|offers| {
             let offer = offers.entry(resource.clone()).or_default();
             generation = offer.generation + 1;
             offer.generation = generation;
         });
-        let (devices, mut offers) = (self.clone(), self.offers());
+
+        let devices = self.clone();
+        let mut offers = self.offers();
         tokio::spawn(async move {
             let is_replaced = |all: &BTreeMap<String, AdvertisedDevices>| {
-                all.get(&resource).is_some_and(|it| it.generation != generation)
+                all.get(&resource).is_some_and(|offer| offer.generation != generation)
             };
             let reason = tokio::select! {
                 reason = devices.follow(&resource, generation, &socket) => reason,
                 _ = offers.wait_for(is_replaced) => return,
             };
+
             tracing::warn!("{resource} cannot be allocated until its plugin registers again: {reason}");
-            devices.change(&resource, generation, |offer| (offer.plugin, offer.healthy) = (None, BTreeSet::new()));
+            devices.change(&resource, generation, |offer| {
+                offer.plugin = None;
+                offer.healthy = BTreeSet::new();
+            });
         });
     }
 
@@ -112,10 +119,12 @@ impl DeviceManager {
             Ok(dialled) => dialled,
             Err(reason) => return reason,
         };
+
         while let Ok(Some(list)) = lists.message().await {
             let all: BTreeMap<_, _> = list.devices.into_iter().map(|Device { id, health }| (id, health)).collect();
             self.change(resource, generation, |offer| {
-                (offer.count, offer.plugin) = (all.len(), Some(plugin.clone()));
+                offer.count = all.len();
+                offer.plugin = Some(plugin.clone());
                 offer.healthy = all.into_iter().filter(|(_, health)| health == "Healthy").map(|(id, _)| id).collect();
             });
         }
@@ -141,13 +150,20 @@ impl DeviceManager {
         let offer = || self.offers.borrow().get(resource).cloned();
         let Some(AdvertisedDevices { turn, .. }) = offer() else { return Ok(None) };
         let _turn = turn.lock().await;
+
         let AdvertisedDevices { plugin, healthy, .. } = offer().unwrap_or_default();
         let plugin = || plugin.clone().ok_or("its plugin is not registered; check that it is running on this node");
-        let held = self.ledger().holdings.iter().find(|one| one.holder == *holder && one.resource == resource).cloned();
+        let held = self
+            .ledger()
+            .holdings
+            .iter()
+            .find(|holding| holding.holder == *holder && holding.resource == resource)
+            .cloned();
         let holding = match held {
             Some(holding) => holding,
             None => {
-                let (mut plugin, candidates) = (plugin()?, self.ledger().candidates(&holder.pod, resource, &healthy));
+                let mut plugin = plugin()?;
+                let candidates = self.ledger().candidates(&holder.pod, resource, &healthy);
                 let available = candidates.inherited.len() + candidates.free.len();
                 if available < count {
                     return Err(format!(
@@ -155,10 +171,12 @@ impl DeviceManager {
                     )
                     .into());
                 }
+
                 let preferred = plugin.preferred(&candidates, count).await?;
                 let ids = candidates.choose(count, &preferred);
                 tracing::debug!(resource, ?ids, available, "allocating devices");
-                let (allocation, pre_start) = (plugin.allocate(ids.clone()).await?, plugin.options.pre_start_required);
+                let allocation = plugin.allocate(ids.clone()).await?;
+                let pre_start = plugin.options.pre_start_required;
                 self.save_assignment(DeviceAssignment {
                     holder: holder.clone(),
                     resource: resource.into(),
@@ -168,6 +186,7 @@ impl DeviceManager {
                 })?
             }
         };
+
         if holding.pre_start {
             plugin()?.pre_start(holding.ids).await?;
         }
@@ -187,7 +206,7 @@ impl DeviceManager {
 
     /// Releases the devices of pods for which `is_over` returns true.
     pub fn release(&self, is_over: impl Fn(&str) -> bool) {
-        self.update_ledger(|ledger| ledger.holdings.extract_if(.., |one| is_over(&one.holder.pod)).count() > 0);
+        self.update_ledger(|ledger| ledger.holdings.extract_if(.., |holding| is_over(&holding.holder.pod)).count() > 0);
     }
 
     /// Updates the ledger and saves it if `change` returns true.

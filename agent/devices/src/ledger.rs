@@ -64,11 +64,13 @@ impl Ledger {
     }
 
     pub fn candidates(&self, pod: &str, resource: &str, healthy: &BTreeSet<String>) -> Candidates {
-        let (mut taken, mut left) = (BTreeSet::new(), BTreeSet::new());
-        for one in self.holdings.iter().filter(|one| one.resource == resource) {
-            let set = if one.holder.pod == pod && one.holder.is_init { &mut left } else { &mut taken };
-            set.extend(&one.ids);
+        let mut taken = BTreeSet::new();
+        let mut left = BTreeSet::new();
+        for holding in self.holdings.iter().filter(|holding| holding.resource == resource) {
+            let set = if holding.holder.pod == pod && holding.holder.is_init { &mut left } else { &mut taken };
+            set.extend(&holding.ids);
         }
+
         let (inherited, free) =
             healthy.iter().filter(|id| !taken.contains(id)).cloned().partition(|id| left.contains(id));
         Candidates { inherited, free }

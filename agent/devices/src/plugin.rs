@@ -58,15 +58,12 @@ impl Plugin {
         if !self.options.get_preferred_allocation_available || of.inherited.len() >= count {
             return Ok(BTreeSet::new());
         }
+
         let available = [of.inherited.as_slice(), &of.free].concat();
         let choice = Choice { available, must_include: of.inherited.clone(), size: count as i32 };
         let call = self.client.get_preferred_allocation(Choices { containers: vec![choice] });
-        Ok(call_with_timeout("GetPreferredAllocation", call)
-            .await?
-            .containers
-            .into_iter()
-            .flat_map(|one| one.ids)
-            .collect())
+        let response = call_with_timeout("GetPreferredAllocation", call).await?;
+        Ok(response.containers.into_iter().flat_map(|container| container.ids).collect())
     }
 
     pub async fn allocate(&mut self, ids: Vec<String>) -> Result<Allocation, String> {

@@ -32,11 +32,13 @@ impl PreparedClaim {
         if !is_reserved(claim, pod) {
             return Err("it is not reserved for this pod; the scheduler allocates devices, so use a nodeSelector in place of nodeName".into());
         }
+
         let allocation = &claim["status"]["allocation"];
         let drivers: BTreeSet<_> = meta::list_at(allocation, &["devices", "results"])
             .iter()
-            .map(|one| meta::str_at(one, &["driver"]))
+            .map(|result| meta::str_at(result, &["driver"]))
             .collect();
+
         let record = |driver: &str| PreparedClaim {
             pod: pod.into(),
             entry: entry.into(),

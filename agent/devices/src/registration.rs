@@ -29,11 +29,16 @@ pub async fn serve(socket: UnixStream, register: impl Fn(RegisterRequest)) -> io
     let mut from = BufReader::new(from).take(BYTES_MAX as u64);
     to.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
     from.read_exact(&mut [0; PREFACE_BYTES]).await?;
+
     let mut bodies: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
     loop {
-        let (head, flags, stream) = (from.read_u32().await?, from.read_u8().await?, from.read_u32().await?);
-        let (kind, mut payload) = (head as u8, vec![0; BYTES_MAX.min(head as usize >> 8)]);
+        let head = from.read_u32().await?;
+        let flags = from.read_u8().await?;
+        let stream = from.read_u32().await?;
+        let kind = head as u8;
+        let mut payload = vec![0; BYTES_MAX.min(head as usize >> 8)];
         from.read_exact(&mut payload).await?;
+
         match kind {
             SETTINGS if flags & ACK == 0 => to.write_all(&frame(SETTINGS, ACK, 0, &[])).await?,
             PING if flags & ACK == 0 => to.write_all(&frame(PING, ACK, 0, &payload)).await?,

@@ -59,6 +59,7 @@ pub fn find(
     if filter == FlowFilter::Unreplied {
         message.attr(CTA_STATUS, &[0; 4]).attr(CTA_STATUS_MASK, &IPS_SEEN_REPLY.to_be_bytes());
     }
+
     let passes_filter = |flow: &Flow| match filter {
         FlowFilter::Udp => flow.original.protocol == libc::IPPROTO_UDP as u8,
         FlowFilter::Unreplied => !flow.replied,
@@ -94,7 +95,8 @@ fn flow_of(payload: &[u8]) -> Option<Flow> {
 }
 
 fn tuple_of(bytes: &[u8]) -> Option<Tuple> {
-    let (ip, proto) = (wire::find(bytes, 1)?, wire::find(bytes, 2)?);
+    let ip = wire::find(bytes, 1)?;
+    let proto = wire::find(bytes, 2)?;
     let port = |kind| wire::find(proto, kind).and_then(|value| value.try_into().ok()).map_or(0, u16::from_be_bytes);
     Some(Tuple {
         source: wire::address(wire::find(ip, 1).or(wire::find(ip, 3))?)?,

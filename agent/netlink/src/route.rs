@@ -134,26 +134,27 @@ impl Rt {
     }
 
     /// Creates a veth pair. Each end can be created directly in a different namespace.
-    pub fn add_veth(&mut self, one: VethEnd<'_>, other: VethEnd<'_>, mtu: u32, alias: &str) -> Result<()> {
+    pub fn add_veth(&mut self, first: VethEnd<'_>, second: VethEnd<'_>, mtu: u32, alias: &str) -> Result<()> {
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message.raw(&[0; IFINFO_LENGTH]);
-        put_end(&mut message, &one, mtu);
+        put_end(&mut message, &first, mtu);
         message.nest(IFLA_LINKINFO, |info| {
             info.attr(IFLA_INFO_KIND, b"veth").nest(IFLA_INFO_DATA, |data| {
                 data.nest(VETH_INFO_PEER, |peer| {
                     peer.raw(&[0; IFINFO_LENGTH]);
-                    put_end(peer, &other, mtu);
+                    put_end(peer, &second, mtu);
                 });
             });
         });
-        self.socket.request(&format!("create the veth pair {} and {}", one.name, other.name), message)?;
+        self.socket.request(&format!("create the veth pair {} and {}", first.name, second.name), message)?;
+
         // The kernel accepts an alias only when modifying an existing device.
         if alias.is_empty() {
             return Ok(());
         }
         let mut message = Message::new(libc::RTM_SETLINK, 0);
-        message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, one.name).attr(libc::IFLA_IFALIAS, alias.as_bytes());
-        self.socket.request(&format!("set the alias of the device {}", one.name), message)
+        message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, first.name).attr(libc::IFLA_IFALIAS, alias.as_bytes());
+        self.socket.request(&format!("set the alias of the device {}", first.name), message)
     }
 
     /// Creates a bridge.
@@ -177,6 +178,8 @@ impl Rt {
         const IFLA_VXLAN_ID: u16 = 1;
         const IFLA_VXLAN_LEARNING: u16 = 7;
         const IFLA_VXLAN_PORT: u16 = 15;
+
+        let local_attribute = if local.is_ipv4() { IFLA_VXLAN_LOCAL } else { IFLA_VXLAN_LOCAL6 };
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message
             .raw(&[0; IFINFO_LENGTH])
@@ -186,7 +189,7 @@ impl Rt {
         message.nest(IFLA_LINKINFO, |info| {
             info.attr(IFLA_INFO_KIND, b"vxlan").nest(IFLA_INFO_DATA, |data| {
                 data.number(IFLA_VXLAN_ID, id)
-                    .address(if local.is_ipv4() { IFLA_VXLAN_LOCAL } else { IFLA_VXLAN_LOCAL6 }, local)
+                    .address(local_attribute, local)
                     .attr(IFLA_VXLAN_LEARNING, &[0])
                     .attr(IFLA_VXLAN_PORT, &port.to_be_bytes());
             });
@@ -226,18 +229,21 @@ impl Rt {
         const TCA_TBF_BURST: u16 = 6;
         const ROOT: u32 = u32::MAX;
         const ETHERNET: [u8; 4] = [0, 1, 0, 0];
+
         let narrow = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
         // The burst is 10 ms of traffic, but at least the largest packet. Another 25 ms may be queued.
         let burst = narrow(bytes_per_second / 100).max(1 << 16);
         let limit = burst.saturating_add(narrow(bytes_per_second / 40));
         // struct tc_tbf_qopt: the rate and a peak rate, three words each, then the limit.
         let parameters = [u32::from_ne_bytes(ETHERNET), 0, narrow(bytes_per_second), 0, 0, 0, limit, 0, 0];
+
         let mut message = Message::new(libc::RTM_NEWQDISC, REPLACE);
         message.raw([0, index, 1 << 16, ROOT, 0].map(u32::to_ne_bytes).as_flattened()).text(libc::TCA_KIND, "tbf");
         message.nest(libc::TCA_OPTIONS, |options| {
             options.attr(TCA_TBF_PARMS, parameters.map(u32::to_ne_bytes).as_flattened());
             options.attr(TCA_TBF_RATE64, &bytes_per_second.to_ne_bytes()).number(TCA_TBF_BURST, burst);
         });
+
         self.socket.request(&format!("limit device {index} to {bytes_per_second} bytes per second"), message)
     }
 
@@ -440,6 +446,7 @@ fn route_message(kind: u16, flags: i32, route: &Route) -> Message {
         (libc::RTN_UNICAST, None) => libc::RT_SCOPE_LINK,
         _ => libc::RT_SCOPE_UNIVERSE,
     };
+
     let mut message = Message::new(kind, flags);
     message.raw(&[
         wire::family(route.to.base()),
@@ -451,8 +458,10 @@ fn route_message(kind: u16, flags: i32, route: &Route) -> Message {
         scope,
         route.kind,
     ]);
-    message.raw(&(if route.onlink { RTNH_F_ONLINK } else { 0 }).to_ne_bytes());
+    let route_flags = if route.onlink { RTNH_F_ONLINK } else { 0 };
+    message.raw(&route_flags.to_ne_bytes());
     message.address(libc::RTA_DST, route.to.base());
+
     if let Some(device) = route.device {
         message.number(libc::RTA_OIF, device);
     }
@@ -467,6 +476,7 @@ fn route_message(kind: u16, flags: i32, route: &Route) -> Message {
     if let Some(source) = route.source {
         message.address(libc::RTA_PREFSRC, source);
     }
+
     message
 }
 
@@ -477,6 +487,7 @@ fn route_of(payload: &[u8]) -> Option<Route> {
     if table != u32::from(libc::RT_TABLE_MAIN) {
         return None;
     }
+
     let everywhere =
         [IpAddr::from([0; 4]), IpAddr::from([0u8; 16])].into_iter().find(|any| wire::family(*any) == header[0])?;
     let address = |kind| wire::find(attributes, kind).and_then(wire::address);

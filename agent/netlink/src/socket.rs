@@ -102,8 +102,8 @@ impl Socket {
     fn open_at(protocol: SockProtocol, what: &str, ports: impl Iterator<Item = u32>) -> Result<Socket> {
         let fail = |error: nix::Error| Error::new(what, error);
         let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol).map_err(fail)?;
-        let (mut attempts, taken) =
-            (ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0))), Err(nix::Error::EADDRINUSE));
+        let mut attempts = ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0)));
+        let taken = Err(nix::Error::EADDRINUSE);
         attempts.find(|bound| *bound != taken).unwrap_or(taken).map_err(fail)?;
         setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_S, 0)).map_err(fail)?;
         setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES).map_err(fail)?;
@@ -181,21 +181,23 @@ impl Socket {
             seen.clear();
             let sequence = self.next();
             self.send(what, message.finish(sequence))?;
+
             let mut interrupted = false;
-            'answer: loop {
+            'response: loop {
                 let length = self.receive(what)?;
-                for got in wire::messages(&self.buffer[..length]) {
-                    if got.sequence != sequence {
+                for received in wire::messages(&self.buffer[..length]) {
+                    if received.sequence != sequence {
                         continue;
                     }
-                    interrupted |= got.flags & NLM_F_DUMP_INTR != 0;
-                    match got.kind {
-                        NLMSG_DONE => break 'answer,
-                        NLMSG_ERROR => return parse_ack(what, got),
-                        kind => seen.push((kind, got.payload.to_vec())),
+                    interrupted |= received.flags & NLM_F_DUMP_INTR != 0;
+                    match received.kind {
+                        NLMSG_DONE => break 'response,
+                        NLMSG_ERROR => return parse_ack(what, received),
+                        kind => seen.push((kind, received.payload.to_vec())),
                     }
                 }
             }
+
             if !interrupted {
                 for (kind, payload) in &seen {
                     each(*kind, payload);
@@ -203,6 +205,7 @@ impl Socket {
                 return Ok(());
             }
         }
+
         Err(Error::new(
             what,
             io::Error::new(
@@ -217,12 +220,13 @@ impl Socket {
     /// Only the last change requests an acknowledgement, so that a large batch cannot overflow the receive buffer. The
     /// kernel always reports a failed change, and reports a failure of the entire batch against `begin`.
     pub fn batch(&mut self, what: &str, begin: Message, changes: Vec<Message>, end: Message) -> Result<()> {
-        let Some(count) = changes.len().checked_sub(1) else { return Ok(()) };
+        let Some(last_index) = changes.len().checked_sub(1) else { return Ok(()) };
+
         let first = self.next();
         let mut bytes = begin.clone().finish(first).to_vec();
         let mut last = first;
         for (nth, mut message) in changes.into_iter().enumerate() {
-            if nth == count {
+            if nth == last_index {
                 message.add_flags(libc::NLM_F_ACK);
             }
             last = self.next();
@@ -230,22 +234,24 @@ impl Socket {
         }
         let closing = self.next();
         bytes.extend_from_slice(end.clone().finish(closing));
+
         if bytes.len() > SEND_BYTES {
             setsockopt(&self.fd, sockopt::SndBufForce, &bytes.len()).map_err(|error| Error::new(what, error))?;
         }
         self.send(what, &bytes)?;
+
         let mut first_error = None;
         loop {
             let length = self.receive(what)?;
-            for got in wire::messages(&self.buffer[..length]) {
-                if got.kind != NLMSG_ERROR || got.sequence < first || got.sequence > closing {
+            for received in wire::messages(&self.buffer[..length]) {
+                if received.kind != NLMSG_ERROR || received.sequence < first || received.sequence > closing {
                     continue;
                 }
-                if let Err(error) = parse_ack(what, got) {
-                    let nth = got.sequence - first;
+                if let Err(error) = parse_ack(what, received) {
+                    let nth = received.sequence - first;
                     first_error.get_or_insert(Error { what: format!("{what}, change {nth}"), ..error });
                 }
-                if got.sequence == last || (got.sequence == first && first_error.is_some()) {
+                if received.sequence == last || (received.sequence == first && first_error.is_some()) {
                     return first_error.map_or(Ok(()), Err);
                 }
             }

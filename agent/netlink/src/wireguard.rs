@@ -44,7 +44,8 @@ pub struct Wireguard {
 impl Wireguard {
     /// Returns `None` if the kernel has no WireGuard. The lookup loads the module.
     pub fn open(device: &'static str) -> Result<Option<Wireguard>> {
-        let (mut socket, mut family) = (Socket::generic()?, None);
+        let mut socket = Socket::generic()?;
+        let mut family = None;
         let mut message = Message::new(libc::GENL_ID_CTRL as u16, 0);
         message.raw(&[libc::CTRL_CMD_GETFAMILY as u8, VERSION]).text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard");
         let id = |payload: &[u8]| wire::find(payload.get(4..)?, libc::CTRL_ATTR_FAMILY_ID as u16)?.try_into().ok();
@@ -70,7 +71,8 @@ impl Wireguard {
     }
 
     pub fn peers(&mut self) -> Result<Vec<Key>> {
-        let (message, mut keys) = (self.message(GET_DEVICE), Vec::new());
+        let message = self.message(GET_DEVICE);
+        let mut keys = Vec::new();
         self.socket.dump(&format!("list the peers of {}", self.device), message, |_, payload| {
             let peers = payload.get(4..).and_then(|all| wire::find(all, DEVICE_PEERS)).unwrap_or_default();
             keys.extend(
@@ -102,14 +104,17 @@ impl Wireguard {
 fn put_remote(peer: &mut Message, Remote { endpoint, allowed }: &Remote) {
     let family = |ip| u16::from(wire::family(ip)).to_ne_bytes();
     // struct sockaddr_in, or sockaddr_in6 with zero flow info and scope.
-    let (before, after): (&[u8], &[u8]) = if endpoint.is_ipv4() { (&[], &[0; 8]) } else { (&[0; 4], &[0; 4]) };
-    let (ip, port) = (endpoint.ip(), endpoint.port().to_be_bytes());
+    let before: &[u8] = if endpoint.is_ipv4() { &[] } else { &[0; 4] };
+    let after: &[u8] = if endpoint.is_ipv4() { &[0; 8] } else { &[0; 4] };
+    let ip = endpoint.ip();
+    let port = endpoint.port().to_be_bytes();
     peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, before, &octets(ip), after].concat());
+
     peer.nest(PEER_ALLOWED, |all| {
         for range in allowed {
-            all.nest(0, |one| {
-                one.attr(ALLOWED_FAMILY, &family(range.base())).address(ALLOWED_ADDRESS, range.base());
-                one.attr(ALLOWED_PREFIX, &[range.prefix()]);
+            all.nest(0, |entry| {
+                entry.attr(ALLOWED_FAMILY, &family(range.base())).address(ALLOWED_ADDRESS, range.base());
+                entry.attr(ALLOWED_PREFIX, &[range.prefix()]);
             });
         }
     });

@@ -17,18 +17,24 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
     let segments = info.accessible_topology.clone().unwrap_or_default().segments;
     let node = cluster.find(&cluster.node_path()).await?;
     for (key, value) in &segments {
-        if let Some(has) = meta::label(&node, key).filter(|has| has != value) {
-            return Err(VolumeError::TopologyConflict { key: key.clone(), reported: value.clone(), label: has.into() });
+        if let Some(label) = meta::label(&node, key).filter(|label| label != value) {
+            return Err(VolumeError::TopologyConflict {
+                key: key.clone(),
+                reported: value.clone(),
+                label: label.into(),
+            });
         }
     }
-    let lacks = |node: &Value| segments.keys().any(|key| meta::label(node, key).is_none());
-    let labels = |node: &Value| lacks(node).then(|| json!({"metadata": {"labels": segments}}));
+
+    let needs_labels = |node: &Value| segments.keys().any(|key| meta::label(node, key).is_none());
+    let labels = |node: &Value| needs_labels(node).then(|| json!({"metadata": {"labels": segments}}));
     cluster.change(&cluster.node_path(), "", labels).await?;
 
     let mut entry = json!({"name": name, "nodeID": info.node_id, "topologyKeys": segments.keys().collect::<Vec<_>>()});
     if info.max_volumes_per_node > 0 {
         entry["allocatable"] = json!({"count": info.max_volumes_per_node.min(i32::MAX.into())});
     }
+
     let before = cluster.find(&path(cluster)).await?;
     if meta::list_at(&before, &["spec", "drivers"]).contains(&entry) {
         return Ok(());
@@ -40,6 +46,7 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
         cluster.post(&format!("{STORAGE}/csinodes"), object).await?;
         return Ok(());
     }
+
     // Entries are immutable, so remove and re-add it.
     retain_drivers(cluster, |other| other != name).await?;
     let add = |object: &Value| {
@@ -53,7 +60,7 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
 pub async fn retain_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), ApiFailure> {
     let patch = |object: &Value| {
         let all = meta::list_at(object, &["spec", "drivers"]);
-        let left: Vec<_> = all.iter().filter(|one| stays(meta::str_at(one, &["name"]))).collect();
+        let left: Vec<_> = all.iter().filter(|driver| stays(meta::str_at(driver, &["name"]))).collect();
         (left.len() < all.len()).then(|| json!({"spec": {"drivers": left}}))
     };
     cluster.change(&path(cluster), "", patch).await
@@ -70,7 +77,8 @@ pub async fn retain_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<
 /// Reports every attached volume with a record as in use.
 pub async fn in_use(cluster: &dyn Cluster, records: &MountRecords) -> Result<(), ApiFailure> {
     let patch = |node: &Value| {
-        let names: BTreeSet<_> = records.find(|_| true).into_iter().filter_map(|one| Some(one.attachment?.1)).collect();
+        let names: BTreeSet<_> =
+            records.find(|_| true).into_iter().filter_map(|record| Some(record.attachment?.1)).collect();
         let reported = meta::list_at(node, &["status", "volumesInUse"]).iter().filter_map(Value::as_str);
         reported.ne(names.iter().map(String::as_str)).then(|| json!({"status": {"volumesInUse": names}}))
     };

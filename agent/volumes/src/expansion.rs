@@ -69,6 +69,7 @@ async fn expand(
     if !driver.capabilities.has(EXPAND_VOLUME) {
         return Err(VolumeError::UnsupportedExpansion { driver: driver.name });
     }
+
     let mut capability = volume.capability();
     capability.fit(driver.capabilities.has(SINGLE_NODE_MULTI_WRITER));
     let request = NodeExpandVolumeRequest {
@@ -79,6 +80,7 @@ async fn expand(
         volume_capability: Some(capability),
         secrets: cluster.secrets(volume.source.node_expand_secret_ref.as_ref()).await?,
     };
+
     call_driver("NodeExpandVolume", driver.client().await?.node_expand_volume(request)).await?;
     Ok(())
 }

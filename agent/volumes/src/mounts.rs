@@ -67,17 +67,16 @@ impl VolumeManager {
         records: PathBuf,
         cluster: Arc<dyn Cluster>,
     ) -> Result<Arc<VolumeManager>, VolumeError> {
-        let (registry, records) =
-            (Arc::new(DriverRegistry::new(dir.clone(), cluster.clone())), MountRecords::open(records)?);
-        let (volume_locks, report_lock, freed) = Default::default();
+        let registry = Arc::new(DriverRegistry::new(dir.clone(), cluster.clone()));
+        let records = MountRecords::open(records)?;
         Ok(Arc::new(VolumeManager {
             dir,
             cluster,
             registry,
             records,
-            volume_locks,
-            report_lock,
-            freed,
+            volume_locks: Default::default(),
+            report_lock: Mutex::default(),
+            freed: Notify::new(),
             maintenance: Tasks::new(()),
         }))
     }
@@ -125,8 +124,12 @@ impl VolumeManager {
 
     /// Usage statistics, one entry per PVC.
     pub async fn stats(&self) -> Vec<VolumeStats> {
-        let by_claim: BTreeMap<_, _> =
-            self.records.find(|one| one.published).into_iter().map(|one| (one.claim.clone(), one)).collect();
+        let by_claim: BTreeMap<_, _> = self
+            .records
+            .find(|record| record.published)
+            .into_iter()
+            .map(|record| (record.claim.clone(), record))
+            .collect();
         let requested = by_claim.into_values().map(|record| stats::query(&self.registry, record));
         futures_util::future::join_all(requested).await.into_iter().flatten().collect()
     }
@@ -150,18 +153,23 @@ impl VolumeManager {
                 return Ok(Ownership::Unchanged);
             }
             Source::Inline(source) => source.driver,
-            Source::Persistent(_) => wanted.csi().map(|one| one.source.driver.clone()).unwrap_or_default(),
+            Source::Persistent(_) => wanted.csi().map(|volume| volume.source.driver.clone()).unwrap_or_default(),
         };
+
         let driver = self.registry.get(&record.driver).await?;
         let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
         let PublishPlan { mut request, secret, applies_fs_group } =
             publish::plan(pod, wanted, &object, &driver.capabilities)?;
-        (request.readonly, request.secrets) = (read_only, self.cluster.secrets(secret.as_ref()).await?);
-        (record.handle, record.staging) = (request.volume_id.clone(), request.staging_target_path.clone());
+        request.secrets = self.cluster.secrets(secret.as_ref()).await?;
+        request.readonly = read_only;
+
+        record.handle.clone_from(&request.volume_id);
+        record.staging.clone_from(&request.staging_target_path);
         let claim = wanted.csi().and_then(|volume| volume.spec.claim_ref.clone());
         record.claim = claim.and_then(|claim| claim.namespace.zip(claim.name));
         let name = pod.metadata.namespace.clone().zip(pod.metadata.name.clone());
         record.republish = name.filter(|_| object["spec"]["requiresRepublish"] == true);
+
         let attached = wanted.csi().filter(|_| object["spec"]["attachRequired"] != false);
         if let Some(volume) = attached {
             tracing::debug!(driver = driver.name, "waiting for the attachment, which the driver requires");
@@ -173,6 +181,7 @@ impl VolumeManager {
             }
             record.attachment = Some((meta::uid(&attachment).into(), volume.unique_name()));
         }
+
         let _guard = log_if_slow(OTHER_OPERATION, self.lock_volume(&record)).await;
         self.acquire(&mut record, attached).await?;
         if let Some(volume) = wanted.csi().filter(|_| !record.staging.is_empty()) {
@@ -180,7 +189,9 @@ impl VolumeManager {
         }
         self.add_tokens(pod, &object, &mut request).await?;
         self.publish(&driver, wanted, request).await?;
-        if !std::mem::replace(&mut record.published, true) {
+
+        if !record.published {
+            record.published = true;
             self.records.save(&record).await?;
             self.spawn_maintenance(record.clone());
         }
@@ -220,7 +231,8 @@ impl VolumeManager {
 
     /// Waits for the volume's VolumeAttachment to this node to be attached.
     async fn attachment(&self, volume: CsiVolume<'_>, max_wait: Duration) -> Result<Value, VolumeError> {
-        let (name, started) = (volume.attachment(self.cluster.node()), Instant::now());
+        let name = volume.attachment(self.cluster.node());
+        let started = Instant::now();
         loop {
             // The node gets 403 for an attachment that does not exist yet.
             let (_, found) =
@@ -249,32 +261,36 @@ impl VolumeManager {
                 (false, false) => return Err(VolumeError::StaleMount { pod_uid: other.pod_uid }),
             }
         }
+
         self.records.save(record).await?;
         let (Some(volume), Some((uid, _))) = (attached, &record.attachment) else { return Ok(()) };
+
         self.report_in_use().await?;
-        let still = self.attachment(volume, Duration::ZERO).await;
-        if still.as_ref().is_ok_and(|found| meta::uid(found) == uid) {
+        let reread = self.attachment(volume, Duration::ZERO).await;
+        if reread.as_ref().is_ok_and(|found| meta::uid(found) == uid) {
             return Ok(());
         }
+
         // Release it to avoid a deadlock: the pod would wait for an attachment, and the detach for the node.
         self.release(record).await?;
-        Err(still.err().unwrap_or(VolumeError::Reattached))
+        Err(reread.err().unwrap_or(VolumeError::Reattached))
     }
 
     async fn stage(
         &self,
         driver: &Driver,
         volume: CsiVolume<'_>,
-        like: &NodePublishVolumeRequest,
+        publish_request: &NodePublishVolumeRequest,
     ) -> Result<(), VolumeError> {
         let request = NodeStageVolumeRequest {
-            volume_id: like.volume_id.clone(),
-            publish_context: like.publish_context.clone(),
-            staging_target_path: like.staging_target_path.clone(),
-            volume_capability: like.volume_capability.clone(),
+            volume_id: publish_request.volume_id.clone(),
+            publish_context: publish_request.publish_context.clone(),
+            staging_target_path: publish_request.staging_target_path.clone(),
+            volume_capability: publish_request.volume_capability.clone(),
             secrets: self.cluster.secrets(volume.source.node_stage_secret_ref.as_ref()).await?,
             volume_context: volume.source.volume_attributes.clone().unwrap_or_default(),
         };
+
         let dir = self.dir.to_host_path(&request.staging_target_path);
         run_blocking(move || if is_mounted(&dir)? { Ok(()) } else { create_dir(&dir) }).await?;
         let mut node = driver.client().await?;
@@ -292,13 +308,16 @@ impl VolumeManager {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{}/token", publish::account(pod));
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.metadata.name, "uid": pod.metadata.uid});
+
         let mut tokens = Map::new();
         for requested in meta::list_at(object, &["spec", "tokenRequests"]) {
             let audience = meta::str_at(requested, &["audience"]);
             let audiences = if audience.is_empty() { vec![] } else { vec![audience] };
             let spec = json!({"audiences": audiences, "expirationSeconds": requested["expirationSeconds"], "boundObjectRef": bound});
-            tokens.insert(audience.into(), self.cluster.post(&path, json!({"spec": spec})).await?["status"].clone());
+            let response = self.cluster.post(&path, json!({"spec": spec})).await?;
+            tokens.insert(audience.into(), response["status"].clone());
         }
+
         if !tokens.is_empty() {
             let in_secrets = meta::bool_at(object, &["spec", "serviceAccountTokenInSecrets"]);
             let place = if in_secrets { &mut to.secrets } else { &mut to.volume_context };
@@ -318,6 +337,7 @@ impl VolumeManager {
         let mut node = driver.client().await?;
         logged(&driver.name, "NodePublishVolume", |method| call_driver(method, node.node_publish_volume(request)))
             .await?;
+
         // A block volume may be a device node that the driver created, and an inline volume a plain directory.
         let may_be_plain = wanted.is_block() || wanted.csi().is_none();
         let is_plain = || target.symlink_metadata().is_ok_and(|found| !found.is_symlink());
@@ -336,6 +356,7 @@ impl VolumeManager {
                 Ok(())
             }
         };
+
         if record.driver.is_empty() {
             let target = self.dir.to_host_path(&record.target);
             log_if_slow("the NFS unmount", run_blocking(move || nfs::unmount(&target))).await?;
@@ -348,6 +369,7 @@ impl VolumeManager {
             logged(&record.driver, "NodeUnpublishVolume", |method| undo(method, node.node_unpublish_volume(request)))
                 .await?;
             clear(&record.target)?;
+
             let is_last = self.records.of_volume(record).iter().all(|other| other.target == record.target);
             if is_last && !record.staging.is_empty() {
                 let request = NodeUnstageVolumeRequest { volume_id, staging_target_path };
@@ -356,6 +378,7 @@ impl VolumeManager {
                 clear(&record.staging)?;
             }
         }
+
         self.records.remove(record);
         tracing::debug!("unmounted the volume");
         if record.attachment.is_some() {
@@ -375,22 +398,26 @@ impl VolumeManager {
     /// minute. Failures leave the mount in place.
     async fn republish_loop(self: Arc<Self>, record: MountRecord) -> TaskResult {
         let Some((namespace, pod)) = &record.republish else { return Ok(()) };
-        let (mut pause, mut has_failed) = (POLL_INTERVAL, false);
+        let mut pause = POLL_INTERVAL;
+        let mut has_failed = false;
+
         loop {
             pause = RETRY_MAX.min(pause * 2);
             sleep(pause).await;
+
             let _guard = self.lock_volume(&record).await;
             if self.records.find(|other| *other == record).is_empty() {
                 return Ok(());
             }
-            let done = Box::pin(self.republish(&record, namespace, pod)).await;
-            report_round(&*self.cluster, done.as_ref());
-            if let (false, Err(reason)) = (std::mem::replace(&mut has_failed, done.is_err()), done) {
-                self.cluster.warn(
-                    "FailedRepublish",
-                    format!("publishing the volume {} of the pod {namespace}/{pod} again: {reason}", record.handle),
-                );
+
+            let outcome = Box::pin(self.republish(&record, namespace, pod)).await;
+            report_round(&*self.cluster, outcome.as_ref());
+            if !has_failed && let Err(reason) = &outcome {
+                let message =
+                    format!("publishing the volume {} of the pod {namespace}/{pod} again: {reason}", record.handle);
+                self.cluster.warn("FailedRepublish", message);
             }
+            has_failed = outcome.is_err();
         }
     }
 
@@ -402,6 +429,7 @@ impl VolumeManager {
         if meta::uid(&pod) != record.pod_uid || is_unstaged {
             return Ok(());
         }
+
         let pod: Pod =
             Pod::decode(pod.to_string().as_bytes()).map_err(|error| VolumeError::DecodePod(error.to_string()))?;
         let claimed = record
@@ -413,12 +441,14 @@ impl VolumeManager {
         let wanted = claimed
             .into_iter()
             .chain(inline)
-            .find(|one| one.target(&record.pod_uid) == record.target)
+            .find(|spec| spec.target(&record.pod_uid) == record.target)
             .ok_or(VolumeError::NoVolume)?;
+
         let driver = self.registry.get(&record.driver).await?;
         let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
         let PublishPlan { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.capabilities)?;
-        (request.readonly, request.secrets) = (record.read_only, self.cluster.secrets(secret.as_ref()).await?);
+        request.secrets = self.cluster.secrets(secret.as_ref()).await?;
+        request.readonly = record.read_only;
         if let Some((volume, (uid, _))) = wanted.csi().zip(record.attachment.as_ref()) {
             let attachment = self.attachment(volume, Duration::ZERO).await?;
             if meta::uid(&attachment) != uid {
@@ -426,6 +456,7 @@ impl VolumeManager {
             }
             request.publish_context = string_map(&attachment["status"]["attachmentMetadata"]);
         }
+
         self.add_tokens(&pod, &object, &mut request).await?;
         self.publish(&driver, &wanted, request).await
     }
@@ -433,26 +464,33 @@ impl VolumeManager {
     /// Expands the volume when its object grows, for as long as the record exists.
     async fn expansion_loop(self: Arc<Self>, record: MountRecord) -> TaskResult {
         let Some((namespace, claim)) = &record.claim else { return Ok(()) };
-        let (mut seen_bytes, mut pause) = (0, POLL_INTERVAL);
+        let mut seen_bytes = 0;
+        let mut pause = POLL_INTERVAL;
+
         loop {
-            let lock_volume = self.lock_volume(&record).await;
+            let guard = self.lock_volume(&record).await;
             if self.records.find(|other| *other == record).is_empty() {
                 return Ok(());
             }
+
             let object = self.cluster.volume(namespace, claim);
             let volume =
-                object.as_deref().and_then(CsiVolume::of).filter(|one| one.source.volume_handle == record.handle);
+                object.as_deref().and_then(CsiVolume::of).filter(|volume| volume.source.volume_handle == record.handle);
             if let Some(volume) = volume.filter(|volume| size_bytes(volume.spec) != seen_bytes) {
                 let expanded = expansion::reconcile(&*self.cluster, &self.registry, &record, volume).await;
                 match report_round(&*self.cluster, expanded) {
-                    Some(true) => (seen_bytes, pause) = (size_bytes(volume.spec), POLL_INTERVAL),
+                    Some(true) => {
+                        seen_bytes = size_bytes(volume.spec);
+                        pause = POLL_INTERVAL;
+                    }
                     _ => {
                         tracing::debug!(claim, "the volume is not expanded yet");
                         pause = RETRY_MAX.min(pause * 2);
                     }
                 }
             }
-            drop(lock_volume);
+
+            drop(guard);
             sleep(pause).await;
         }
     }

@@ -28,7 +28,9 @@ const FLAGS: [(&str, MsFlags); 11] = [
 /// The mount flags, and the option string for each attempt. Version 3 is used only on request, because its locking
 /// needs a daemon on the node.
 fn attempts(options: &[String], address: IpAddr) -> (MsFlags, Vec<String>) {
-    let (mut flags, mut data, mut versions) = (MsFlags::empty(), format!("addr={address}"), vec!["4.2", "4.1", "4.0"]);
+    let mut flags = MsFlags::empty();
+    let mut data = format!("addr={address}");
+    let mut versions = vec!["4.2", "4.1", "4.0"];
     for option in options.iter().flat_map(|several| several.split(',')) {
         match (FLAGS.iter().find(|(name, _)| *name == option), option.split_once('=')) {
             (Some((_, flag)), _) => flags |= *flag,
@@ -46,11 +48,13 @@ pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Res
         return Ok(());
     }
     create_dir(target)?;
+
     let server = source.server.trim_matches(['[', ']']);
-    let address = (server, 0).to_socket_addrs().ok().and_then(|all| all.min_by_key(|one| one.is_ipv6()));
+    let address = (server, 0).to_socket_addrs().ok().and_then(|all| all.min_by_key(|address| address.is_ipv6()));
     let address = address.ok_or_else(|| VolumeError::ResolveNfsServer(server.into()))?.ip();
     let host = if server.contains(':') { format!("[{server}]") } else { server.to_owned() };
     let export = format!("{host}:{}", source.path);
+
     let (flags, attempts) = attempts(options, address);
     for data in attempts {
         return match nix::mount::mount(Some(export.as_str()), target, Some("nfs"), flags, Some(data.as_str())) {

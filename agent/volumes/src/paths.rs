@@ -29,7 +29,8 @@ impl KubeletDir {
         let _guard = ONE_AT_A_TIME.lock();
         ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| create_dir(&self.0.join(name)))?;
         let share = || -> io::Result<()> {
-            let (dir, none) = (self.0.canonicalize()?, None::<&str>);
+            let dir = self.0.canonicalize()?;
+            let none = None::<&str>;
             let found = mount_of(&fs::read("/proc/self/mountinfo")?, &dir);
             if !found.is_shared {
                 if !found.is_at_path {

@@ -38,9 +38,10 @@ pub fn plan(
     let is_inline = wanted.csi().is_none();
     let mode = if is_inline { "Ephemeral" } else { "Persistent" };
     let modes = meta::list_at(object, &["spec", "volumeLifecycleModes"]);
-    if (is_inline || !modes.is_empty()) && !modes.iter().any(|one| one == mode) {
+    if (is_inline || !modes.is_empty()) && !modes.iter().any(|supported| supported == mode) {
         return Err(VolumeError::UnsupportedLifecycle(mode));
     }
+
     let mut planned = of_source(pod, wanted, capabilities);
     let context = &mut planned.request.volume_context;
     // A pod's author must not be able to forge its identity.
@@ -55,20 +56,22 @@ pub fn plan(
         ];
         context.extend(about.map(|(key, value)| (format!("{RESERVED}{key}"), value.unwrap_or_default())));
     }
-    let used = planned.request.volume_capability.get_or_insert_default();
-    used.fit(capabilities.has(SINGLE_NODE_MULTI_WRITER));
+
+    let access = planned.request.volume_capability.get_or_insert_default();
+    access.fit(capabilities.has(SINGLE_NODE_MULTI_WRITER));
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
-    if let (Some(mount), Some(group)) = (&mut used.mount, group) {
+    if let (Some(mount), Some(group)) = (&mut access.mount, group) {
         match meta::str_at(object, &["spec", "fsGroupPolicy"]) {
             _ if capabilities.has(VOLUME_MOUNT_GROUP) => mount.volume_mount_group = group.to_string(),
             "None" => {}
             "File" => planned.applies_fs_group = true,
             _ => {
                 planned.applies_fs_group =
-                    !mount.fs_type.is_empty() && !wanted.csi().is_some_and(|one| one.is_multi_node())
+                    !mount.fs_type.is_empty() && !wanted.csi().is_some_and(|volume| volume.is_multi_node())
             }
         }
     }
+
     Ok(planned)
 }
 
@@ -76,6 +79,7 @@ fn of_source(pod: &Pod, wanted: &MountSpec, capabilities: &Capabilities) -> Publ
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let mut request = NodePublishVolumeRequest { target_path: wanted.target(uid), ..Default::default() };
     let mut secret = None;
+
     if let Some(volume) = wanted.csi() {
         let source = volume.source;
         request.volume_id.clone_from(&source.volume_handle);
@@ -83,8 +87,10 @@ fn of_source(pod: &Pod, wanted: &MountSpec, capabilities: &Capabilities) -> Publ
         request.volume_capability = Some(volume.capability());
         secret.clone_from(&source.node_publish_secret_ref);
         if capabilities.has(STAGE_UNSTAGE_VOLUME) {
-            let (driver, own) = (&source.driver, hash(&[&source.volume_handle]));
-            request.staging_target_path = format!("{KUBELET_DIR}/plugins/kubernetes.io/csi/{driver}/{own}/globalmount");
+            let driver = &source.driver;
+            let digest = hash(&[&source.volume_handle]);
+            request.staging_target_path =
+                format!("{KUBELET_DIR}/plugins/kubernetes.io/csi/{driver}/{digest}/globalmount");
         }
     } else if let Source::Inline(source) = &wanted.source {
         request.volume_id = format!("csi-{}", hash(&[uid, &wanted.name]));
@@ -93,6 +99,7 @@ fn of_source(pod: &Pod, wanted: &MountSpec, capabilities: &Capabilities) -> Publ
         let name = source.node_publish_secret_ref.as_ref().map(|secret| secret.name.clone());
         secret = Some(SecretReference { namespace: pod.metadata.namespace.clone(), name });
     }
+
     PublishPlan { request, secret, applies_fs_group: false }
 }
 

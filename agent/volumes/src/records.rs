@@ -42,6 +42,7 @@ pub struct MountRecords {
 impl MountRecords {
     pub fn open(dir: PathBuf) -> Result<MountRecords, VolumeError> {
         create_dir(&dir)?;
+
         let mut all = BTreeMap::new();
         let entries = fs::read_dir(&dir).map_err(|cause| VolumeError::ReadRecords { dir: dir.clone(), cause })?;
         for entry in entries.flatten() {
@@ -58,6 +59,7 @@ impl MountRecords {
                 }
             }
         }
+
         Ok(MountRecords { dir, all: Mutex::new(all) })
     }
 
@@ -74,7 +76,8 @@ impl MountRecords {
         if self.all.lock().get(&record.target) == Some(record) {
             return Ok(());
         }
-        let (dir, copy) = (self.dir.clone(), record.clone());
+        let dir = self.dir.clone();
+        let copy = record.clone();
         let write = move || -> io::Result<()> {
             let path = dir.join(hash(&[&copy.target]));
             let mut file = File::create(path.with_extension("new"))?;

@@ -120,15 +120,22 @@ impl DriverRegistry {
         if self.dir.0.join("plugins").exists() {
             drivers.mark_changed();
         }
+
         loop {
             drivers.changed().await?;
             sleep(if kind == DriverKind::Volumes { POLL_INTERVAL } else { START_TIMEOUT }).await;
+
             let _guard = self.announcing.lock().await;
-            let names: Vec<_> =
-                self.drivers.borrow().values().filter(|one| one.kind == kind).map(|one| one.name.clone()).collect();
+            let names: Vec<_> = self
+                .drivers
+                .borrow()
+                .values()
+                .filter(|driver| driver.kind == kind)
+                .map(|driver| driver.name.clone())
+                .collect();
             let reported = match kind {
                 DriverKind::Volumes => {
-                    announce::retain_drivers(&*self.cluster, |name| names.iter().any(|one| one == name)).await
+                    announce::retain_drivers(&*self.cluster, |name| names.iter().any(|known| known == name)).await
                 }
                 DriverKind::Devices => announce::retain_slices(&*self.cluster, &names).await,
             };
@@ -139,7 +146,9 @@ impl DriverRegistry {
     }
 
     async fn follow(self: Arc<Self>, socket: Socket) -> TaskResult {
-        let (mut pause, mut reported) = (POLL_INTERVAL, false);
+        let mut pause = POLL_INTERVAL;
+        let mut has_warned = false;
+
         loop {
             // A stale socket is not an error.
             if let Ok(connection) = connect(&socket.path).await {
@@ -152,8 +161,10 @@ impl DriverRegistry {
                         while connect(&endpoint).await.is_ok() {
                             sleep(POLL_INTERVAL).await;
                         }
+
                         tracing::debug!("withdrawing the driver: its socket accepts no connections");
-                        (pause, reported) = (POLL_INTERVAL, false);
+                        pause = POLL_INTERVAL;
+                        has_warned = false;
                         self.drivers.send_if_modified(|all| all.remove(&socket).is_some());
                         // Wait for the driver, or its registrar would get a failure and exit too.
                         while connect(&endpoint).await.is_err() {
@@ -161,14 +172,14 @@ impl DriverRegistry {
                         }
                         continue;
                     }
-
                     Err(reason) => {
                         let message = format!(
                             "registering the driver at {}: {}",
                             socket.path.display(),
                             sanitize(&reason.to_string())
                         );
-                        if !std::mem::replace(&mut reported, true) {
+                        if !has_warned {
+                            has_warned = true;
                             self.cluster.warn("FailedDriverRegistration", message.clone());
                         }
                         report_round(&*self.cluster, Err::<(), _>(message));
@@ -177,6 +188,7 @@ impl DriverRegistry {
             } else {
                 tasks::report_success();
             }
+
             sleep(pause).await;
             pause = RETRY_MAX.min(pause * 2);
         }
@@ -189,6 +201,7 @@ impl DriverRegistry {
                 call_driver("GetPluginInfo", IdentityClient::new(channel).get_plugin_info(Nothing {})).await?.name;
             return self.admit(socket, DriverKind::Volumes, name, socket.path.clone()).await.map(Some);
         }
+
         let mut registrar = RegistrationClient::new(channel);
         let info = call_driver("GetInfo", registrar.get_info(registration::Nothing {})).await?;
         let (kind, version) = match info.r#type.as_str() {
@@ -196,13 +209,17 @@ impl DriverRegistry {
             "DRAPlugin" => (DriverKind::Devices, "1.DRAPlugin"),
             _ => return Ok(None),
         };
+
         let endpoint =
             if info.endpoint.is_empty() { socket.path.clone() } else { self.dir.to_host_path(&info.endpoint) };
-        let admitted = match info.supported_versions.iter().any(|one| one.trim_start_matches('v').starts_with(version))
-        {
-            true => self.admit(socket, kind, info.name, endpoint).await,
-            false => Err(VolumeError::UnsupportedVersion(info.r#type)),
+        let is_supported =
+            info.supported_versions.iter().any(|offered| offered.trim_start_matches('v').starts_with(version));
+        let admitted = if is_supported {
+            self.admit(socket, kind, info.name, endpoint).await
+        } else {
+            Err(VolumeError::UnsupportedVersion(info.r#type))
         };
+
         let error = admitted.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: admitted.is_ok(), error };
         // A registrar exits immediately on a failure status.
@@ -221,6 +238,7 @@ impl DriverRegistry {
         if name.len() > 63 || !names::dns1123_subdomain(&name.to_ascii_lowercase()).is_empty() {
             return Err(VolumeError::InvalidDriverName(name));
         }
+
         let insert = |capabilities| {
             let driver = Driver { name: name.clone(), socket: endpoint.clone(), capabilities, kind };
             self.drivers.send_modify(|all| drop(all.insert(socket.clone(), driver)));
@@ -231,6 +249,7 @@ impl DriverRegistry {
             drop(self.announcing.lock().await);
             return Ok(endpoint);
         }
+
         let mut node = NodeClient::new(channel_over(connect(&endpoint).await?));
         let info: NodeGetInfoResponse = call_driver("NodeGetInfo", node.node_get_info(Nothing {})).await?;
         insert(call_driver("NodeGetCapabilities", node.node_get_capabilities(Nothing {})).await?);
@@ -240,13 +259,15 @@ impl DriverRegistry {
 }
 
 fn sockets(dir: &Path) -> Vec<Socket> {
-    let within = |name: &str| std::fs::read_dir(dir.join(name)).into_iter().flatten().flatten().map(|one| one.path());
-    let own = within("plugins").map(|path| (path.join("csi.sock"), false));
+    let within =
+        |name: &str| std::fs::read_dir(dir.join(name)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let direct = within("plugins").map(|path| (path.join("csi.sock"), false));
     let socket = |(path, is_registrar): (PathBuf, bool)| {
         let found = std::fs::symlink_metadata(&path).ok().filter(|found| found.file_type().is_socket())?;
         Some(Socket { path, created: (found.mtime(), found.mtime_nsec()), is_registrar })
     };
-    let mut all: Vec<_> = own.chain(within("plugins_registry").map(|path| (path, true))).filter_map(socket).collect();
+    let mut all: Vec<_> =
+        direct.chain(within("plugins_registry").map(|path| (path, true))).filter_map(socket).collect();
     // Oldest first, so that a flood of new sockets displaces no existing driver.
     all.sort_by_key(|socket| socket.created);
     all.truncate(SOCKETS_MAX);

@@ -24,15 +24,17 @@ pub async fn query(registry: &DriverRegistry, record: MountRecord) -> Option<Vol
         volume_path: record.target,
         staging_target_path: record.staging,
     };
+
     let call = async {
         let driver =
             registry.get(&record.driver).await.ok().filter(|driver| driver.capabilities.has(GET_VOLUME_STATS))?;
         driver.client().await.ok()?.node_get_volume_stats(request).await.ok()
     };
     let usage = tokio::time::timeout(STATS_TIMEOUT, call).await.ok()??.into_inner().usage;
+
     // A negative value would make the entire summary unparsable.
     let [bytes, inodes] = [1, 2].map(|unit| {
-        usage.iter().copied().find(|one| one.unit == unit && one.available.min(one.total).min(one.used) >= 0)
+        usage.iter().copied().find(|entry| entry.unit == unit && entry.available.min(entry.total).min(entry.used) >= 0)
     });
     Some(VolumeStats { namespace, claim, bytes, inodes })
 }

@@ -202,7 +202,8 @@ impl Batch {
     }
 
     fn rule(&mut self, chain: &str, expressions: &[Expr], flags: i32, more: impl FnOnce(&mut Message)) {
-        let (table, family) = (self.table.clone(), self.family);
+        let table = self.table.clone();
+        let family = self.family;
         self.push(NEWRULE, libc::NLM_F_CREATE | flags, |message| {
             message.text(1, &table).text(2, chain).nest(4, |list| {
                 for expression in expressions {
@@ -244,11 +245,13 @@ impl Batch {
     pub fn add_anonymous_ranges(&mut self, key: (u32, u32), ranges: &[(Vec<u8>, Vec<u8>)]) -> u32 {
         let set = Map { name: "__set%d".to_owned(), key_type: key.0, key_length: key.1, data: None };
         let id = self.new_set(&set, SET_ANONYMOUS | SET_CONSTANT | SET_INTERVAL);
+
         let bounds = ranges.iter().flat_map(|(first, last)| {
             let end = after(last).map(|end| (end, ELEMENT_RANGE_END));
             std::iter::once((first.clone(), 0)).chain(end)
         });
         let bounds: Vec<_> = bounds.collect();
+
         for part in bounds.chunks(ELEMENTS_PER_MESSAGE) {
             let table = self.table.clone();
             self.push(NEWSETELEM, libc::NLM_F_CREATE, |message| {
@@ -265,6 +268,7 @@ impl Batch {
                 });
             });
         }
+
         id
     }
 
@@ -278,7 +282,9 @@ impl Batch {
 
     fn new_set(&mut self, map: &Map, flags: u32) -> u32 {
         self.sets += 1;
-        let (table, id) = (self.table.clone(), self.sets);
+        let table = self.table.clone();
+        let id = self.sets;
+
         self.push(NEWSET, libc::NLM_F_CREATE, |message| {
             let flags = flags | if map.data.is_some() { SET_MAP } else { 0 };
             message.text(1, &table).text(2, &map.name).number_be(3, flags);

@@ -141,7 +141,8 @@ impl Expr {
 
     /// Sets bits of the packet mark, preserving the others.
     pub fn add_to_mark(bits: u32) -> Vec<Expr> {
-        let (mask, flip) = ((!bits).to_ne_bytes().to_vec(), bits.to_ne_bytes().to_vec());
+        let mask = (!bits).to_ne_bytes().to_vec();
+        let flip = bits.to_ne_bytes().to_vec();
         vec![Expr::Load(Load::Mark, REG_1), Expr::Bits { register: REG_1, mask, flip }, Expr::SetMark(REG_1)]
     }
 
@@ -164,6 +165,7 @@ impl Expr {
         let mut named = |name: &str, fill: &dyn Fn(&mut Message)| {
             out.text(1, name).nest(2, |data| fill(data));
         };
+
         match self {
             Expr::Load(load, register) => write_load(*load, *register, family, &mut named),
             Expr::Equal(register, bytes) => named("cmp", &|data| compare(data, *register, 0, bytes)),
@@ -287,12 +289,14 @@ fn remember(named: &mut Writer<'_>, set: &str, from: u32, seconds: u32) {
 }
 
 fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>) {
-    let (source, (_, bytes)) = (family.source_offset(), family.address());
+    let source = family.source_offset();
+    let (_, bytes) = family.address();
     let mut payload = |base: u32, offset: u32, length: u32| {
         named("payload", &|data| {
             data.number_be(1, register).number_be(2, base).number_be(3, offset).number_be(4, length);
         });
     };
+
     match load {
         Load::Source => payload(NETWORK, source, bytes),
         Load::Destination => payload(NETWORK, source + bytes, bytes),

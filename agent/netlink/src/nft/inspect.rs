@@ -109,28 +109,34 @@ impl Nft {
         if !self.has_table(table.family, &table.name)? {
             return Ok(None);
         }
+
         let mut batch = Batch::new(table.family, &table.name);
         batch.add_table();
         batch.delete_table();
         batch.add_table();
+
         // The kernel assigns handles, positions and reference counts.
         for chain in self.list(NEWCHAIN, Some(table), None)? {
             batch.push(NEWCHAIN, libc::NLM_F_CREATE, |message| copy(message, &chain, &[1, 3, 4, 5, 7]));
         }
+
         for (id, set) in (1..).zip(self.list(NEWSET, Some(table), None)?) {
             batch.push(NEWSET, libc::NLM_F_CREATE, |message| {
                 copy(message, &set, &[1, 2, 3, 4, 5, 6, 7, SET_USERDATA]);
                 message.number_be(10, id);
             });
+
             let name = wire::find(&set[4..], 2).map(wire::text).unwrap_or_default();
             if number(&set[4..], 3).unwrap_or(0) & SET_TIMEOUT != 0 {
                 continue;
             }
             self.copy_elements(table, &name, &mut batch)?;
         }
+
         for rule in self.list(NEWRULE, Some(table), None)? {
             batch.push(NEWRULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |message| copy(message, &rule, &[1, 2, 4]));
         }
+
         Ok(Some(batch))
     }
 

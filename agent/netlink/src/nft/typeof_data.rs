@@ -13,7 +13,8 @@ const EXPR_NUMGEN: u32 = 23;
 /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr . th dport`, or the same for `ip6`.
 pub fn random_endpoint(family: Family) -> Vec<u8> {
     let address = expression(EXPR_PAYLOAD, &numbers(if family == Family::Ipv4 { &[12, 12] } else { &[13, 9] }));
-    let (protocol, port) = (expression(EXPR_META, &numbers(&[16])), expression(EXPR_PAYLOAD, &numbers(&[11, 2])));
+    let protocol = expression(EXPR_META, &numbers(&[16]));
+    let port = expression(EXPR_PAYLOAD, &numbers(&[11, 2]));
     let random = expression(EXPR_NUMGEN, &numbers(&[1, 1, 0]));
     let concat = |parts: &[&[u8]]| expression(EXPR_CONCAT, &list(parts));
     [attribute(3, &concat(&[&address, &protocol, &port, &random])), attribute(4, &concat(&[&address, &port]))].concat()
