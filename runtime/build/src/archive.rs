@@ -44,11 +44,15 @@ fn decompressed(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
 /// Verifies the tar header checksum, which is computed with the checksum field set to spaces (POSIX pax, "ustar
 /// Interchange Format").
 fn is_header(block: &[u8]) -> bool {
-    let (Some(field), 512) = (block.get(148..156), block.len()) else { return false };
+    if block.len() != 512 {
+        return false;
+    }
+
+    let field = &block[148..156];
     let text: String = field.iter().map(|byte| *byte as char).filter(char::is_ascii_digit).collect();
     let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
-    let own: u32 = field.iter().map(|byte| u32::from(*byte)).sum();
-    u32::from_str_radix(&text, 8).is_ok_and(|written| written == sum - own + 8 * 32)
+    let field_sum: u32 = field.iter().map(|byte| u32::from(*byte)).sum();
+    u32::from_str_radix(&text, 8).is_ok_and(|written| written == sum - field_sum + 8 * 32)
 }
 
 #[cfg(test)]

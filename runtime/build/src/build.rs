@@ -92,21 +92,25 @@ pub async fn build(
 ) -> Result<ImageRecord> {
     let names = options.names.iter().map(|name| tag(name)).collect::<Result<Vec<_>>>()?;
     let target = architecture_of(options.platform.as_deref().unwrap_or("local")).map_err(Error::new)?;
+
     let scratch = builder.images().scratch()?;
     let (dir, dockerfile) = resolve_stdin(&options.context, options.dockerfile.as_deref(), scratch.path())?;
     let (context, file) = BuildContext::open(&dir, dockerfile.as_deref(), &builder.digest_cache_dir())?;
+
     let mut arguments = Arguments::new(options.arguments.clone(), &format!("linux/{target}"), file.escape);
     for name in arguments.unused(&file.instructions) {
         progress.report(BuildEvent::Warning(format!(
             "the Dockerfile has no ARG {name}, so --build-arg {name} changes nothing"
         )));
     }
+
     let plan = BuildPlan::new(file, &mut arguments, options.target.as_deref())?;
     let find = |name: &String| {
         plan.find(name, plan.stages.len())
             .ok_or_else(|| Error::new(format!("--no-cache-filter: there is no stage {name:?}")))
     };
     let uncached = options.no_cache_stages.iter().map(find).collect::<Result<_>>()?;
+
     // Block garbage collection until the image references the new layers.
     let _writing = builder.images().writing();
     let mut build = Build {
@@ -122,11 +126,13 @@ pub async fn build(
         done: BTreeMap::new(),
         made: Mutex::default(),
     };
+
     let result = build.stages().await;
     // Persist completed steps even after a failure.
-    let settled = builder.sync_cache(&mut build.made());
+    let synced = builder.sync_cache(&mut build.made());
     let state = result?;
-    settled?;
+    synced?;
+
     build.context.save_digests()?;
     build.finish(state, &names)
 }
@@ -181,22 +187,26 @@ impl<O: ImageSource> Build<'_, O> {
             Base::Stage(below) => self.done.get(below).map(StageState::below).unwrap_or_default(),
             Base::Image(name) => self.image(number, name).await.map_err(|error| error.at(&place))?,
         };
+
         let triggers = std::mem::take(&mut state.configuration.config.on_build);
         let mut instructions = Vec::new();
         for text in &triggers {
             instructions.extend(Dockerfile::read_trigger(text, &place)?);
         }
         instructions.extend(stage.instructions.iter().cloned());
-        let of = 1 + instructions.iter().filter(|instruction| is_step(instruction)).count();
+
+        let total = 1 + instructions.iter().filter(|instruction| is_step(instruction)).count();
         let name = self.label(number, &stage);
         let mut count = 1;
-        self.report_step(name.as_deref(), count, of, &stage.from.text);
+        self.report_step(name.as_deref(), count, total, &stage.from.text);
+
         for instruction in &instructions {
             let work = state.apply(instruction, &self.arguments)?;
             if is_step(instruction) {
                 count += 1;
-                self.report_step(name.as_deref(), count, of, &instruction.text);
+                self.report_step(name.as_deref(), count, total, &instruction.text);
             }
+
             let begun = Instant::now();
             let entry = self.work(number, &state, work).await.map_err(|error| error.at(&instruction.place))?;
             match &entry {
@@ -207,6 +217,7 @@ impl<O: ImageSource> Build<'_, O> {
             let entry = entry.map(|(entry, _)| entry);
             let created = entry.as_ref().map(|entry| entry.created.clone());
             state.record(&instruction.text, entry.and_then(|entry| entry.layer), created.as_deref());
+
             if state.layers.len() > LAYERS_MAX {
                 let message = format!(
                     "the image has more than {LAYERS_MAX} layers now: combine steps (RUN one && two), or copy into a new stage"
@@ -214,6 +225,7 @@ impl<O: ImageSource> Build<'_, O> {
                 return Err(Error::new(message).at(&instruction.place));
             }
         }
+
         Ok(state)
     }
 
@@ -281,16 +293,19 @@ impl<O: ImageSource> Build<'_, O> {
         if let Some(known) = self.known(stage, &key) {
             return Ok(known);
         }
-        let (store, source_date_epoch) = (self.builder.images(), self.options.source_date_epoch);
+
+        let store = self.builder.images();
+        let source_date_epoch = self.options.source_date_epoch;
         let layer = block_in_place(|| {
-            let own = store.scratch()?;
-            store.with_mounted(&store.names(&state.layers), Some(own.path()), |root| {
+            let scratch = store.scratch()?;
+            store.with_mounted(&store.names(&state.layers), Some(scratch.path()), |root| {
                 let owner = if owner.is_empty() { (0, 0) } else { copy::resolve_owner(root, owner)? };
                 place::directory(root, path, owner)
                     .map_err(|error| Error::new(format!("create the directory {path}: {error}")))
             })??;
-            layer::commit(store, &own.path().join("upper"), &state.layers, source_date_epoch)
+            layer::commit(store, &scratch.path().join("upper"), &state.layers, source_date_epoch)
         })?;
+
         self.cache_result(key, layer)
     }
 
@@ -305,6 +320,7 @@ impl<O: ImageSource> Build<'_, O> {
         if copy.from.is_none() && selection.chosen.is_empty() && selection.made.is_empty() {
             self.progress.report(BuildEvent::Warning(format!("no file matches {}", copy.sources.join(" "))));
         }
+
         // A linked copy is independent of the base layers, except for resolving owner names.
         let below = if copy.link && copy.chown.is_none() { &[][..] } else { &state.layers };
         let mut key = CacheKey::new("copy", below, self.options.source_date_epoch);
@@ -319,17 +335,22 @@ impl<O: ImageSource> Build<'_, O> {
         if let Some(known) = self.known(stage, &key) {
             return Ok(known);
         }
+
         let source_date_epoch = self.options.source_date_epoch;
         let layer = block_in_place(|| copy::apply(store, copy, &from, &selection, &state.layers, source_date_epoch))?;
         self.cache_result(key, layer)
     }
 
     async fn run(&self, stage: usize, state: &StageState, step: &RunStep) -> Result<(CacheEntry, bool)> {
-        let (own, wanted) = (platform(), format!("linux/{}", self.architecture(stage)));
-        if own != wanted {
+        let native = platform();
+        let wanted = format!("linux/{}", self.architecture(stage));
+        if native != wanted {
             let advice = "run it in a stage FROM --platform=$BUILDPLATFORM, and COPY --from that";
-            return Err(Error::new(format!("this machine is {own}, and cannot run programs for {wanted}: {advice}")));
+            return Err(Error::new(format!(
+                "this machine is {native}, and cannot run programs for {wanted}: {advice}"
+            )));
         }
+
         let mut key = CacheKey::new("run", &state.layers, self.options.source_date_epoch);
         key.step(step);
         self.options.extra_hosts.lines().for_each(|line| key.add(line.as_bytes()));
@@ -351,12 +372,15 @@ impl<O: ImageSource> Build<'_, O> {
             };
             mounts.push((mount, origin));
         }
+
         let key = key.finish();
         if let Some(known) = self.known(stage, &key) {
             return Ok(known);
         }
+
         let store = self.builder.images();
-        let (scratch, caches) = (store.scratch()?, self.builder.caches());
+        let scratch = store.scratch()?;
+        let caches = self.builder.caches();
         let inputs = Inputs {
             store,
             context: &self.context,
@@ -366,6 +390,7 @@ impl<O: ImageSource> Build<'_, O> {
             scratch: &scratch,
         };
         let prepared = block_in_place(|| PreparedMounts::new(&inputs, step, &mounts))?;
+
         let source_date_epoch = self.options.source_date_epoch;
         let layer =
             run::run(self.builder.runtime(), step, &prepared, &state.layers, source_date_epoch, self.progress).await?;
@@ -388,6 +413,7 @@ impl<O: ImageSource> Build<'_, O> {
         if found.is_none() && self.elsewhere.fetch(store, name).await {
             found = store.resolve(name);
         }
+
         let record = match found {
             Some(record) => record,
             None => {
@@ -400,6 +426,7 @@ impl<O: ImageSource> Build<'_, O> {
                 pulled?
             }
         };
+
         let configuration = serde_json::from_value(store.configuration(&record.id)?);
         let configuration =
             configuration.map_err(|error| Error::new(format!("the configuration of {name}: {error}")))?;
@@ -410,20 +437,24 @@ impl<O: ImageSource> Build<'_, O> {
         let architecture = self.plan.needed.last().map_or(self.target, |last| self.architecture(*last));
         let store = self.builder.images().for_architecture(architecture);
         state.configuration.config.labels.extend(self.options.labels.clone());
+
         if state.layers.is_empty() {
             // Stores and runtimes require at least one layer.
-            let own = store.scratch()?;
-            let empty = own.path().join("empty");
+            let scratch = store.scratch()?;
+            let empty = scratch.path().join("empty");
             std::fs::create_dir(&empty).map_err(Error::io("make", &empty))?;
             let write = |out: &mut dyn std::io::Write| out.write_all(&[0; 1024]);
             state.layers.push(store.commit_layer(&empty, write)?);
         }
+
         let document = state.configuration.document(&state.layers)?;
         let id = Digest::of(&document);
-        let same = |name: &ImageName| store.resolve(&name.to_string()).filter(|record| record.id == id);
-        if let Some(record) = names.iter().map(same).collect::<Option<Vec<_>>>().and_then(|mut records| records.pop()) {
+        let unchanged = |name: &ImageName| store.resolve(&name.to_string()).filter(|record| record.id == id);
+        let existing: Option<Vec<_>> = names.iter().map(unchanged).collect();
+        if let Some(record) = existing.and_then(|mut records| records.pop()) {
             return Ok(record);
         }
+
         Ok(store.commit_image(&document, &state.layers, names)?)
     }
 }

@@ -34,10 +34,12 @@ impl Builder {
     pub fn open(dir: &Path, insecure: &[String]) -> Result<Builder> {
         private::dir(dir).map_err(Error::io("make", dir))?;
         let dir = dir.canonicalize().map_err(Error::io("open", dir))?;
+
         let places = dir.join("run");
         private::dir(&places).map_err(Error::io("make", &places))?;
         let clear = |left: &Path| Runtime::sweep(left).map_err(std::io::Error::other);
         let own = ProcessDir::create_in(&places, clear).map_err(Error::io("create a working directory in", &places))?;
+
         let name = own.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
         let runtime = Runtime::open(RuntimeConfig {
             state_dir: own.path().to_owned(),
@@ -46,9 +48,11 @@ impl Builder {
             insecure_registries: insecure.to_vec(),
         })?;
         runtime.images().trust(dir.join("registries"));
+
         let cache = Cache::open(&dir.join("cache"))?;
         let digests = dir.join("digests");
         fs::create_dir_all(&digests).map_err(Error::io("make", &digests))?;
+
         Ok(Builder { dir, runtime, cache, own })
     }
 

@@ -38,6 +38,7 @@ impl BuildContext {
         if !root.metadata().is_ok_and(|metadata| metadata.is_dir()) {
             return Err(Error::new(format!("the context {} is not a directory", dir.display())));
         }
+
         let default = NAMES.iter().find(|name| dir.join(name).symlink_metadata().is_ok()).unwrap_or(&NAMES[0]);
         let path = dockerfile.map_or_else(|| dir.join(default), PathBuf::from);
         let bytes = read(&root, dir, &path).map_err(|error| match error.kind() {
@@ -49,11 +50,12 @@ impl BuildContext {
         })?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let file = Dockerfile::read(&name, &bytes)?;
+
         // A Dockerfile-specific ignore file takes precedence over the context's.
-        let mut own = path.clone().into_os_string();
-        own.push(".dockerignore");
+        let mut specific = path.clone().into_os_string();
+        specific.push(".dockerignore");
         let mut ignore = DockerIgnore::default();
-        for path in [PathBuf::from(own), dir.join(".dockerignore")] {
+        for path in [PathBuf::from(specific), dir.join(".dockerignore")] {
             match read(&root, dir, &path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(Error::io("read", &path)(error)),
@@ -64,9 +66,11 @@ impl BuildContext {
                 }
             }
         }
+
         let place = dir.canonicalize().map_err(Error::io("open the context", dir))?;
         let name = skiff_runtime::image::Digest::of(place.as_os_str().as_encoded_bytes());
-        Ok((BuildContext { root: root.into(), ignore, digests: DigestCache::open(&known.join(name.hex())) }, file))
+        let digests = DigestCache::open(&known.join(name.hex()));
+        Ok((BuildContext { root: root.into(), ignore, digests }, file))
     }
 
     /// Returns the context's file tree.
@@ -86,7 +90,9 @@ impl BuildContext {
 /// Returns the context directory and the Dockerfile, after storing the one that is `-` from stdin in `scratch`. A
 /// context from stdin is a tar archive, or a Dockerfile without other files.
 pub fn resolve_stdin(dir: &Path, dockerfile: Option<&Path>, scratch: &Path) -> Result<(PathBuf, Option<PathBuf>)> {
-    let (dash, saved, unpacked) = (Path::new("-"), scratch.join("stdin"), scratch.join("context"));
+    let dash = Path::new("-");
+    let saved = scratch.join("stdin");
+    let unpacked = scratch.join("context");
     let save = || {
         let mut file = File::options().read(true).write(true).create_new(true).open(&saved)?;
         io::copy(&mut io::stdin(), &mut file)?;
@@ -96,9 +102,13 @@ pub fn resolve_stdin(dir: &Path, dockerfile: Option<&Path>, scratch: &Path) -> R
         let mut file = save()?;
         std::fs::create_dir(&unpacked)?;
         let is_archive = archive::is_archive(&mut file)?;
-        if is_archive { archive::unpack(&file, &unpacked) } else { Ok(()) }.map(|()| is_archive)
+        if is_archive {
+            archive::unpack(&file, &unpacked)?;
+        }
+        Ok(is_archive)
     };
-    let failed = |error| Error::new(format!("read stdin: {error}"));
+    let failed = |error: io::Error| Error::new(format!("read stdin: {error}"));
+
     match (dir == dash, dockerfile == Some(dash)) {
         (true, true) => Err(Error::new("stdin cannot be both the context and the Dockerfile")),
         (false, false) => Ok((dir.to_owned(), dockerfile.map(PathBuf::from))),

@@ -57,6 +57,7 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
             "{source} is a repository, which ADD does not clone here: clone it into the context, or in a RUN"
         )));
     }
+
     let mut names = Vec::new();
     for url in &remote {
         names.push(fetch::fetch(url, copy.checksum.as_deref(), scratch.path()).await?);
@@ -64,6 +65,7 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
     if copy.checksum.is_some() && remote.len() != 1 {
         return Err(Error::new("--checksum is for one URL"));
     }
+
     for document in &copy.documents {
         let path = scratch.path().join(skiff_runtime::clean(Path::new(&document.name)));
         fs::write(&path, &document.text).map_err(Error::io("write", &path))?;
@@ -76,6 +78,7 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
         set_metadata().map_err(Error::io("write", &path))?;
         names.push(document.name.clone());
     }
+
     let chosen = match from {
         CopySource::Context(context) => block_in_place(|| choose(&context.tree(), copy, &local))?,
         CopySource::Layers(_) => Vec::new(),
@@ -83,6 +86,7 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
     if matches!(from, CopySource::Context(_)) && chosen.is_empty() && names.is_empty() && !copy.target.ends_with('/') {
         return Err(nothing(copy));
     }
+
     let made = in_directory(scratch.path(), |tree| {
         let found = names.iter().map(|name| tree.find(&escaped(name), &Filter::default()));
         Ok(found.collect::<Result<Vec<_>>>()?.concat())
@@ -129,7 +133,7 @@ pub fn apply(
     below: &[LayerRecord],
     newest: Option<i64>,
 ) -> Result<Option<LayerRecord>> {
-    let own = store.scratch()?;
+    let scratch = store.scratch()?;
     let under = store.names(below);
     let owner = match &copy.chown {
         Some(text) => Some(store.with_mounted(&under, None, |root| resolve_owner(root, text))??),
@@ -137,12 +141,14 @@ pub fn apply(
     };
     let mode = copy.chmod.as_deref().map(Mode::read).transpose().map_err(Error::new)?;
     // A linked copy ignores the base layers.
-    let (under, below) = if copy.link { (Vec::new(), &[][..]) } else { (under, below) };
+    let under = if copy.link { Vec::new() } else { under };
+    let below = if copy.link { &[][..] } else { below };
+
     let put = |tree: &SourceTree<'_>, sources: &[Source], root: &OwnedFd, default: Option<(u32, u32)>| {
         place(tree, sources, &CopyTarget { root, path: &copy.target, owner: owner.or(default), mode: mode.as_ref() })
     };
     match from {
-        CopySource::Context(context) => store.with_mounted(&under, Some(own.path()), |root| {
+        CopySource::Context(context) => store.with_mounted(&under, Some(scratch.path()), |root| {
             let (archives, files) = split(&context.tree(), &selection.chosen, copy.add && copy.unpack != Some(false))?;
             put(&context.tree(), &files, root, Some((0, 0)))?;
             for file in archives {
@@ -164,15 +170,17 @@ pub fn apply(
             if found.is_empty() && !copy.target.ends_with('/') {
                 return Err(nothing(copy));
             }
-            store.with_mounted(&under, Some(own.path()), |root| put(&tree, &found, root, None))?
+            store.with_mounted(&under, Some(scratch.path()), |root| put(&tree, &found, root, None))?
         })??,
     }
-    layer::commit(store, &own.path().join("upper"), below, newest)
+
+    layer::commit(store, &scratch.path().join("upper"), below, newest)
 }
 
 /// Splits sources into opened archives and other files.
 fn split(tree: &SourceTree<'_>, sources: &[Source], unpack: bool) -> Result<(Vec<File>, Vec<Source>)> {
-    let (mut archives, mut others) = (Vec::new(), Vec::new());
+    let mut archives = Vec::new();
+    let mut others = Vec::new();
     for source in sources {
         let path = source.entries.first().map(|entry| entry.path.as_path()).filter(|_| unpack && !source.is_directory);
         let file = match path {
@@ -185,6 +193,7 @@ fn split(tree: &SourceTree<'_>, sources: &[Source], unpack: bool) -> Result<(Vec
             }
             None => None,
         };
+
         match file {
             Some(file) => archives.push(file),
             None => others.push(source.clone()),

@@ -123,13 +123,15 @@ impl<'a> Expander<'a> {
         if name.is_empty() {
             return Err("${ is not followed by a name".into());
         }
+
         let set = (self.value)(&name);
         // With a colon, an empty value counts as unset.
-        let colon = text.next_if_eq(&':').is_some();
-        let value = set.clone().filter(|value| !colon || !value.is_empty());
-        let double = |text: &mut Text<'_>, c| text.next_if_eq(&c).is_some();
+        let has_colon = text.next_if_eq(&':').is_some();
+        let value = set.clone().filter(|value| !has_colon || !value.is_empty());
+        let is_doubled = |text: &mut Text<'_>, c| text.next_if_eq(&c).is_some();
+
         match text.next() {
-            Some('}') if !colon => Ok(set.unwrap_or_default()),
+            Some('}') if !has_colon => Ok(set.unwrap_or_default()),
             Some('-') => {
                 let word = self.until(text, Some('}'), Mode::Word)?;
                 Ok(value.unwrap_or(word))
@@ -142,14 +144,14 @@ impl<'a> Expander<'a> {
                 let word = self.until(text, Some('}'), Mode::Word)?;
                 value.ok_or_else(|| format!("{name} must be set{}{word}", if word.is_empty() { "" } else { ": " }))
             }
-            Some(end @ ('#' | '%')) if !colon => {
-                let longest = double(text, end);
+            Some(end @ ('#' | '%')) if !has_colon => {
+                let longest = is_doubled(text, end);
                 let pattern = self.until(text, Some('}'), Mode::Pattern)?;
                 let how = if end == '#' { Cut::Front { longest } } else { Cut::Back { longest } };
                 cut(&set.unwrap_or_default(), &pattern, how)
             }
-            Some('/') if !colon => {
-                let all = double(text, '/');
+            Some('/') if !has_colon => {
+                let all = is_doubled(text, '/');
                 let pattern = self.until(text, Some('/'), Mode::Pattern)?;
                 let with = self.until(text, Some('}'), Mode::Word)?;
                 replace(&set.unwrap_or_default(), &pattern, &with, all)

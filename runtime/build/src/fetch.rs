@@ -46,20 +46,18 @@ pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<Str
         .filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| fail("its path has no file name".into()))?;
     let path = into.join(&name);
+
     // Another provider may be installed already; any will do.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = || reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
     // The default fails on a machine without CA certificates, which plain HTTP does not need.
     let client = builder().build().or_else(|_| builder().tls_certs_only([]).build());
-    let response = client
-        .map_err(|error| fail(error_chain(&error)))?
-        .get(parsed)
-        .send()
-        .await
-        .map_err(|error| fail(error_chain(&error)))?;
+    let client = client.map_err(|error| fail(error_chain(&error)))?;
+    let response = client.get(parsed).send().await.map_err(|error| fail(error_chain(&error)))?;
     if !response.status().is_success() {
         return Err(fail(format!("the server responded with {}", response.status())));
     }
+
     let modified = modified(&response);
     let digest = download(response, &path).await.map_err(fail)?;
     if let Some(wanted) = checksum.filter(|wanted| **wanted != digest) {
@@ -67,6 +65,7 @@ pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<Str
             "it has the digest {digest}, not {wanted}: the file has changed, or the checksum is wrong"
         )));
     }
+
     let set_metadata = || {
         let file = File::open(&path)?;
         file.set_modified(modified)?;

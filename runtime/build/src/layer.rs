@@ -39,10 +39,12 @@ pub fn commit(
     if difference.is_empty().map_err(Error::io("list", upper))? {
         return Ok(None);
     }
+
     // An image's root is always owned by root and world-readable; layers do not record it.
     let root = std::os::unix::fs::chown(upper, Some(0), Some(0))
         .and_then(|()| fs::set_permissions(upper, PermissionsExt::from_mode(0o755)));
     root.map_err(Error::io("write", upper))?;
+
     Ok(Some(store.commit_layer(upper, |out| difference.write(out))?))
 }
 
@@ -70,16 +72,17 @@ impl LayerDiff<'_> {
         let mut tar = Builder::new(out);
         let mut names = BTreeMap::new();
         // A stack of paths to visit.
-        let mut open = vec![PathBuf::new()];
-        while let Some(path) = open.pop() {
+        let mut pending = vec![PathBuf::new()];
+        while let Some(path) = pending.pop() {
             if path.as_os_str().is_empty() {
-                open.extend(self.children(&path)?);
+                pending.extend(self.children(&path)?);
                 continue;
             }
+
             let place = self.upper.join(&path);
             let metadata = fs::symlink_metadata(&place)?;
-            let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-            self.entry(&mut tar, &path, &metadata, &mut names).map_err(named)?;
+            let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+            self.entry(&mut tar, &path, &metadata, &mut names).map_err(with_path)?;
             if metadata.is_dir() {
                 match xattrs::is_opaque(&place)? {
                     true if (self.below)(&path) => empty(&mut tar, &path.join(".wh..wh..opq"))?,
@@ -87,9 +90,10 @@ impl LayerDiff<'_> {
                     true => xattrs::clear_opaque(&place)?,
                     false => {}
                 }
-                open.extend(self.children(&path)?);
+                pending.extend(self.children(&path)?);
             }
         }
+
         tar.into_inner()?.flush()
     }
 
@@ -97,7 +101,7 @@ impl LayerDiff<'_> {
     fn children(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(self.upper.join(path))?;
         let mut children = entries.map(|entry| Ok(path.join(entry?.file_name()))).collect::<io::Result<Vec<_>>>()?;
-        children.sort_by(|one, other| other.cmp(one));
+        children.sort_by(|left, right| right.cmp(left));
         Ok(children)
     }
 
@@ -115,6 +119,7 @@ impl LayerDiff<'_> {
                 "a name that starts with .wh. means a deletion in images; rename the file",
             ));
         }
+
         let kind = metadata.file_type();
         if kind.is_char_device() && metadata.rdev() == 0 {
             let mut mark = std::ffi::OsString::from(".wh.");
@@ -125,6 +130,7 @@ impl LayerDiff<'_> {
         if kind.is_socket() {
             return Ok(());
         }
+
         let place = self.upper.join(path);
         let mut header = self.header(&place, metadata)?;
         if metadata.nlink() > 1 && !metadata.is_dir() {
@@ -134,12 +140,14 @@ impl LayerDiff<'_> {
             }
             names.insert(metadata.ino(), path.to_owned());
         }
+
         let attributes = xattrs::read(&place, false)?;
         if !attributes.is_empty() {
             let keyed: Vec<_> =
                 attributes.iter().map(|(name, value)| (format!("SCHILY.xattr.{name}"), value)).collect();
             tar.append_pax_extensions(keyed.iter().map(|(key, value)| (key.as_str(), value.as_slice())))?;
         }
+
         if kind.is_symlink() {
             header.set_entry_type(EntryType::Symlink);
             return tar.append_link(&mut header, path, fs::read_link(&place)?);
@@ -148,15 +156,15 @@ impl LayerDiff<'_> {
             header.set_size(metadata.len());
             return tar.append_data(&mut header, path, File::open(&place)?);
         }
-        let (is_node, is_block) = (kind.is_char_device() || kind.is_block_device(), kind.is_block_device());
-        if is_node {
+
+        if kind.is_char_device() || kind.is_block_device() {
             header.set_device_major(libc::major(metadata.rdev()))?;
             header.set_device_minor(libc::minor(metadata.rdev()))?;
         }
-        header.set_entry_type(match (kind.is_dir(), is_node, is_block) {
-            (true, ..) => EntryType::Directory,
-            (_, true, true) => EntryType::Block,
-            (_, true, false) => EntryType::Char,
+        header.set_entry_type(match kind {
+            _ if kind.is_dir() => EntryType::Directory,
+            _ if kind.is_block_device() => EntryType::Block,
+            _ if kind.is_char_device() => EntryType::Char,
             _ => EntryType::Fifo,
         });
         tar.append_data(&mut header, path, io::empty())

@@ -71,6 +71,7 @@ pub fn read(text: &str, cwd: &str) -> Result<Mount, String> {
         None => (option, None),
     });
     let mut options = Options { text, left: left.collect() };
+
     let target = options.take(&["target", "dst", "destination"]).map(|path| absolute(path, cwd));
     let mount = match options.take(&["type"]).unwrap_or("bind") {
         "bind" => bind(&mut options, needed(target, text)?),
@@ -80,6 +81,7 @@ pub fn read(text: &str, cwd: &str) -> Result<Mount, String> {
         "ssh" => Err("--mount=type=ssh is not supported: pass the key as a secret (type=secret)".into()),
         other => Err(format!("--mount=type={other} must be one of bind, cache, tmpfs, secret")),
     }?;
+
     match options.left.first() {
         None => Ok(mount),
         Some((name, _)) => Err(format!("--mount={text}: the option {name:?} is not supported there")),

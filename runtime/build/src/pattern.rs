@@ -28,6 +28,7 @@ impl PathPattern {
         if !is_pattern(text) {
             return Ok(PathPattern::Exact(text.into()));
         }
+
         let mut expression = String::from("(?s)^");
         let mut chars = text.chars().peekable();
         while let Some(c) = chars.next() {
@@ -44,6 +45,7 @@ impl PathPattern {
             }
         }
         expression.push('$');
+
         let compiled = regex::bytes::Regex::new(&expression);
         compiled.map(PathPattern::Glob).map_err(|_| format!("{text:?} is not a valid pattern, or is too long"))
     }
@@ -72,18 +74,20 @@ fn class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()>
     if chars.next_if_eq(&'^').is_some() {
         expression.push_str("^/");
     }
-    let mut empty = true;
+
+    let mut is_empty = true;
     loop {
         match chars.next()? {
-            ']' if !empty => break,
-            '-' if !empty && chars.peek() != Some(&']') => expression.push('-'),
+            ']' if !is_empty => break,
+            '-' if !is_empty && chars.peek() != Some(&']') => expression.push('-'),
             '\\' => literal(chars.next()?, expression),
             // Escape a literal hyphen and other characters that are special in a regex class.
             c if c.is_ascii_punctuation() => expression.extend(['\\', c]),
             c => expression.push(c),
         }
-        empty = false;
+        is_empty = false;
     }
+
     expression.push(']');
     Some(())
 }

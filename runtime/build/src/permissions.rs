@@ -15,6 +15,7 @@ pub fn owner(text: &str, passwd: &str, group: &str) -> Result<(u32, u32), String
             file.lines().map(|row| row.split(':').collect::<Vec<_>>()).find(|fields| fields.first() == Some(&name))?;
         Some((row.get(2)?.parse().ok()?, row.get(3).and_then(|field| field.parse().ok())))
     };
+
     let (uid, own_group) = match user.parse::<u32>() {
         Ok(uid) => (uid, uid),
         Err(_) if user.is_empty() => (0, 0),
@@ -25,17 +26,18 @@ pub fn owner(text: &str, passwd: &str, group: &str) -> Result<(u32, u32), String
             (uid, gid.unwrap_or(uid))
         }
     };
+
     let gid = match group_name.map(|name| (name, name.parse::<u32>())) {
         None => own_group,
         Some((_, Ok(gid))) => gid,
         Some((name, Err(_))) => {
-            find(group, name)
-                .ok_or_else(|| {
-                    format!("the image's /etc/group has no group {name:?}; use an existing name or a numeric id")
-                })?
-                .0
+            let (gid, _) = find(group, name).ok_or_else(|| {
+                format!("the image's /etc/group has no group {name:?}; use an existing name or a numeric id")
+            })?;
+            gid
         }
     };
+
     Ok((uid, gid))
 }
 
@@ -69,11 +71,13 @@ impl Mode {
         if text.starts_with(|c: char| c.is_ascii_digit()) {
             return u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= 0o7777).map(Mode::Bits).ok_or_else(fail);
         }
+
         let mut changes = Vec::new();
         for clause in text.split(',') {
             let end = clause.find(['+', '-', '=']).ok_or_else(fail)?;
             let who = clause[..end].chars().map(of).collect::<Option<Vec<u32>>>().ok_or_else(fail)?;
             let who = who.into_iter().fold(0, |all, bits| all | bits);
+
             let mut rest = clause[end..].chars().peekable();
             while let Some(operation) = rest.next() {
                 let what: String = std::iter::from_fn(|| rest.next_if(|c| !"+-=".contains(*c))).collect();
@@ -84,6 +88,7 @@ impl Mode {
                 changes.push(Change { who: if who == 0 { 0o777 } else { who }, operation, what });
             }
         }
+
         Ok(Mode::Changes(changes))
     }
 
@@ -117,7 +122,9 @@ impl Change {
                 'x' => triple(1) & self.who,
                 'X' if directory || mode & 0o111 != 0 => triple(1) & self.who,
                 's' => {
-                    (if self.who & 0o700 != 0 { 0o4000 } else { 0 }) | (if self.who & 0o070 != 0 { 0o2000 } else { 0 })
+                    let set_uid = if self.who & 0o700 != 0 { 0o4000 } else { 0 };
+                    let set_gid = if self.who & 0o070 != 0 { 0o2000 } else { 0 };
+                    set_uid | set_gid
                 }
                 't' => 0o1000,
                 'u' => triple(mode >> 6 & 7) & self.who,
@@ -126,6 +133,7 @@ impl Change {
                 _ => 0,
             };
         }
+
         match self.operation {
             '+' => mode | bits,
             '-' => mode & !bits,

@@ -39,33 +39,37 @@ pub struct CopyTarget<'a> {
 /// # Errors
 /// Fails on a file-directory conflict, if a file changed after selection, or if the disk is full.
 pub fn place(tree: &SourceTree<'_>, sources: &[Source], target: &CopyTarget<'_>) -> Result<()> {
-    let mut placing = Copier { tree, target, parent: None, names: BTreeMap::new() };
+    let mut copier = Copier { tree, target, parent: None, names: BTreeMap::new() };
     let top = clean(Path::new(target.path));
-    let into = target.path.ends_with('/') || placing.is_directory(&top);
-    if sources.len() > 1 && !into && sources.iter().any(|source| !source.is_directory) {
+    let is_into_directory = target.path.ends_with('/') || copier.is_directory(&top);
+    if sources.len() > 1 && !is_into_directory && sources.iter().any(|source| !source.is_directory) {
         let path = target.path;
         return Err(Error::new(format!(
             "{} files match, so the target must be a directory: end it with a slash, {path}/",
             sources.len()
         )));
     }
+
     for source in sources {
-        let base = match (source.is_directory, into) {
+        let base = match (source.is_directory, is_into_directory) {
             (true, _) => top.join(&source.parents),
             (false, true) => top.join(&source.parents).join(&source.name),
             (false, false) => top.clone(),
         };
         if source.is_directory {
-            placing.directory(&base).map_err(Error::io("make", &base))?;
+            copier.directory(&base).map_err(Error::io("make", &base))?;
         }
+
         for entry in &source.entries {
             let path = if entry.below.as_os_str().is_empty() { base.clone() } else { base.join(&entry.below) };
-            placing.put(entry, &path).map_err(|error| {
-                let (from, to) = (entry.path.to_string_lossy(), path.to_string_lossy());
+            copier.put(entry, &path).map_err(|error| {
+                let from = entry.path.to_string_lossy();
+                let to = path.to_string_lossy();
                 Error::new(format!("copy {} to /{}: {error}", sanitize(&from), sanitize(&to)))
             })?;
         }
     }
+
     Ok(())
 }
 
@@ -105,15 +109,19 @@ impl Copier<'_> {
         if entry.kind == Kind::Directory && self.is_directory(path) {
             return Ok(());
         }
-        let (tree, target) = (self.tree, self.target);
+
+        let tree = self.tree;
+        let target = self.target;
         let first = entry.shared.and_then(|shared| self.names.get(&shared)).cloned();
         let parent = self.directory(path.parent().unwrap_or(Path::new("")))?;
         clear(parent, name.as_ref())?;
+
         if let Some(first) = first {
             let above = first.parent().unwrap_or(Path::new(""));
             let above = open_in_root(target.root.as_raw_fd(), above, OFlag::O_PATH)?;
             return Ok(linkat(&above, first.file_name().unwrap_or_default(), parent, name, LinkatFlags::empty())?);
         }
+
         let mut attributes = Vec::new();
         match &entry.kind {
             Kind::Directory => mkdirat(parent, name, Bits::from_bits_truncate(0o755))?,
@@ -124,6 +132,7 @@ impl Copier<'_> {
             Kind::File(digest) => attributes = write(tree, entry, digest.as_ref(), parent, name.as_ref())?,
         }
         set_metadata(target, entry, parent, name.as_ref(), &attributes)?;
+
         if entry.kind == Kind::Directory {
             self.parent = None;
         }
@@ -195,13 +204,15 @@ fn write(
         io::copy(&mut source, &mut file)?;
         return xattrs::read(Path::new(&fd_path(&source)), true);
     };
+
     // Verify the digest, because the cache key was computed from it.
-    let mut both = HashingWriter(file, Hasher(Sha256::new()));
-    io::copy(&mut source, &mut both)?;
-    match <[u8; 32]>::from(both.1.0.finalize()) == *digest {
-        true => Ok(Attributes::new()),
-        false => Err(io::Error::other("it was changed while the build read it; build again")),
+    let mut writer = HashingWriter(file, Hasher(Sha256::new()));
+    io::copy(&mut source, &mut writer)?;
+    let HashingWriter(_, Hasher(hasher)) = writer;
+    if <[u8; 32]>::from(hasher.finalize()) != *digest {
+        return Err(io::Error::other("it was changed while the build read it; build again"));
     }
+    Ok(Attributes::new())
 }
 
 struct HashingWriter(File, Hasher);
@@ -231,10 +242,12 @@ fn set_metadata(
         let mode = target.mode.map_or(entry.mode, |mode| mode.apply(entry.mode, entry.kind == Kind::Directory));
         fchmodat(parent, name, Bits::from_bits_truncate(mode), FchmodatFlags::FollowSymlink)?;
     }
+
     let path = Path::new(&fd_path(parent)).join(name);
     for (attribute, value) in attributes {
         xattrs::write(&path, attribute, value)?;
     }
+
     let time = TimeSpec::new(entry.modified, 0);
     Ok(utimensat(parent, name, &time, &time, UtimensatFlags::NoFollowSymlink)?)
 }

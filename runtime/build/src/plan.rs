@@ -54,14 +54,15 @@ impl BuildPlan {
             _ => None,
         });
         arguments.set_target_stage(target.or(last_name.flatten()).unwrap_or("default"));
+
         let mut plan = BuildPlan::default();
         for instruction in file.instructions {
             match (&instruction.kind, plan.stages.last_mut()) {
                 (Kind::From { image, platform, name }, _) => {
-                    let wrong = |message: String| Error::new(message).at(&instruction.place);
-                    let base = plan.base(arguments, image).map_err(wrong)?;
+                    let invalid = |message: String| Error::new(message).at(&instruction.place);
+                    let base = plan.base(arguments, image).map_err(invalid)?;
                     let architecture = platform.as_ref().map(|text| architecture_of(&arguments.expand(text)?));
-                    let architecture = architecture.transpose().map_err(wrong)?;
+                    let architecture = architecture.transpose().map_err(invalid)?;
                     let name = name.clone();
                     plan.stages.push(Stage { name, base, architecture, from: instruction, instructions: Vec::new() });
                 }
@@ -69,6 +70,7 @@ impl BuildPlan {
                 (_, None) => arguments.declare_global(&instruction)?,
             }
         }
+
         let last = plan.stages.len().checked_sub(1).ok_or_else(|| {
             Error::new("the Dockerfile has no FROM, which specifies the base image (FROM scratch for none)")
         })?;
@@ -112,13 +114,14 @@ impl BuildPlan {
 
     fn needs(&self, target: usize) -> Result<Vec<usize>> {
         let mut needed = BTreeSet::new();
-        let mut open = vec![target];
-        while let Some(stage) = open.pop() {
+        let mut pending = vec![target];
+        while let Some(stage) = pending.pop() {
             if !needed.insert(stage) {
                 continue;
             }
+
             if let Base::Stage(base) = &self.stages[stage].base {
-                open.push(*base);
+                pending.push(*base);
             }
             for instruction in &self.stages[stage].instructions {
                 for name in sources(instruction) {
@@ -126,6 +129,7 @@ impl BuildPlan {
                         let message = "variables are not expanded in from: define a stage with FROM $IMAGE AS NAME, and copy from that";
                         return Err(Error::new(message).at(&instruction.place));
                     }
+
                     let earlier = self.find(name, stage);
                     // Pulling an image of that name instead would put a stranger's files into the build.
                     if earlier.is_none()
@@ -134,10 +138,11 @@ impl BuildPlan {
                         let message = format!("the stage {name} must be defined before the stage that reads from it");
                         return Err(Error::new(message).at(&instruction.place));
                     }
-                    open.extend(earlier);
+                    pending.extend(earlier);
                 }
             }
         }
+
         Ok(needed.into_iter().collect())
     }
 }

@@ -76,6 +76,7 @@ impl PreparedMounts {
         for path in HOST_FILES {
             prepared.host_file(inputs, path)?;
         }
+
         if let Some(script) = &step.script {
             // /dev is a tmpfs, so the mount point leaves nothing in the layer.
             let path = inputs.scratch.path().join("script");
@@ -87,6 +88,7 @@ impl PreparedMounts {
                 ..spec::Mount::default()
             });
         }
+
         for (number, (mount, origin)) in mounts.iter().enumerate() {
             prepared.add(inputs, number, mount, origin.as_ref())?;
         }
@@ -121,11 +123,11 @@ impl PreparedMounts {
     }
 
     fn add(&mut self, inputs: &Inputs<'_>, number: usize, mount: &Mount, origin: Option<&Origin>) -> Result<()> {
-        let own = inputs.scratch.path().join(format!("mount-{number}"));
+        let scratch = inputs.scratch.path().join(format!("mount-{number}"));
         match mount {
             Mount::Bind { source, target, write, .. } => match origin {
                 Some(Origin::Layers(layers)) => self.of_layers(inputs.store, layers, source, target, !write),
-                Some(Origin::Context(sources)) => self.of_context(inputs.context, sources, own, target, !write),
+                Some(Origin::Context(sources)) => self.of_context(inputs.context, sources, scratch, target, !write),
                 None => Err(Error::new(format!("the source of the mount {target} is unknown"))),
             },
             Mount::Cache { id, target, read_only, sharing, mode, owner } => {
@@ -136,8 +138,8 @@ impl PreparedMounts {
                 Ok(())
             }
             Mount::Tmpfs { target, size_bytes } => {
-                self.tmpfs.push(Tmpfs { path: own.clone(), size_bytes: *size_bytes, mode: 0o1777, page_bytes: 0 });
-                self.bind(own, target, false, EntryKind::Dir);
+                self.tmpfs.push(Tmpfs { path: scratch.clone(), size_bytes: *size_bytes, mode: 0o1777, page_bytes: 0 });
+                self.bind(scratch, target, false, EntryKind::Dir);
                 Ok(())
             }
             Mount::Secret { id, target, env, required, mode, owner } => {
@@ -149,8 +151,8 @@ impl PreparedMounts {
                     self.env.push((env.clone(), String::from_utf8_lossy(content).into_owned()));
                 }
                 if let Some(target) = target {
-                    self.tmpfs.push(Tmpfs { path: own.clone(), size_bytes: 0, mode: 0o700, page_bytes: 0 });
-                    let path = own.join("secret");
+                    self.tmpfs.push(Tmpfs { path: scratch.clone(), size_bytes: 0, mode: 0o700, page_bytes: 0 });
+                    let path = scratch.join("secret");
                     self.secrets.push(Secret {
                         path: path.clone(),
                         content: content.clone(),
@@ -181,6 +183,7 @@ impl PreparedMounts {
             fs::metadata(skiff_runtime::fd_path(&fd)).map(|metadata| metadata.is_dir())
         })?;
         let is_directory = is_directory.map_err(Error::io("find the source", &path))?;
+
         let sub_path = path.to_string_lossy().into_owned();
         self.mounts.push(spec::Mount {
             layers,
@@ -235,6 +238,7 @@ fn cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(
         let lock = File::open(&path)?;
         Ok((path, lock))
     };
+
     let take = || -> io::Result<(PathBuf, File)> {
         match sharing {
             Sharing::Shared => open("shared".into()).and_then(|(path, lock)| lock.lock_shared().map(|()| (path, lock))),
@@ -252,6 +256,7 @@ fn cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(
             }
         }
     };
+
     let (path, lock) = take().map_err(Error::io("open the cache", dir))?;
     // Mark the cache as used so that it is not pruned.
     lock.set_modified(SystemTime::now()).map_err(Error::io("open the cache", dir))?;

@@ -42,6 +42,7 @@ pub async fn run(
     // Mount points are created in an intermediate layer, so that they are not part of the step's diff.
     let top = with_points(store, &points, &store.names(below), &prepared.points)?;
     let layers = [vec![top], store.names(below)].concat();
+
     let pod = PodSpec {
         id: "build".into(),
         name: "build".into(),
@@ -52,11 +53,13 @@ pub async fn run(
         ..PodSpec::default()
     };
     let pod = runtime.create_pod(pod).await?;
-    let ended = in_pod(&pod, step, prepared, layers, progress).await;
-    let layer = match ended.and_then(|(state, hold)| check_exit(&state).map(|()| hold)) {
+
+    let outcome = in_pod(&pod, step, prepared, layers, progress).await;
+    let layer = match outcome.and_then(|(state, hold)| check_exit(&state).map(|()| hold)) {
         Ok(_hold) => block_in_place(|| layer::commit(store, &pod.upper_dir(CONTAINER), below, newest)),
         Err(error) => Err(error),
     };
+
     let deleted = pod.delete().await;
     let layer = layer?;
     deleted?;
@@ -74,7 +77,8 @@ async fn in_pod(
     let hold = pod.hold().await?;
     prepared.write_secrets(pod)?;
     let mut attached = pod.start_attached(container(step, prepared, layers)).await?;
-    let (out, errors) = (attached.io.stdout.take(), attached.io.stderr.take());
+    let out = attached.io.stdout.take();
+    let errors = attached.io.stderr.take();
     tokio::join!(lines(out, progress), lines(errors, progress));
     Ok((pod.wait_exit(CONTAINER).await?, hold))
 }
@@ -110,21 +114,25 @@ fn check_exit(state: &ContainerState) -> Result<()> {
 /// Reports output line by line until EOF.
 async fn lines(from: Option<impl AsyncRead + Unpin>, progress: &dyn Progress) {
     let Some(mut from) = from else { return };
-    let (mut pending, mut buffer) = (Vec::new(), vec![0; LINE_BYTES_MAX]);
+    let mut pending = Vec::new();
+    let mut buffer = vec![0; LINE_BYTES_MAX];
     while let Ok(count) = from.read(&mut buffer).await
         && count > 0
     {
         pending.extend_from_slice(&buffer[..count]);
+
         let mut begin = 0;
         while let Some(length) = pending[begin..].iter().position(|byte| *byte == b'\n') {
             progress.report(BuildEvent::Output(&pending[begin..begin + length]));
             begin += length + 1;
         }
         pending.drain(..begin);
+
         if pending.len() >= LINE_BYTES_MAX {
             progress.report(BuildEvent::Output(&std::mem::take(&mut pending)));
         }
     }
+
     if !pending.is_empty() {
         progress.report(BuildEvent::Output(&pending));
     }

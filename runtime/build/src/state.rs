@@ -123,13 +123,13 @@ impl StageState {
         Ok(words)
     }
 
-    fn one(&mut self, arguments: &Arguments, text: &String) -> StateResult<String> {
+    fn expand_one(&mut self, arguments: &Arguments, text: &String) -> StateResult<String> {
         Ok(self.expand(arguments, [text])?.remove(0))
     }
 
     /// Expands a flag's value. An empty result counts as unset.
     fn option(&mut self, arguments: &Arguments, text: Option<&String>) -> StateResult<Option<String>> {
-        Ok(text.map(|text| self.one(arguments, text)).transpose()?.filter(|text| !text.is_empty()))
+        Ok(text.map(|text| self.expand_one(arguments, text)).transpose()?.filter(|text| !text.is_empty()))
     }
 
     fn count(&mut self, bytes: usize) -> StateResult<()> {
@@ -170,9 +170,9 @@ impl StageState {
                 }
             }
             Kind::Shell(words) => self.configuration.config.shell.clone_from(words),
-            Kind::User(user) => self.configuration.config.user = self.one(arguments, user)?,
+            Kind::User(user) => self.configuration.config.user = self.expand_one(arguments, user)?,
             Kind::StopSignal(signal) => {
-                self.configuration.config.stop_signal = signal_of(self.one(arguments, signal)?)?
+                self.configuration.config.stop_signal = signal_of(self.expand_one(arguments, signal)?)?
             }
             Kind::Maintainer(name) => self.configuration.author.clone_from(name),
             Kind::Expose(ports) => self.expose(arguments, ports)?,
@@ -222,10 +222,11 @@ impl StageState {
         let texts = self.expand(arguments, ports)?;
         for port in texts.iter().flat_map(|text| text.split_whitespace()) {
             // Docker ignores the host's part of `8080:80`.
-            let own = port.rsplit(':').next().unwrap_or(port);
-            let (range, protocol) = own.split_once('/').unwrap_or((own, "tcp"));
+            let container_port = port.rsplit(':').next().unwrap_or(port);
+            let (range, protocol) = container_port.split_once('/').unwrap_or((container_port, "tcp"));
             let (from, to) = range.split_once('-').unwrap_or((range, range));
             let protocol = protocol.to_ascii_lowercase();
+
             let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
             let (Some(from), Some(to)) = (number(from), number(to)) else {
                 return Err(format!("{port:?} is not a port such as 80, 53/udp or 8000-8010"));
@@ -233,6 +234,7 @@ impl StageState {
             if from > to || !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
                 return Err(format!("{port:?} is not a port such as 80, 53/udp or 8000-8010"));
             }
+
             let all = (from..=to).map(|port| (format!("{port}/{protocol}"), json!({})));
             self.configuration.config.exposed_ports.extend(all.collect::<Vec<(String, Value)>>());
         }
@@ -254,7 +256,7 @@ impl StageState {
     }
 
     fn workdir(&mut self, arguments: &Arguments, path: &String) -> StateResult<Work> {
-        let path = self.one(arguments, path)?;
+        let path = self.expand_one(arguments, path)?;
         if path.is_empty() {
             return Err("the path is empty once its variables are replaced".into());
         }
@@ -264,11 +266,11 @@ impl StageState {
     }
 
     fn copy(&mut self, arguments: &Arguments, copy: &Copy) -> StateResult<Copy> {
-        let target = self.one(arguments, &copy.target)?;
+        let target = self.expand_one(arguments, &copy.target)?;
         let is_directory =
             target.is_empty() || target.ends_with('/') || target.ends_with("/.") || target == "." || target == "..";
         let joined = self.absolute(&target);
-        let mut done = Copy {
+        let mut expanded = Copy {
             sources: self.expand(arguments, &copy.sources)?,
             exclude: self.expand(arguments, &copy.exclude)?,
             chown: self.option(arguments, copy.chown.as_ref())?,
@@ -277,18 +279,20 @@ impl StageState {
             target: if is_directory && joined != "/" { format!("{joined}/") } else { joined.clone() },
             ..copy.clone()
         };
+
         // Context files are checked when they are placed, because the target may be an existing directory.
-        let is_mixed = done.add || !done.documents.is_empty();
-        if is_mixed && done.sources.len() + done.documents.len() > 1 && !is_directory {
+        let is_mixed = expanded.add || !expanded.documents.is_empty();
+        if is_mixed && expanded.sources.len() + expanded.documents.len() > 1 && !is_directory {
             return Err(format!("several sources need a directory as their target: end it with a slash, {target}/"));
         }
+
         let value = |name: &str| self.value(name);
         // The escape directive does not apply to here-documents.
         let mut expander = Expander::new('\\', &value);
-        for document in done.documents.iter_mut().filter(|document| document.expand) {
+        for document in expanded.documents.iter_mut().filter(|document| document.expand) {
             document.text = expander.document(&document.text)?;
         }
-        Ok(done)
+        Ok(expanded)
     }
 
     fn run(&mut self, arguments: &Arguments, run: &Run) -> StateResult<RunStep> {
@@ -296,6 +300,7 @@ impl StageState {
         let variables = config.env.iter().filter_map(|entry| entry.split_once('='));
         let mut env: BTreeMap<String, String> = variables.map(|(name, value)| (name.into(), value.into())).collect();
         env.extend(self.arguments.clone());
+
         let proxies = arguments.proxies().filter(|(name, _)| !env.contains_key(*name));
         let mut step = RunStep {
             proxies: proxies.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
@@ -305,6 +310,7 @@ impl StageState {
             no_network: run.no_network,
             ..RunStep::default()
         };
+
         (step.args, step.script) = match &run.command {
             Command::Shell(line) if !run.documents.is_empty() => {
                 self.with_documents(line, &run.documents, arguments.escape)

@@ -88,7 +88,8 @@ impl SourceTree<'_> {
     pub fn find(&self, text: &str, filter: &Filter<'_>) -> Result<Vec<Source>> {
         // With `/./`, only the parent directories after it are preserved.
         let pivot = if filter.parents { text.find("/./").map_or(0, |at| at + 3) } else { 0 };
-        let (before, after) = (clean(Path::new(&text[..pivot])), clean(Path::new(&text[pivot..])));
+        let before = clean(Path::new(&text[..pivot]));
+        let after = clean(Path::new(&text[pivot..]));
         let joined = before.join(&after);
         let paths = match joined.to_str().filter(|joined| is_pattern(joined)) {
             Some(pattern) => self.matches(pattern, filter.parents)?,
@@ -102,12 +103,14 @@ impl SourceTree<'_> {
         let name = path.file_name().unwrap_or_default().to_owned();
         let real = self.real(path)?;
         let metadata = self.metadata(&real).map_err(Error::io("read", path))?;
+
         let above = path.strip_prefix(before).ok().and_then(Path::parent).unwrap_or(Path::new(""));
         let is_directory = metadata.is_dir();
         let mut parents = if filter.parents { above.to_owned() } else { PathBuf::new() };
         if filter.parents && is_directory {
             parents.push(&name);
         }
+
         let entries = if is_directory {
             self.walk(&real, filter.exclude)?
         } else if filter.exclude.is_some_and(|exclude| exclude.ignores(Path::new(&name))) {
@@ -115,6 +118,7 @@ impl SourceTree<'_> {
         } else {
             self.entry(real, PathBuf::new(), &metadata)?.into_iter().collect()
         };
+
         Ok(Some(Source { name, parents, is_directory, entries }))
     }
 
@@ -142,27 +146,30 @@ impl SourceTree<'_> {
     /// Lists everything under a directory that is not ignored.
     fn walk(&self, top: &Path, exclude: Option<&DockerIgnore>) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        let mut open = vec![top.to_owned()];
-        while let Some(dir) = open.pop() {
+        let mut pending = vec![top.to_owned()];
+        while let Some(dir) = pending.pop() {
             let mut below = Vec::new();
             for (name, metadata) in self.list(&dir)? {
                 let path = dir.join(name);
                 let relative = path.strip_prefix(top).unwrap_or(&path).to_owned();
-                let out = |ignore: &DockerIgnore, path: &Path| (ignore.ignores(path), ignore.has_exceptions());
-                let hidden =
-                    [out(self.ignore, &path), exclude.map_or((false, false), |exclude| out(exclude, &relative))];
-                let gone = hidden.iter().any(|(ignored, _)| *ignored);
+
                 // An exception may re-include files in an ignored directory.
-                if metadata.is_dir() && hidden.iter().all(|(ignored, exceptions)| !ignored || *exceptions) {
+                let is_ignored = self.ignore.ignores(&path);
+                let is_excluded = exclude.is_some_and(|exclude| exclude.ignores(&relative));
+                let may_descend = (!is_ignored || self.ignore.has_exceptions())
+                    && (!is_excluded || exclude.is_some_and(DockerIgnore::has_exceptions));
+
+                if metadata.is_dir() && may_descend {
                     below.push(path.clone());
                 }
-                if !gone {
+                if !is_ignored && !is_excluded {
                     entries.extend(self.entry(path, relative, &metadata)?);
                 }
             }
-            open.extend(below);
+            pending.extend(below);
         }
-        entries.sort_by(|one, other| one.below.cmp(&other.below));
+
+        entries.sort_by(|left, right| left.below.cmp(&right.below));
         Ok(entries)
     }
 
@@ -197,6 +204,7 @@ impl SourceTree<'_> {
         } else {
             Kind::Node(metadata.mode() & libc::S_IFMT, metadata.rdev())
         };
+
         let shared = (metadata.nlink() > 1 && metadata.is_file()).then(|| (metadata.dev(), metadata.ino()));
         Ok(Some(Entry {
             path,
@@ -242,8 +250,10 @@ impl SourceTree<'_> {
         let matcher = PathPattern::new(pattern, deep).map_err(Error::new)?;
         let levels = Path::new(pattern).iter().count();
         let endless = deep && pattern.contains("**");
-        let (mut found, mut open) = (Vec::new(), vec![fixed]);
-        while let Some(dir) = open.pop() {
+
+        let mut found = Vec::new();
+        let mut pending = vec![fixed];
+        while let Some(dir) = pending.pop() {
             let listed = match self.metadata(&dir) {
                 Ok(metadata) if metadata.is_dir() => self.list(&dir)?,
                 // A pattern may match nothing.
@@ -260,10 +270,11 @@ impl SourceTree<'_> {
                 let deeper =
                     if endless { metadata.is_dir() } else { !metadata.is_file() && path.iter().count() < levels };
                 if deeper && (!ignored || self.ignore.has_exceptions()) {
-                    open.push(path);
+                    pending.push(path);
                 }
             }
         }
+
         found.sort();
         Ok(found)
     }

@@ -27,12 +27,14 @@ pub fn read(path: &Path, follow: bool) -> io::Result<Attributes> {
             }
         }
     })?;
+
     let mut found = Attributes::new();
     for name in names.split_inclusive(|byte| *byte == 0).filter_map(|name| CStr::from_bytes_with_nul(name).ok()) {
         let text = name.to_string_lossy();
         if text != "security.capability" && !text.starts_with("user.") {
             continue;
         }
+
         let value = read_buffer(|buffer, size| {
             // SAFETY: as above; the name is a C string, too.
             unsafe {
@@ -45,6 +47,7 @@ pub fn read(path: &Path, follow: bool) -> io::Result<Attributes> {
         })?;
         found.push((text.into_owned(), value));
     }
+
     found.sort();
     Ok(found)
 }
@@ -54,7 +57,8 @@ pub fn read(path: &Path, follow: bool) -> io::Result<Attributes> {
 /// # Errors
 /// Fails if the file system does not support this attribute.
 pub fn write(path: &Path, name: &str, value: &[u8]) -> io::Result<()> {
-    let (path, name) = (CString::new(path.as_os_str().as_bytes())?, CString::new(name)?);
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let name = CString::new(name)?;
     // SAFETY: both are C strings, and the length is the value's.
     match unsafe { libc::lsetxattr(path.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) } {
         0 => Ok(()),

@@ -38,6 +38,7 @@ pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<Ip
     let Some((device, _)) = assigned().into_iter().find(|(_, ip)| *ip == current) else {
         return std::future::pending().await;
     };
+
     let mut missing_for = 0;
     loop {
         crate::polling::next_round(CHECK_EVERY).await;
@@ -46,6 +47,7 @@ pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<Ip
             missing_for = 0;
             continue;
         }
+
         // Detection may block on a DNS lookup.
         let detected = tokio::task::spawn_blocking(detect.clone()).await.ok().flatten();
         if let Some(new) = detected.filter(|new| replaces(*new, (&device, current), &now)) {
@@ -54,6 +56,7 @@ pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<Ip
             );
             return;
         }
+
         missing_for += 1;
         if missing_for == WARN_AFTER {
             tracing::warn!(

@@ -48,7 +48,8 @@ impl Limiter {
     /// Takes a slot, or returns `None` if either limit is reached.
     pub fn try_acquire(&self, source: IpAddr) -> Option<Slot> {
         let mut counts = self.counts.lock();
-        let (total, from_source) = (counts.total, counts.by_source.get(&source).copied().unwrap_or_default());
+        let total = counts.total;
+        let from_source = counts.by_source.get(&source).copied().unwrap_or_default();
         if total >= self.max || from_source >= self.max_per_source {
             if counts.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 counts.logged_at = Some(Instant::now());

@@ -47,7 +47,8 @@ impl Counter {
 
 impl Durations {
     pub fn observe(&self, pairs: &[(&'static str, &str)], took: Duration) {
-        let (seconds, mut series) = (took.as_secs_f64(), self.series());
+        let seconds = took.as_secs_f64();
+        let mut series = self.series();
         let (sum, counts) = series.entry(labels(pairs)).or_default();
         *sum += seconds;
         counts[BOUNDS.partition_point(|bound| *bound < seconds)] += 1;
@@ -63,7 +64,8 @@ impl Durations {
 /// The `process_*` metrics of Prometheus clients, and `kubernetes_build_info`.
 pub fn process() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let (own, system) = (read("/proc/self/stat"), read("/proc/stat"));
+    let own = read("/proc/self/stat");
+    let system = read("/proc/stat");
     // Field numbers are those of proc_pid_stat(5). The second field, the command, may contain spaces.
     let fields: Vec<_> = own.rsplit_once(") ").unwrap_or_default().1.split(' ').collect();
     let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse::<f64>().ok()).unwrap_or_default();

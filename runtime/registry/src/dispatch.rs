@@ -31,40 +31,41 @@ impl<N: NameStore> Registry<N> {
         may_read: MayRead<'_>,
     ) -> Result<Response<Body>, RegistryError> {
         let query = request.uri().query().unwrap_or_default().to_owned();
-        let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-        let only = |allowed: bool, methods: &str| match allowed {
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let require = |allowed: bool, methods: &str| match allowed {
             true => Ok(()),
             false => Err(RegistryError::new(ErrorCode::Unsupported, format!("this path supports only {methods}"))),
         };
+
         match route {
             Route::Version => {
-                only(reads, "GET")?;
+                require(is_read, "GET")?;
                 let mut response = Response::new(body("{}"));
                 response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
                 Ok(response)
             }
             Route::Catalog => {
-                only(reads, "GET")?;
-                let mut seen = Vec::new();
+                require(is_read, "GET")?;
+                let mut readable = Vec::new();
                 for repository in self.repositories().await? {
                     if may_read(repository.clone()).await {
-                        seen.push(repository);
+                        readable.push(repository);
                     }
                 }
-                self.catalog(seen, &query)
+                self.catalog(readable, &query)
             }
             Route::Tags(repository) => {
-                only(reads, "GET")?;
+                require(is_read, "GET")?;
                 self.tags(&repository, &query).await
             }
             Route::Referrers(repository, subject) => {
-                only(reads, "GET")?;
+                require(is_read, "GET")?;
                 self.referrers(&repository, &subject, &query).await
             }
             Route::Manifest(repository, reference) => self.manifest(&repository, &reference, request).await,
             Route::Blob(repository, blob) => self.blob(&repository, &blob, request.method(), request.headers()).await,
             Route::Uploads(repository) => {
-                only(*request.method() == Method::POST, "POST")?;
+                require(*request.method() == Method::POST, "POST")?;
                 let from = value(&query, "from").and_then(|path| Repository::read(&path));
                 let readable = match from {
                     Some(from) if may_read(from.clone()).await => Some(from),

@@ -73,7 +73,10 @@ impl<N: NameStore> Registry<N> {
     ) -> Result<Response<Body>, RegistryError> {
         let kind = value(query, "artifactType");
         let entries = self.entries(&repository.family).await?;
-        let (store, subject, wanted) = (self.store.clone(), subject.clone(), kind.clone());
+
+        let store = self.store.clone();
+        let subject = subject.clone();
+        let wanted = kind.clone();
         let found = self.decoding(move || {
             let mut manifests: Vec<Digest> = entries.into_iter().map(|entry| entry.manifest).collect();
             manifests.sort();
@@ -86,6 +89,7 @@ impl<N: NameStore> Registry<N> {
             });
             about.collect::<Vec<Value>>()
         });
+
         let document = json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": found.await?});
         let filtered = kind.map(|_| ("oci-filters-applied", "artifactType".to_owned()));
         json_response(&document, filtered.as_slice(), INDEX_TYPE)

@@ -40,7 +40,8 @@ fn finish_response(response: http::response::Builder, content: Body) -> Result<R
 
 /// Reads a size-limited body. A large one holds a permit while it is in memory.
 async fn read(mut body: Body, permits: &Semaphore) -> Result<(Vec<u8>, Option<SemaphorePermit<'_>>), RegistryError> {
-    let (mut text, mut permit) = (Vec::new(), None);
+    let mut text = Vec::new();
+    let mut permit = None;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
             RegistryError::new(ErrorCode::ManifestInvalid, format!("the body was interrupted: {error}"))
@@ -52,10 +53,12 @@ async fn read(mut body: Body, permits: &Semaphore) -> Result<(Vec<u8>, Option<Se
                 format!("a manifest has at most {MANIFEST_BYTES_MAX} bytes"),
             ));
         }
+
         if text.len() > SHORT_BYTES && permit.is_none() {
             permit = permits.acquire().await.ok();
         }
     }
+
     Ok((text, permit))
 }
 
@@ -91,7 +94,9 @@ impl<N: NameStore> Registry<N> {
                 found.ok_or_else(unknown)?.manifest
             }
         };
-        let (store, wanted) = (self.store.clone(), digest.clone());
+
+        let store = self.store.clone();
+        let wanted = digest.clone();
         let found = self.decoding(move || {
             let Some(bytes) = store.blob_bytes(&wanted) else {
                 let text = "this server is still fetching it from another; try again";
@@ -100,6 +105,7 @@ impl<N: NameStore> Registry<N> {
             let content = ManifestContent::read(&store.document_text(&wanted)?).ok();
             Ok(content.map(|content| (content.media_type, bytes)).zip(store.open_blob(&wanted).ok()))
         });
+
         // A blob that is not a manifest is never served as one.
         let ((media_type, bytes), file) = found.await??.ok_or_else(unknown)?;
         let response = Response::builder()
@@ -117,11 +123,13 @@ impl<N: NameStore> Registry<N> {
     ) -> Result<Response<Body>, RegistryError> {
         let invalid = |reason: String| RegistryError::new(ErrorCode::ManifestInvalid, reason);
         let content_type = essence(request.headers()).to_owned();
-        let late = |_| {
+
+        let timed_out = |_| {
             RegistryError::new(ErrorCode::TooManyRequests, "the manifest did not arrive within a minute; send it again")
         };
-        let sent = tokio::time::timeout(RECEIVE_TIMEOUT, read(request.into_body(), &self.long)).await;
-        let (text, _permit) = sent.map_err(late)??;
+        let received = tokio::time::timeout(RECEIVE_TIMEOUT, read(request.into_body(), &self.long)).await;
+        let (text, _permit) = received.map_err(timed_out)??;
+
         let decoded =
             self.decoding(move || Ok::<_, RegistryError>((Digest::of(&text), ManifestContent::read(&text)?, text)));
         let (digest, content, text) = decoded.await??;
@@ -133,23 +141,28 @@ impl<N: NameStore> Registry<N> {
         if !content_type.is_empty() && content_type != content.media_type {
             return Err(invalid(format!("it was sent as {content_type}, and is {}", content.media_type)));
         }
+
         let name = repository.name(reference).ok_or_else(|| {
             let rule = "a tag is 1 to 128 letters, digits and _ . - and begins with a letter, a digit or _";
             invalid(format!("{reference:?} names no image: {rule}"))
         })?;
+
         self.must_have(repository, content.blobs.iter().chain(&content.manifests).cloned().collect()).await?;
         self.store_manifest(repository, &digest, text).await?;
         if !content.manifests.is_empty() {
             // A name grants access to everything it references, and a child manifest may have been uploaded as an
             // unchecked blob.
-            let (store, root) = (self.store.clone(), digest.clone());
+            let store = self.store.clone();
+            let root = digest.clone();
             let below = self.decoding(move || store.closure(&root)).await?;
             let below = below.map_err(|error| invalid(error.to_string()))?;
             self.must_have(repository, (*below).clone()).await?;
         }
+
         let entry = NameEntry { name, manifest: digest.clone() };
         self.names.put(entry).await.map_err(|reason| RegistryError::new(ErrorCode::Unavailable, reason))?;
         self.adopt(repository, &content.manifests).await?;
+
         let location = format!("/v2/{}/manifests/{digest}", repository.path);
         let mut response = Response::builder()
             .status(StatusCode::CREATED)
@@ -180,8 +193,11 @@ impl<N: NameStore> Registry<N> {
         digest: &Digest,
         text: Vec<u8>,
     ) -> Result<(), RegistryError> {
-        let (store, held, family, manifest) =
-            (self.store.clone(), self.held.clone(), repository.family.clone(), digest.clone());
+        let store = self.store.clone();
+        let held = self.held.clone();
+        let family = repository.family.clone();
+        let manifest = digest.clone();
+
         blocking(move || {
             check_free_space(&store, text.len())?;
             let _writing = store.writing();
@@ -221,6 +237,7 @@ impl<N: NameStore> Registry<N> {
             Reference::Digest(digest) => entry.manifest == *digest,
         };
         let names: Vec<&ImageName> = contents.entries.iter().filter(is_meant).map(|entry| &entry.name).collect();
+
         if names.is_empty() {
             return match reference {
                 Reference::Digest(digest) if contents.has(digest) => {
@@ -229,6 +246,7 @@ impl<N: NameStore> Registry<N> {
                 _ => Err(unknown(repository, reference)),
             };
         }
+
         for name in names {
             self.forget(name).await?;
         }

@@ -44,13 +44,17 @@ impl<N: NameStore> Registry<N> {
             Method::DELETE => return self.delete_blob(repository, blob).await,
             _ => return Err(RegistryError::new(ErrorCode::Unsupported, "a blob supports GET, HEAD and DELETE")),
         }
-        let (store, digest) = (self.store.clone(), blob.clone());
+
+        let store = self.store.clone();
+        let digest = blob.clone();
         let mut file = blocking(move || store.open_blob(&digest)).await??;
         let length =
             file.metadata().map_err(|error| RegistryError::new(ErrorCode::Unavailable, error.to_string()))?.len();
+
         let range = parse_range(headers.get(RANGE).and_then(|value| value.to_str().ok()), length);
         let range =
             range.map_err(|()| RegistryError::new(ErrorCode::NoSuchRange, format!("the blob has {length} bytes")))?;
+
         let mut response = Response::builder()
             .header(CONTENT_TYPE, "application/octet-stream")
             .header(ACCEPT_RANGES, "bytes")
@@ -59,6 +63,7 @@ impl<N: NameStore> Registry<N> {
             let content_range = format!("bytes {}-{}/{length}", range.start, range.end - 1);
             response = response.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, content_range);
         }
+
         let range = range.unwrap_or(0..length);
         let sent = range.end - range.start;
         let content = match *method {
@@ -69,6 +74,7 @@ impl<N: NameStore> Registry<N> {
                 file_body(file, sent)
             }
         };
+
         let response = response.header(CONTENT_LENGTH, sent).body(content);
         response.map_err(|error| RegistryError::new(ErrorCode::Unavailable, error.to_string()))
     }

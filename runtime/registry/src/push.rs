@@ -87,6 +87,7 @@ impl<N: NameStore> Registry<N> {
                 return created(repository, &blob);
             }
         }
+
         let monolithic = value(&query, "digest").map(|text| digest(&text)).transpose()?;
         let store = self.store.clone();
         let upload = blocking(move || {
@@ -95,13 +96,14 @@ impl<N: NameStore> Registry<N> {
         });
         let upload = upload.await??;
         let id = self.uploads.begin(&repository.family, upload, Instant::now())?;
+
         match monolithic {
             None => upload_status(StatusCode::ACCEPTED, repository, &id, 0),
             Some(blob) => {
-                let kept = self.finish_upload(repository, &id, request, &blob).await;
+                let finished = self.finish_upload(repository, &id, request, &blob).await;
                 // A monolithic upload cannot be resumed.
                 self.uploads.end(&id);
-                kept
+                finished
             }
         }
     }
@@ -153,11 +155,15 @@ impl<N: NameStore> Registry<N> {
         let mut open = self.uploads.receive(id, open, request.into_body()).await?;
         let upload = open.take();
         self.uploads.end(id);
+
         let Some(upload) = upload else {
             return Err(RegistryError::new(ErrorCode::BlobUploadUnknown, "the upload has ended; start it again"));
         };
-        let (store, held, family, digest) =
-            (self.store.clone(), self.held.clone(), repository.family.clone(), blob.clone());
+
+        let store = self.store.clone();
+        let held = self.held.clone();
+        let family = repository.family.clone();
+        let digest = blob.clone();
         blocking(move || {
             let _writing = store.writing();
             upload.commit(&digest)?;
@@ -165,6 +171,7 @@ impl<N: NameStore> Registry<N> {
             Ok::<_, skiff_runtime::Error>(())
         })
         .await??;
+
         created(repository, blob)
     }
 }

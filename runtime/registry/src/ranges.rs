@@ -12,7 +12,8 @@ pub fn parse_range(header: Option<&str>, length: u64) -> Result<Option<Range<u64
     let Some((first, last)) = header.and_then(|text| text.trim().strip_prefix("bytes=")?.split_once('-')) else {
         return Ok(None);
     };
-    let (first, last) = (first.trim(), last.trim());
+    let first = first.trim();
+    let last = last.trim();
     let number = |text: &str| text.parse::<u64>().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
     let range = match (number(first), number(last)) {
         (Some(first), None) if last.is_empty() => first..length,
@@ -27,7 +28,8 @@ pub fn parse_range(header: Option<&str>, length: u64) -> Result<Option<Range<u64
 pub fn parse_content_range(header: &str) -> Option<(u64, u64)> {
     let text = header.trim().trim_start_matches("bytes").trim_start_matches(['=', ' ']);
     let (first, last) = text.split('/').next()?.split_once('-')?;
-    let (first, last): (u64, u64) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    let first: u64 = first.trim().parse().ok()?;
+    let last: u64 = last.trim().parse().ok()?;
     Some((first, last.checked_sub(first)?.checked_add(1)?))
 }
 

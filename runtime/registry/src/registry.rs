@@ -44,7 +44,8 @@ impl RepositoryContents {
 impl<N: NameStore> Registry<N> {
     /// `held` tracks the blobs that garbage collection must skip.
     pub fn new(store: ImageStore, names: N, held: PendingBlobs) -> Registry<N> {
-        let (long, decoding) = (Semaphore::new(LONG_MAX), Arc::new(Semaphore::new(DECODING_MAX)));
+        let long = Semaphore::new(LONG_MAX);
+        let decoding = Arc::new(Semaphore::new(DECODING_MAX));
         Registry { store, names, held, uploads: Uploads::default(), long, decoding }
     }
 
@@ -73,7 +74,10 @@ impl<N: NameStore> Registry<N> {
     pub(crate) async fn missing(&self, family: &str, blobs: BTreeSet<Digest>) -> Result<Option<Digest>, RegistryError> {
         let is_new = |blob: &Digest| !self.held.has(family, blob) && self.store.blob_bytes(blob).is_some();
         let contents = if blobs.iter().any(is_new) { Some(self.contents(family).await?) } else { None };
-        let (store, held, family) = (self.store.clone(), self.held.clone(), family.to_owned());
+
+        let store = self.store.clone();
+        let held = self.held.clone();
+        let family = family.to_owned();
         blocking(move || {
             // The guard blocks collection until the blobs are held.
             let _writing = store.writing();

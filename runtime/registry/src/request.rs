@@ -106,6 +106,7 @@ impl Route {
                 RegistryError::new(ErrorCode::NameInvalid, format!("{name:?} is not a repository name: {rule}"))
             })
         };
+
         match parts.as_slice() {
             ["v2"] | ["v2", ""] => Ok(Route::Version),
             ["v2", "_catalog"] => Ok(Route::Catalog),

@@ -115,7 +115,8 @@ impl Uploads {
 
     /// Appends a body. Received bytes are retained even if the client disconnects.
     pub async fn receive(&self, id: &str, open: LockedUpload, body: Body) -> Result<LockedUpload, RegistryError> {
-        let (uploads, id) = (self.clone(), id.to_owned());
+        let uploads = self.clone();
+        let id = id.to_owned();
         // Use a separate task, because the request is cancelled with its connection.
         let received = tokio::spawn(async move { uploads.take(&id, open, body).await });
         received
@@ -124,28 +125,28 @@ impl Uploads {
     }
 
     async fn take(&self, id: &str, mut open: LockedUpload, mut body: Body) -> Result<LockedUpload, RegistryError> {
-        let (mut pieces, mut bytes) = (Vec::<Bytes>::new(), 0);
+        let mut pieces = Vec::<Bytes>::new();
+        let mut bytes = 0;
         loop {
-            let broken = |reason: String| Some(RegistryError::new(ErrorCode::BlobUploadInvalid, reason));
-            let (piece, ended) = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
-                Ok(Some(Ok(frame))) => (frame.into_data().ok(), None),
-                Ok(None) => (None, Some(None)),
-                Ok(Some(Err(error))) => (None, Some(broken(format!("the body was interrupted: {error}")))),
-                Err(_) => (
-                    None,
-                    Some(broken("timed out waiting for data; query the upload's offset and resume from there".into())),
-                ),
+            let broken = |reason: String| Some(Err(RegistryError::new(ErrorCode::BlobUploadInvalid, reason)));
+            let outcome = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
+                Ok(Some(Ok(frame))) => {
+                    let piece = frame.into_data().ok();
+                    bytes += piece.as_ref().map_or(0, Bytes::len);
+                    pieces.extend(piece);
+                    None
+                }
+                Ok(None) => Some(Ok(())),
+                Ok(Some(Err(error))) => broken(format!("the body was interrupted: {error}")),
+                Err(_) => broken("timed out waiting for data; query the upload's offset and resume from there".into()),
             };
-            bytes += piece.as_ref().map_or(0, Bytes::len);
-            pieces.extend(piece);
-            if bytes >= PIECE_BYTES || ended.is_some() {
+
+            if bytes >= PIECE_BYTES || outcome.is_some() {
                 open = self.write(id, open, std::mem::take(&mut pieces)).await?;
                 bytes = 0;
             }
-            match ended {
-                Some(Some(failure)) => return Err(failure),
-                Some(None) => return Ok(open),
-                None => {}
+            if let Some(outcome) = outcome {
+                return outcome.map(|()| open);
             }
         }
     }
@@ -160,6 +161,7 @@ impl Uploads {
                 format!("a blob has at most {BLOB_BYTES_MAX} bytes"),
             ));
         }
+
         let written = tokio::task::spawn_blocking(move || {
             if more > 0 {
                 check_free_space(upload.store(), more)?;
@@ -167,6 +169,7 @@ impl Uploads {
             pieces.iter().try_for_each(|piece| upload.write(piece))?;
             Ok::<_, RegistryError>(upload)
         });
+
         match written.await {
             Ok(Ok(upload)) => *open = Some(upload),
             Ok(Err(failure)) => {
@@ -177,6 +180,7 @@ impl Uploads {
                 return Err(RegistryError::new(ErrorCode::Unavailable, format!("the write task failed: {error}")));
             }
         }
+
         if let Some(session) = self.sessions().get_mut(id) {
             session.touched = Instant::now();
         }

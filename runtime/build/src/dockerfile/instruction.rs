@@ -121,7 +121,8 @@ fn kind(text: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<K
     if rest.is_empty() && KNOWN.split(", ").any(|known| known == name) {
         return Err(format!("{name} needs at least one argument"));
     }
-    let one = || Ok(rest.to_owned());
+
+    let verbatim = || Ok(rest.to_owned());
     match name.as_str() {
         "FROM" => from(rest, escape),
         "ARG" => split(rest, escape).into_iter().map(argument).collect::<ParseResult<_>>().map(Kind::Arg),
@@ -135,10 +136,10 @@ fn kind(text: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<K
             Some(Ok(words)) if !words.is_empty() => Ok(Kind::Shell(words)),
             _ => Err("SHELL has the JSON form only: SHELL [\"/bin/bash\", \"-c\"]".into()),
         },
-        "WORKDIR" => one().map(Kind::Workdir),
-        "USER" => one().map(Kind::User),
-        "STOPSIGNAL" => one().map(Kind::StopSignal),
-        "MAINTAINER" => one().map(Kind::Maintainer),
+        "WORKDIR" => verbatim().map(Kind::Workdir),
+        "USER" => verbatim().map(Kind::User),
+        "STOPSIGNAL" => verbatim().map(Kind::StopSignal),
+        "MAINTAINER" => verbatim().map(Kind::Maintainer),
         "EXPOSE" => Ok(Kind::Expose(split(rest, escape))),
         "VOLUME" => json(rest).unwrap_or_else(|| Ok(split(rest, escape))).map(Kind::Volume),
         "HEALTHCHECK" => healthcheck(rest, escape).map(Kind::Healthcheck),
@@ -229,6 +230,7 @@ fn run(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Ru
             _ => return Err(unknown("RUN", &name, "--mount, --network")),
         }
     }
+
     match &run.command {
         Command::Exec(words) if words.is_empty() => Err("RUN has no program".into()),
         Command::Exec(_) if !run.documents.is_empty() => Err("a here-document needs the shell form of RUN".into()),
@@ -241,17 +243,18 @@ fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, add: bool) -> Pa
     let instruction = if add { "ADD" } else { "COPY" };
     let (flags, rest) = flags(rest, escape);
     let mut copy = Copy { add, documents, ..Copy::default() };
+
     for (name, value) in flags {
-        let truth = || parse_bool(&name, value.as_deref());
+        let as_bool = || parse_bool(&name, value.as_deref());
         match (name.as_str(), value.clone()) {
             ("chown", Some(value)) => copy.chown = Some(value),
             ("chmod", Some(value)) => copy.chmod = Some(value),
             ("exclude", Some(value)) => copy.exclude.push(value),
-            ("link", _) => copy.link = truth()?,
+            ("link", _) => copy.link = as_bool()?,
             ("from", Some(value)) if !add => copy.from = Some(unquoted(&value)).filter(|name| !name.is_empty()),
-            ("parents", _) if !add => copy.parents = truth()?,
+            ("parents", _) if !add => copy.parents = as_bool()?,
             ("checksum", Some(value)) if add => copy.checksum = Some(value),
-            ("unpack", _) if add => copy.unpack = Some(truth()?),
+            ("unpack", _) if add => copy.unpack = Some(as_bool()?),
             ("keep-git-dir", _) if add => {
                 return Err("--keep-git-dir is not supported: ADD fetches no repositories".into());
             }
@@ -259,6 +262,7 @@ fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, add: bool) -> Pa
             _ => return Err(unknown("COPY", &name, "--from, --chown, --chmod, --exclude, --link, --parents")),
         }
     }
+
     let mut words = json(rest).unwrap_or_else(|| Ok(split(rest, escape)))?;
     copy.target = words.pop().unwrap_or_default();
     // Here-document markers appear among the sources.
@@ -278,6 +282,7 @@ fn healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
     if !word.eq_ignore_ascii_case("cmd") || line.is_empty() {
         return Err("HEALTHCHECK requires NONE, or CMD and a command".into());
     }
+
     let mut check = Healthcheck {
         command: command(line)?,
         interval: None,
@@ -307,6 +312,7 @@ fn healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
             }
         }
     }
+
     Ok(Some(check))
 }
 

@@ -50,10 +50,12 @@ pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
         let message = format!("{file} has {} bytes, more than the {FILE_BYTES_MAX} that are read", bytes.len());
         return Err(Error::new(format!("{message}: put data into files of the context and COPY them")));
     }
+
     let (text, has_invalid_bytes) = decode(file, bytes)?;
     let rows = text.split('\n').map(|row| row.trim_end_matches('\r')).collect();
     let mut reader = Reader { file, rows, at: 0, escape: '\\' };
     reader.directives()?;
+
     let mut lines = Vec::new();
     while let Some(line) = reader.next()? {
         if lines.len() == INSTRUCTIONS_MAX {
@@ -66,6 +68,7 @@ pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
         }
         lines.push(line);
     }
+
     Ok(Lines { escape: reader.escape, lines })
 }
 
@@ -108,6 +111,7 @@ impl<'a> Reader<'a> {
             if seen.contains(&name) {
                 return fail(format!("the directive {name} is already set; remove one of them"));
             }
+
             match (name.as_str(), value) {
                 ("escape", "\\") => {}
                 ("escape", "`") => self.escape = '`',
@@ -121,6 +125,7 @@ impl<'a> Reader<'a> {
             seen.push(name);
             self.at += 1;
         }
+
         Ok(())
     }
 
@@ -128,9 +133,11 @@ impl<'a> Reader<'a> {
         while self.row().is_some_and(|row| row.trim().is_empty() || is_comment(row)) {
             self.at += 1;
         }
+
         let Some(row) = self.row() else { return Ok(None) };
         let place = self.place(self.at);
         self.at += 1;
+
         let (mut text, mut is_continued) = self.continued(row.trim_start());
         while is_continued && let Some(row) = self.row() {
             self.at += 1;
@@ -142,6 +149,7 @@ impl<'a> Reader<'a> {
             text.push_str(&part);
             is_continued = more;
         }
+
         let mut documents = Vec::new();
         if takes_documents(&text) {
             text = self.join_markers(text);
@@ -150,6 +158,7 @@ impl<'a> Reader<'a> {
         for document in &mut documents {
             self.fill(document, &place)?;
         }
+
         Ok(Some(Line { place, text, documents }))
     }
 

@@ -6,6 +6,7 @@ pub fn split(text: &str, escape: char) -> Vec<String> {
     let mut word = String::new();
     let mut quote = None;
     let mut chars = text.chars();
+
     while let Some(c) = chars.next() {
         match quote {
             None if c.is_whitespace() => {
@@ -18,12 +19,14 @@ pub fn split(text: &str, escape: char) -> Vec<String> {
             Some(open) if c == open => quote = None,
             _ => {}
         }
+
         word.push(c);
         // Single quotes disable escapes.
         if c == escape && quote != Some('\'') {
             word.extend(chars.next());
         }
     }
+
     if !word.is_empty() {
         words.push(word);
     }

@@ -61,6 +61,7 @@ pub async fn handle<B: AsRef<[u8]>, E: std::fmt::Display>(
 ) -> anyhow::Result<MachineStatus> {
     let files = Files::of_this_process()?;
     let own = tokio::task::spawn_blocking(running_sha256).await?.context("reading the running binary")?;
+
     match action.split('/').collect::<Vec<_>>()[..] {
         ["status"] => {}
         ["stage", sha256] => stage::receive(&files, sha256, body).await?,
@@ -76,6 +77,7 @@ pub async fn handle<B: AsRef<[u8]>, E: std::fmt::Display>(
         ["clean"] => {}
         _ => bail!("unknown upgrade request {action:?}"),
     }
+
     Ok(MachineStatus {
         version: crate::process::version().into(),
         architecture: std::env::consts::ARCH.into(),
@@ -100,7 +102,9 @@ fn running_sha256() -> std::io::Result<&'static str> {
     if let Some(known) = SHA256.get() {
         return Ok(known);
     }
-    let (mut file, mut hash, mut buffer) = (std::fs::File::open(RUNNING)?, Sha256::new(), vec![0; 1 << 16]);
+    let mut file = std::fs::File::open(RUNNING)?;
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 1 << 16];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(SHA256.get_or_init(|| hex::encode(hash.finalize()))),

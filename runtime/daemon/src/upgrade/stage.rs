@@ -19,7 +19,8 @@ pub async fn receive<B: AsRef<[u8]>, E: std::fmt::Display>(
     sha256: &str,
     body: impl Stream<Item = Result<B, E>> + Unpin,
 ) -> anyhow::Result<()> {
-    let (partial, path) = (files.dir.join("partial"), files.binary(sha256)?);
+    let partial = files.dir.join("partial");
+    let path = files.binary(sha256)?;
     std::fs::create_dir_all(&files.dir).with_context(|| format!("creating {}", files.dir.display()))?;
     let _lock = files.lock().await?;
     let stored = async {
@@ -37,7 +38,8 @@ async fn write<B: AsRef<[u8]>, E: std::fmt::Display>(
     mut body: impl Stream<Item = Result<B, E>> + Unpin,
 ) -> anyhow::Result<String> {
     let file = tokio::fs::File::create(path).await?;
-    let (mut file, mut hash) = (tokio::io::BufWriter::with_capacity(1 << 20, file), Sha256::new());
+    let mut file = tokio::io::BufWriter::with_capacity(1 << 20, file);
+    let mut hash = Sha256::new();
     while let Some(chunk) = timeout(STALL_TIMEOUT, body.next()).await.context("the transfer stalled")? {
         let chunk = chunk.map_err(|error| anyhow!("the transfer failed: {error}"))?;
         hash.update(&chunk);

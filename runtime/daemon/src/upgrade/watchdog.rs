@@ -53,24 +53,28 @@ fn run(pid: Pid, timeout: Duration, service: &[OsString]) -> anyhow::Result<()> 
     let files = Files::of_this_process()?;
     // The fork leaves the service no child to reap.
     nix::unistd::daemon(true, true).context("forking")?;
+
     // A zombie has no executable.
     let has_exited = || std::fs::read_link(format!("/proc/{pid}/exe")).is_err();
     wait(timeout, || has_exited() || !files.trial().exists());
     if std::fs::remove_file(files.trial()).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
         return Ok(());
     }
+
     let reason = match has_exited() {
         true => "the new binary exited".to_owned(),
         false => format!("the new binary was not confirmed as healthy within {} s", timeout.as_secs()),
     };
     tracing::warn!("upgrade: {reason}; returning to {}", files.installed.display());
     let _ = std::fs::write(files.failure(), reason);
+
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         if !has_exited() {
             let _ = kill(pid, signal);
             wait(STOP_TIMEOUT, has_exited);
         }
     }
+
     if service.is_empty() {
         return Ok(());
     }
