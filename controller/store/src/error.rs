@@ -91,3 +91,22 @@ pub enum WatchError {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct UnknownKey(pub(crate) String);
+
+/// Why a member's replica has stopped for good.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Failure {
+    #[error(
+        "{REMOVED}, according to {witness}. To add it again, set its store aside (on a server: `skiff start-empty \
+         server`) and start it with --join"
+    )]
+    Removed { witness: String },
+    /// A copy of the member's data directory runs on another machine.
+    #[error("this member already runs at {address}")]
+    Duplicate { address: String },
+    /// The disk has failed, or an invariant is broken.
+    #[error("{0}")]
+    Broken(String),
+}
+
+/// The gRPC message that tells a member of its removal. It is part of the peer protocol, and must not change.
+pub(crate) const REMOVED: &str = "this member was removed from the store's group";

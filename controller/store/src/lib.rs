@@ -63,7 +63,7 @@ mod start;
 mod types;
 
 pub use config::{Config, Limits, Peer, has_data, lock_out_old_releases};
-pub use error::{Error, MemberCode, UnknownKey, WatchError};
+pub use error::{Error, Failure, MemberCode, UnknownKey, WatchError};
 pub use group::membership::MemberChange;
 pub use group::purge::PurgeError;
 pub use offline::{

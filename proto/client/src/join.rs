@@ -30,7 +30,7 @@ pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow
         };
 
         let error = grpc::status_to_error(addr, &status);
-        if status.code() == tonic::Code::FailedPrecondition || format!("{error:#}").contains("another cluster") {
+        if status.code() == tonic::Code::FailedPrecondition || skiff_identity::is_other_cluster(&status) {
             return Err(error);
         }
 

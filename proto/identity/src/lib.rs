@@ -28,7 +28,9 @@ pub use crypto::{install_crypto, provider};
 pub use csr::CsrSubject;
 pub use redacted::Redacted;
 pub use reloadable::ReloadableCert;
-pub use tls::{client, client_with, insecure_client, joining_client, server, server_name, server_with};
+pub use tls::{
+    client, client_with, insecure_client, is_other_cluster, joining_client, server, server_name, server_with,
+};
 pub use token::{Role, Token, random_text};
 pub use trust::Trust;
 

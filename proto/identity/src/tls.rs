@@ -82,6 +82,20 @@ struct HashVerifier {
     provider: Arc<CryptoProvider>,
 }
 
+fn other_cluster() -> rustls::Error {
+    rustls::Error::General("this server belongs to another cluster than the token: its CA hash differs".into())
+}
+
+/// Whether the cause of an error is that a [`joining_client`] has met the server of another cluster.
+pub fn is_other_cluster(error: &(dyn std::error::Error + 'static)) -> bool {
+    // The source of an I/O error is not the error that it wraps, but that one's source.
+    let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+    match wrapped {
+        Some(wrapped) => is_other_cluster(wrapped),
+        None => error.downcast_ref() == Some(&other_cluster()) || error.source().is_some_and(is_other_cluster),
+    }
+}
+
 impl ServerCertVerifier for HashVerifier {
     fn verify_server_cert(
         &self,
@@ -91,9 +105,8 @@ impl ServerCertVerifier for HashVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let ours = intermediates.iter().find(|c| hex::encode(Sha256::digest(c)) == self.ca_hash).ok_or_else(|| {
-            rustls::Error::General("this server belongs to another cluster than the token: its CA hash differs".into())
-        })?;
+        let ours =
+            intermediates.iter().find(|c| hex::encode(Sha256::digest(c)) == self.ca_hash).ok_or_else(other_cluster)?;
         let mut roots = RootCertStore::empty();
         roots.add(ours.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
@@ -158,6 +171,10 @@ mod tests {
         handshake(joining(), serve(&ours)).unwrap();
         let refused = handshake(joining(), serve(&theirs)).unwrap_err();
         assert!(refused.contains("another cluster"), "{refused}");
+
+        let wrap = |error: rustls::Error| std::io::Error::other(std::io::Error::other(error));
+        assert!(is_other_cluster(&wrap(other_cluster())));
+        assert!(!is_other_cluster(&wrap(rustls::Error::DecryptError)));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! other therefore exchange addresses directly, and one working address in either direction is enough. An address is
 //! used only after the member has reported it under its own key, and only if that member no longer runs at its old one.
 
+use crate::error::Failure;
 use crate::peers::transport;
 use crate::serving::store::Store;
 use crate::types::MemberId;
@@ -19,13 +20,14 @@ const SILENCE: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(750);
 /// Includes the probe that the other member may send first.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The reason that a duplicate gives for stopping, followed by an address.
-const DUPLICATE: &str = "this member already runs at ";
 
 impl Store {
     /// Returns the address of the other machine, if this member stopped because it also runs there.
     pub fn duplicate_address(&self) -> Option<String> {
-        self.failure().borrow().as_deref()?.strip_prefix(DUPLICATE).map(String::from)
+        match self.failure().borrow().as_ref()? {
+            Failure::Duplicate { address } => Some(address.clone()),
+            _ => None,
+        }
     }
 
     /// Returns the known address of a member that claims another one, if it still runs there.
@@ -71,7 +73,7 @@ impl Store {
         };
 
         if !response.duplicate_addr.is_empty() {
-            self.shared().fail(format!("{DUPLICATE}{}", response.duplicate_addr));
+            self.shared().fail(Failure::Duplicate { address: response.duplicate_addr });
         } else if self.has_moved(response.id, &response.peer_addr).await {
             self.transport().learn_address(response.id, response.peer_addr);
         }

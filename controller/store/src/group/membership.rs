@@ -2,8 +2,8 @@
 //! Members announce themselves at startup, and stop once removed.
 
 use crate::command::{CommandKind, member_from_pb, member_to_pb};
+use crate::error::Failure;
 use crate::error::{Error, MemberCode};
-use crate::peers::keys::{REMOVED, removed};
 use crate::peers::transport;
 use crate::serving::store::{REQUEST_TIMEOUT, Store};
 use crate::types::*;
@@ -77,7 +77,7 @@ impl Store {
     }
 
     fn stopped_for_removal(&self) -> bool {
-        self.failure().borrow().as_ref().is_some_and(|reason| reason.starts_with(REMOVED))
+        matches!(*self.failure().borrow(), Some(Failure::Removed { .. }))
     }
 
     async fn forward_change(&self, leader: MemberId, change: &MemberChange) -> Result<(), Error> {
@@ -145,7 +145,7 @@ impl Store {
             // Only the leader accepts it.
             let Some(response) = result.ok().and_then(Result::ok).map(tonic::Response::into_inner) else { continue };
             if response.code == MemberCode::NotFound.as_str() {
-                return self.shared().fail(removed(&format!("member {:x}", other.id)));
+                return self.shared().fail(Failure::Removed { witness: format!("member {:x}", other.id) });
             }
             if !response.refused {
                 return;
@@ -174,7 +174,7 @@ pub async fn stop_when_removed(store: Store) -> TaskResult {
         };
 
         if belonged && !belongs {
-            store.shared().fail(removed("its own log"));
+            store.shared().fail(Failure::Removed { witness: "its own log".into() });
             return Ok(());
         }
         belonged = belongs;

@@ -4,19 +4,10 @@
 //! another joined, but must still accept its messages if it leads. An unknown key may therefore act as any member that
 //! has no recorded key. Keys of removed members are remembered.
 
+use crate::error::REMOVED;
 use crate::types::{Member, MemberId};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
-
-/// The error sent to a removed member.
-pub const REMOVED: &str = "this member was removed from the store's group";
-
-/// The reason that a removed member gives for stopping.
-pub(crate) fn removed(source: &str) -> String {
-    format!(
-        "{REMOVED}, according to {source}. To add it again, set its store aside (on a server: `skiff start-empty server`) and start it with --join"
-    )
-}
 
 /// The [`key_hash`] of a request's client certificate, if keys identify members.
 #[derive(Clone, Debug)]

@@ -2,7 +2,8 @@
 //! members.
 
 use crate::command::{CommandKind, Proposal, member_to_pb};
-use crate::peers::keys::{KeyBindings, PeerKey, REMOVED};
+use crate::error::REMOVED;
+use crate::peers::keys::{KeyBindings, PeerKey};
 use crate::raft::replica::Input;
 use crate::raft::shared::Shared;
 use crate::serving::store::Store;

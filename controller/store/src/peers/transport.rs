@@ -6,9 +6,8 @@
 
 use crate::command::member_to_pb;
 use crate::error::MemberCode;
+use crate::error::{Failure, REMOVED};
 use crate::peers::addresses::ReportedAddresses;
-use crate::peers::keys::REMOVED;
-use crate::peers::keys::removed;
 use crate::peers::tls::PeerTls;
 use crate::raft::replica::{Input, is_snapshot};
 use crate::raft::shared::{Outbox, Shared};
@@ -275,7 +274,7 @@ async fn send_messages(
 
         let Some(shared) = shared.upgrade() else { return };
         if failure.as_ref().is_some_and(|s| s.code() == tonic::Code::PermissionDenied && s.message() == REMOVED) {
-            return shared.fail(removed(&format!("member {to:x} at {addr}")));
+            return shared.fail(Failure::Removed { witness: format!("member {to:x} at {addr}") });
         }
 
         let failure = failure.map(|status| describe_status(&status));
@@ -505,7 +504,7 @@ pub async fn join(
                 Err(e) => {
                     problem = format!("{addr}: {}", describe_status(&e));
                     // In TLS 1.3 a rejected client often sees only a closed connection.
-                    if std::error::Error::source(&e).is_some() && !problem.contains("refused") {
+                    if std::error::Error::source(&e).is_some() && !is_connection_refused(&e) {
                         problem.push_str(" (do both sides use TLS for peers, with certificates from the same CA?)");
                     }
                 }
@@ -516,6 +515,12 @@ pub async fn join(
 
     let problem = format!("could not join the store: {problem}");
     Err(crate::error::Error::Member { id: member.id, code: MemberCode::Undecided, problem })
+}
+
+fn is_connection_refused(status: &tonic::Status) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+    io_errors.any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
 #[cfg(test)]

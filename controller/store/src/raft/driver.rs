@@ -12,6 +12,7 @@
 
 use crate::disk::dir_lock::DirLock;
 use crate::disk::log::{Log, is_full};
+use crate::error::Failure;
 use crate::raft::apply::{Applier, ApplyTask, apply_thread};
 use crate::raft::replica::{Input, Output, Persist, ReadAuthority, Replica};
 use crate::raft::shared::{FOREVER, LEASE_READ, Outbox, Shared, Wake};
@@ -55,8 +56,8 @@ pub fn start(
     let spawn = |name: &str, shared: Arc<Shared>, body: Box<dyn FnOnce() -> Result<(), String> + Send>| {
         let run = move || match std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)) {
             Ok(Ok(())) => {}
-            Ok(Err(reason)) => shared.fail(reason),
-            Err(_) => shared.fail("a broken invariant (see the panic message above)".into()),
+            Ok(Err(reason)) => shared.fail(Failure::Broken(reason)),
+            Err(_) => shared.fail(Failure::Broken("a broken invariant (see the panic message above)".into())),
         };
         std::thread::Builder::new().name(name.into()).stack_size(1 << 20).spawn(run)
     };

@@ -6,6 +6,7 @@ use crate::clock::Clock;
 use crate::command::Proposal;
 use crate::disk::files::Disk;
 use crate::error::Error;
+use crate::error::Failure;
 use crate::machine::Machine;
 use crate::serving::hub::Hub;
 use crate::serving::lessor::Lessor;
@@ -62,7 +63,7 @@ pub struct Shared {
     /// A lease may now expire earlier than expected.
     pub lessor_changed: Notify,
     /// Why the replica stopped, once it has.
-    pub failure: watch::Sender<Option<String>>,
+    pub failure: watch::Sender<Option<Failure>>,
     pub failed: AtomicBool,
     /// Commands of this process that wait for their outcome.
     pub pending: Mutex<PendingProposals>,
@@ -104,14 +105,19 @@ impl Shared {
         self.machine.read()
     }
 
+    /// The error of a request to a replica that has failed.
+    pub fn failure_error(&self) -> Error {
+        Error::Failed(self.failure.borrow().as_ref().map(Failure::to_string).unwrap_or_default())
+    }
+
     /// Stops the replica and fails all waiting requests. To its peers the member appears dead.
-    pub fn fail(&self, reason: String) {
+    pub fn fail(&self, reason: Failure) {
         tracing::error!(member = format_args!("{:x}", self.id), "the store's replica stopped: {reason}");
         self.failed.store(true, Ordering::Release);
         self.lease_until.store(0, Ordering::Release);
         self.failure.send_replace(Some(reason.clone()));
         let _ = self.inbox.send(Wake::Stop);
-        self.pending.lock().fail_all(&Error::Failed(reason));
+        self.pending.lock().fail_all(&Error::Failed(reason.to_string()));
         self.reads.lock().clear();
         self.hub.close();
     }

@@ -5,6 +5,7 @@
 
 use crate::command::{Command, CommandKind, Proposal};
 use crate::config::Limits;
+use crate::error::Failure;
 use crate::error::{Error, WatchError};
 use crate::injected;
 use crate::kv::sweep::Hasher;
@@ -149,7 +150,7 @@ impl Store {
     }
 
     /// Why the replica stopped; None while it runs.
-    pub fn failure(&self) -> watch::Receiver<Option<String>> {
+    pub fn failure(&self) -> watch::Receiver<Option<Failure>> {
         self.shared().failure.subscribe()
     }
 
@@ -368,7 +369,7 @@ impl Store {
         injected::check()?;
         let shared = self.shared();
         if shared.failed.load(Ordering::Acquire) {
-            return Err(Error::Failed(shared.failure.borrow().clone().unwrap_or_default()));
+            return Err(shared.failure_error());
         }
 
         let _slot = self.inner.writes.acquire().await.map_err(|_| Error::Stopped)?;
@@ -400,7 +401,7 @@ impl Store {
 
         // A failing replica drains the pending commands once, so one added after that is failed here.
         if shared.failed.load(Ordering::Acquire) {
-            return Err(Error::Failed(shared.failure.borrow().clone().unwrap_or_default()));
+            return Err(shared.failure_error());
         }
         outcome.await.unwrap_or(Err(Error::Stopped))
     }

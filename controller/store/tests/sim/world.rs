@@ -281,7 +281,7 @@ impl World {
 
     fn failed_if(&mut self, i: usize, result: Result<(), String>) {
         if let (Err(why), Some(run)) = (result, &self.nodes[i].run) {
-            run.shared.fail(why);
+            run.shared.fail(skiff_store::Failure::Broken(why));
         }
     }
 
