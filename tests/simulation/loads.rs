@@ -8,9 +8,9 @@ use crate::order::NAMESPACE;
 use crate::world::{Event, World};
 use jiff::SignedDuration;
 use skiff_api::status::Status;
-use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_apiserver::Select;
 use skiff_json::json;
+use skiff_objects::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_view::Key;
 use std::sync::{Arc, Mutex, PoisonError};
 

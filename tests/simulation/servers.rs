@@ -1,7 +1,7 @@
 //! Simulated control plane servers, each with a view (in-memory cluster cache) that lags the store. Leadership moves
 //! between them.
 
-use skiff_api::object::FeedEvent;
+use skiff_objects::feed::FeedEvent;
 use skiff_view::{Changes, Publisher, SharedView};
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -15,12 +15,13 @@ use crate::rng::Rng;
 use crate::servers::{SERVERS, Server};
 use crate::{claims, clients};
 use jiff::Timestamp;
-use skiff_api::object::{FeedEvent, Resource};
 use skiff_apiserver::feed::Feed;
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{
     ApiServer, Client, Clock, Config, Entropy, Environment, Select, TokenSigner, UsageSource, UserInfo,
 };
+use skiff_objects::feed::FeedEvent;
+use skiff_objects::object::Resource;
 use skiff_reconcile::Settings;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, VecDeque};

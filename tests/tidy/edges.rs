@@ -83,3 +83,18 @@ fn plain_cargo_test_covers_every_crate_of_the_binary() {
     let missing = folders.filter(|folder| !listed.contains(&format!("{folder:?}")));
     assert_no_faults(missing.map(|folder| format!("{folder} is not in default-members")).collect());
 }
+
+/// `skiff-api` is large and changes often. Code that only reads objects uses `skiff-objects`.
+#[test]
+fn a_change_to_the_api_rules_rebuilds_ten_crates_at_most() {
+    let tree = Tree::read();
+    let mut rebuilt = BTreeSet::from(["api"]);
+
+    while let Some(package) = tree.packages.iter().find(|package| {
+        let used = dependencies(&package.manifest, &["dependencies]"]);
+        !rebuilt.contains(name(&package.manifest)) && !used.is_disjoint(&rebuilt)
+    }) {
+        rebuilt.insert(name(&package.manifest));
+    }
+    assert!(rebuilt.contains("apiserver") && rebuilt.len() <= 10, "{rebuilt:?}");
+}

@@ -5,7 +5,7 @@
 pub const CYCLES: &[&[&str]] = &[
     // One type whose methods are spread over several files, and whose fields have types from those files.
     &["agent/node/src/link/mod.rs", "agent/node/src/link/status.rs"],
-    &["controller/apiserver/src/dialer/mod.rs", "controller/apiserver/src/dialer/service.rs"],
+    &["controller/apiserver/src/outbound/dialer/mod.rs", "controller/apiserver/src/outbound/dialer/service.rs"],
     &[
         "controller/reconcile/src/daemonset/eligibility.rs",
         "controller/reconcile/src/daemonset/mod.rs",
@@ -20,9 +20,9 @@ pub const CYCLES: &[&[&str]] = &[
     &["controller/reconcile/src/deployment/rolling.rs", "controller/reconcile/src/deployment/replica_sets.rs"],
     // Recursive data: schemas contain schemas, and CEL functions evaluate CEL values.
     &[
-        "proto/api/src/schema/constraints/mod.rs",
-        "proto/api/src/schema/constraints/numbers.rs",
-        "proto/api/src/schema/constraints/rules.rs",
+        "proto/api/src/crd/constraints/mod.rs",
+        "proto/api/src/crd/constraints/numbers.rs",
+        "proto/api/src/crd/constraints/rules.rs",
     ],
     &["proto/api/src/schema/mod.rs", "proto/api/src/schema/parse.rs"],
     &[
@@ -62,9 +62,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/compose/images.rs", &["Id", "Volumes", "rootfs"]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
-    ("controller/apiserver/src/endpoints/", &[]),
+    ("controller/apiserver/src/handlers/endpoints/", &[]),
     ("proto/api/src/aggregation/resources.rs", &[]),
-    ("controller/apiserver/src/aggregate/discovery.rs", &["serverRelativeURL"]),
+    ("controller/apiserver/src/components/aggregate/discovery.rs", &["serverRelativeURL"]),
     ("cli/src/commands/admin/token.rs", &["serverAddressByClientCIDRs", "serverAddress"]),
     ("cli/src/commands/shared/discovery.rs", &["singularResource", "responseKind.kind"]),
     // The Gateway API, whose kinds are defined on demand.
@@ -79,7 +79,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/kube/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),
     // Webhook review requests and responses.
     ("proto/api/src/admission/review.rs", &["patch"]),
-    ("proto/api/src/custom/conversion.rs", &["result.status", "result.message"]),
+    ("proto/api/src/crd/conversion.rs", &["result.status", "result.message"]),
     ("tests/bench/src/api/webhook.rs", &["request.uid"]),
     // A container's OCI state, and kube-proxy's health response.
     ("runtime/src/hooks.rs", &["pid"]),
@@ -90,11 +90,11 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/reconcile/src/external/harmless.rs", &[]),
     // JWT claims.
     ("agent/pods/src/steps/token_renewal.rs", &["iat"]),
-    ("controller/apiserver/src/auth/authenticate.rs", &["jti"]),
-    ("controller/apiserver/src/auth/jwt.rs", &["kid"]),
-    ("controller/apiserver/src/auth/oidc/", &[]),
-    ("controller/apiserver/src/dialer/kubeconfig.rs", &[]),
-    ("controller/apiserver/src/subresources/token.rs", &["warnafter", "node", "node.uid"]),
+    ("controller/apiserver/src/components/auth/authenticate.rs", &["jti"]),
+    ("controller/apiserver/src/config/jwt.rs", &["kid"]),
+    ("controller/apiserver/src/components/auth/oidc/", &[]),
+    ("controller/apiserver/src/outbound/dialer/kubeconfig.rs", &[]),
+    ("controller/apiserver/src/handlers/subresources/token.rs", &["warnafter", "node", "node.uid"]),
     ("proto/identity/src/kubeconfig.rs", &[]),
     ("cli/src/commands/admin/kubeconfig.rs", &["users", "contexts", "current-context"]),
     ("proto/client/src/kubeconfig/", &[]),

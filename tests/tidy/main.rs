@@ -14,6 +14,10 @@ mod tree;
 use std::collections::BTreeSet;
 use tree::Tree;
 
+/// The crates whose modules are layers, in every folder.
+const LAYERED_CRATES: [&str; 6] =
+    ["agent/pods", "cli", "controller/apiserver", "controller/server", "controller/store", "proto/api"];
+
 /// Fails with every fault at once.
 fn assert_no_faults(faults: Vec<String>) {
     assert!(faults.is_empty(), "\n  {}\n", faults.join("\n  "));
@@ -55,17 +59,20 @@ fn files_of_a_crate_have_no_import_cycle() {
 }
 
 #[test]
-fn folders_of_the_command_line_have_no_import_cycle() {
+fn folders_of_the_large_crates_have_no_import_cycle() {
     let tree = Tree::read();
-    let imports = cycles::imports(&tree, &tree.modules("cli/src/lib.rs"));
-    let folders: BTreeSet<_> = imports.keys().filter_map(|file| Some(&file[..=file.rfind('/')?])).collect();
-    assert!(folders.contains("cli/src/commands/"));
-
     let mut faults = Vec::new();
-    for folder in folders {
-        for cycle in cycles::cycles(&cycles::between_children(&imports, folder)) {
-            faults
-                .push(format!("in {folder}, {} import each other: move what they share below them", cycle.join(", ")));
+
+    for root in LAYERED_CRATES {
+        let imports = cycles::imports(&tree, &tree.modules(&format!("{root}/src/lib.rs")));
+        let folders: BTreeSet<_> = imports.keys().filter_map(|file| Some(&file[..=file.rfind('/')?])).collect();
+        assert!(folders.len() > 1, "{root} has no folders");
+
+        for folder in folders {
+            for cycle in cycles::cycles(&cycles::between_children(&imports, folder)) {
+                let modules = cycle.join(", ");
+                faults.push(format!("in {folder}, {modules} import each other: move what they share below them"));
+            }
         }
     }
     assert_no_faults(faults);

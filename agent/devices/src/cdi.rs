@@ -126,8 +126,9 @@ fn read(file: &Path) -> Result<Spec, String> {
 
     let opened = File::open(file).map_err(|error| error.to_string())?;
     let text = std::io::read_to_string(&opened).map_err(|error| error.to_string())?;
-    let spec: Spec =
-        skiff_json::from_str(&text).or_else(|_| skiff_api::yaml::from_str(&text)).map_err(|error| error.to_string())?;
+    let spec: Spec = skiff_json::from_str(&text)
+        .or_else(|_| skiff_objects::yaml::from_str(&text))
+        .map_err(|error| error.to_string())?;
 
     let dir = file.parent().unwrap_or(file);
     let is_protected = |metadata: &Metadata| metadata.uid() == 0 && metadata.mode() & 0o022 == 0;
@@ -245,7 +246,7 @@ mod tests {
             (0, "{kind: x/g, containerEdits: {env: [all], hooks: []}, devices: [{name: '0', containerEdits: {env: [zero]}}, {name: '1'}, {name: '2'}, {name: '3'}]}"),
             (0, "{kind: x/g, devices: [{name: '3'}, {name: t, containerEdits: {mounts: [{type: tmpfs}]}}]}"),
             (0, "{kind: x/h, containerEdits: {hooks: [{path: bin/true}]}, devices: [{name: '0'}]}"),
-        ].map(|(rank, text)| (rank, skiff_api::yaml::from_str::<Spec>(text).unwrap()));
+        ].map(|(rank, text)| (rank, skiff_objects::yaml::from_str::<Spec>(text).unwrap()));
         for (names, expect) in [
             ("x/g=0 x/g=1 x/g=0", r#"["all", "zero"]"#),
             ("x/g=2", r#"["newer"]"#),

@@ -3,8 +3,8 @@
 
 use crate::pb::dra::{Claim, Device};
 use serde::{Deserialize, Serialize};
-use skiff_api::devices::{DeviceId, allocated_devices, is_reserved};
 use skiff_json::Value;
+use skiff_objects::devices::{DeviceId, allocated_devices, is_reserved};
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -3,9 +3,9 @@
 use super::Options;
 use anyhow::Context as _;
 use jiff::Timestamp;
-use skiff_api::ingress::PORTS;
 use skiff_daemon::address::address_towards;
 use skiff_json::{Value, json};
+use skiff_objects::ingress::PORTS;
 use skiff_pods::{NodeCapacity, Pressure};
 use skiff_types::fencing::{FENCES, LEASES};
 use skiff_types::node_labels::is_restricted;

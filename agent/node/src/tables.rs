@@ -9,7 +9,7 @@ use imbl::OrdSet;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
-use skiff_api::network_policy::NetworkPolicy;
+use skiff_objects::network_policy::NetworkPolicy;
 use skiff_pods::{DesiredState, Key, ObjectMap};
 use skiff_proto::fleet::Object;
 use skiff_routing::annotations::Settings;

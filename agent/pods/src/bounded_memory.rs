@@ -20,9 +20,9 @@ use crate::spec::resources::NodeCapacity;
 use crate::spec::translate::{ContainerInputs, PodPaths};
 use crate::steps::volume_files::render;
 use crate::storage::projection::Sources;
-use crate::storage::volumes::{VolumeRoots, resolve_all};
 use crate::storage::{etc_files, mount_points};
 use crate::traits::EnsuredImage;
+use crate::volumes::{VolumeRoots, resolve_all};
 
 /// The budget for projected files, plus headroom.
 const PEAK_BYTES_MAX: isize = 80 << 20;
@@ -114,7 +114,7 @@ fn translate(pod: &Pod, desired: &DesiredState) -> bool {
     let (situation, node, tokens) = (DownwardContext::default(), NodeCapacity::default(), BTreeMap::new());
     let kubelet = KubeletDir("/k".into());
     let at = VolumeRoots {
-        var_log: &crate::storage::var_log::VarLog::Host("/l".into()),
+        var_log: &crate::volumes::var_log::VarLog::Host("/l".into()),
         own: Path::new("/o"),
         persistent: Path::new("/k"),
         kubelet: &kubelet,

@@ -9,7 +9,8 @@ use skiff_runtime::Runtime;
 use skiff_volumes::VolumeManager;
 use tokio::sync::{mpsc, watch};
 
-use crate::desired::{DesiredState, PodEvent, Report};
+use crate::desired::DesiredState;
+use crate::events::PodEvent;
 use crate::events::{EventRecorder, Occurrence};
 use crate::kept_logs::KeptLogs;
 use crate::life::addresses::PodIps;
@@ -20,15 +21,16 @@ use crate::life::lease::{Lease, LeaseHolder};
 use crate::logging::{self, FailureLimiter};
 use crate::pressure::conditions::PressureState;
 use crate::pressure::config::PressureConfig;
+use crate::report::Report;
 use crate::spec::bounds::ContainerDefaults;
 use crate::spec::ephemeral;
 use crate::spec::fields::DownwardContext;
 use crate::spec::resources::NodeCapacity;
 use crate::spec::translate::identity;
 use crate::storage::etc_files::ResolvConf;
-use crate::storage::var_log::VarLog;
-use crate::storage::volumes::VolumeRoots;
 use crate::traits::{ImageSource, NodeSource, PodIdentity, PodNetwork, RuntimeClasses, TokenSource};
+use crate::volumes::VolumeRoots;
+use crate::volumes::var_log::VarLog;
 
 /// Paths and node settings for the pod manager.
 #[derive(Debug, Clone)]

@@ -1,8 +1,30 @@
-//! Deduplicates and rate-limits pod events with [`skiff_api::correlator`].
+//! Deduplicates and rate-limits pod events with [`skiff_objects::correlator`].
 
-use crate::desired::PodEvent;
 use crate::traits::PodIdentity;
-use skiff_api::correlator::{Correlator, EventKey};
+use skiff_objects::correlator::{Correlator, EventKey};
+
+/// An event about a pod, or about the node if `name` is empty. Reasons match the kubelet's.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PodEvent {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    /// `spec.containers{web}`, or empty for the pod itself.
+    pub field_path: String,
+    /// `Warning` rather than `Normal`.
+    pub warning: bool,
+    /// `Pulled`, `Started`, `Unhealthy`, ...
+    pub reason: String,
+    pub message: String,
+    /// The series name, unique on this node. Repeated events reuse it.
+    pub series: String,
+    /// The number of occurrences, starting at 1.
+    pub count: u32,
+    /// The first occurrence, in milliseconds since the epoch.
+    pub first_ms: u64,
+    /// The last occurrence, in milliseconds since the epoch.
+    pub last_ms: u64,
+}
 
 /// A single event, before correlation.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,6 +13,19 @@
 //! pod object to runtime specs. The [`actor`] and its subtasks perform the actions. Networking, tokens and images are
 //! injected through traits. After a restart, the agent recovers from a small record per pod and the runtime's state.
 //!
+//! The modules are layers, and each imports only those below it:
+//!
+//! | Modules | Contents |
+//! |---|---|
+//! | `manager`, `actor` | One task for each pod |
+//! | `steps` | The actions of that task: preparing a pod, pulling images, and starting and killing containers |
+//! | `eviction` | Frees memory and disk space, and stops pods at a shutdown |
+//! | `data` | What outlives a pod: local volumes, Compose folders, their moves and restores, and the trash |
+//! | `context` | The configuration and the services that all tasks share |
+//! | `kept_logs`, `streams`, `storage`, `probes` | Logs, exec, a pod's files, and health checks |
+//! | `pressure`, `life` | Decisions: the node's conditions, and a pod's next step and status |
+//! | `spec`, `volumes` | The translation of a pod object to runtime specs |
+//!
 //! This crate does not talk to the API server and knows nothing about other nodes.
 //!
 //! # Invariants
@@ -39,8 +52,11 @@ mod actor;
 mod bounded_memory;
 mod catch_panic;
 mod context;
+mod data;
 mod desired;
 mod events;
+mod eviction;
+pub mod huge_pages;
 mod kept_logs;
 mod life;
 mod logging;
@@ -48,16 +64,25 @@ mod manager;
 pub mod metrics;
 mod objects;
 mod orphans;
+mod outcome;
 mod pressure;
 mod probes;
+mod report;
 mod spec;
 mod steps;
 mod storage;
 mod streams;
 mod traits;
+pub mod volumes;
 
 pub use context::{PodsConfig, PodsDeps};
-pub use desired::{DesiredState, PodEvent, Report};
+pub use data::folders::{FolderError, LocalFolders, SINGLE_FILE, has_data as folder_has_data};
+pub use data::local_volumes::{LocalVolumeError, LocalVolumes};
+pub use data::move_record::{Effect as MoveEffect, MoveRecord, State as MoveState};
+pub use data::moves::VolumeMoves;
+pub use data::restores::VolumeRestores;
+pub use desired::DesiredState;
+pub use events::PodEvent;
 pub use kept_logs::{KeptLogs, MergedLogs};
 pub use life::lease::Lease;
 pub use manager::PodManager;
@@ -68,6 +93,7 @@ pub use pressure::reserved::{InvalidReservation, Reserved};
 pub use pressure::signals::Memory;
 pub use pressure::soft::{GracePeriods, InvalidGracePeriods, SoftEviction};
 pub use pressure::thresholds::{InvalidBound, InvalidThresholds, Thresholds};
+pub use report::Report;
 pub use spec::bounds::ContainerDefaults;
 pub use spec::critical::is_static;
 pub use spec::fields::DownwardContext;
@@ -75,13 +101,6 @@ pub use spec::resources::{NodeCapacity, qos_class};
 pub use steps::images::{ImageLocks, RegistryImages};
 pub use storage::disk_usage::DiskUsage;
 pub use storage::etc_files::ResolvConf;
-pub use storage::folders::{FolderError, LocalFolders, SINGLE_FILE, has_data as folder_has_data};
-pub use storage::local_volumes::{LocalVolumeError, LocalVolumes};
-pub use storage::move_record::{Effect as MoveEffect, MoveRecord, State as MoveState};
-pub use storage::moves::VolumeMoves;
-pub use storage::restores::VolumeRestores;
-pub use storage::var_log::VarLog;
-pub use storage::volumes::claim as claim_of;
 pub use streams::directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
 pub use streams::logs::{LogRange, stream as read_log};
 pub use streams::relay::{ExecStream, Output};
@@ -90,3 +109,5 @@ pub use traits::{
     EnsuredImage, HostPort, ImageError, ImageSource, NodeError, NodeSource, PodIdentity, PodNetwork, PullPolicy,
     RuntimeClasses, TokenRequest, TokenSource,
 };
+pub use volumes::claim as claim_of;
+pub use volumes::var_log::VarLog;

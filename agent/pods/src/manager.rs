@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret};
-use skiff_api::reads::{self, PodReferences};
 use skiff_daemon::tasks::{TaskResult, Tasks};
+use skiff_objects::reads::{self, PodReferences};
 use skiff_runtime::Pod as RuntimePod;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -19,7 +19,13 @@ use tracing::Instrument as _;
 use crate::actor::{PodActor, PodInput};
 use crate::catch_panic::catch_panic;
 use crate::context::{Context, PodsConfig, PodsDeps};
-use crate::desired::{DesiredState, Report};
+use crate::data::local_volumes::LocalVolumes;
+use crate::data::moves::VolumeMoves;
+use crate::data::reclaim;
+use crate::data::restores::VolumeRestores;
+use crate::data::trash;
+use crate::desired::DesiredState;
+use crate::eviction::{limit_events, monitor, shutdown};
 use crate::kept_logs::{self, MergedLogs};
 use crate::life::allocation::AllocationLedger;
 use crate::life::record::PodRecord;
@@ -27,15 +33,10 @@ use crate::logging::name;
 use crate::objects::Key;
 use crate::orphans;
 use crate::pressure::conditions::PressureState;
-use crate::pressure::{limit_events, monitor, shutdown};
+use crate::report::Report;
 use crate::spec::critical::is_static;
 use crate::spec::translate::{PodPaths, identity};
 use crate::steps::mounts;
-use crate::storage::local_volumes::LocalVolumes;
-use crate::storage::moves::VolumeMoves;
-use crate::storage::reclaim;
-use crate::storage::restores::VolumeRestores;
-use crate::storage::trash;
 use crate::streams::directory::PodDirectory;
 
 /// Handle to the node's pod manager. Dropping it leaves the pods running.
@@ -102,10 +103,10 @@ impl PodManager {
         watchers.spawn("limit-events", |(ctx, pods)| limit_events::run(ctx, pods));
 
         let moves = Arc::new(VolumeMoves::new(ctx.clone()));
-        tasks.spawn("kept-layers", crate::storage::kept_layers::run);
+        tasks.spawn("kept-layers", crate::data::kept_layers::run);
         tasks.with(ctx.config.kept_logs.clone()).spawn("kept-logs", kept_logs::store::run);
         tasks.spawn("volume-trash", trash::run);
-        tasks.spawn("volume-restore-expiry", crate::storage::restores::run);
+        tasks.spawn("volume-restore-expiry", crate::data::restores::run);
         tasks.with(moves.clone()).spawn("abandoned-moves", async |moves| {
             Ok(tokio::task::spawn_blocking(move || moves.remove_abandoned()).await??)
         });

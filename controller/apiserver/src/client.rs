@@ -3,22 +3,22 @@
 //! Every call goes through the same pipeline as an external request: authorize, decode, default, admit, validate,
 //! compare-and-swap. Only HTTP and TLS are skipped.
 
-use crate::aggregate;
-use crate::auth::authorize;
-use crate::auth::rbac::Attributes;
-use crate::auth::user::UserInfo;
-use crate::call::{Body, Call};
-use crate::dispatch::{self, RequestParts};
-use crate::environment::Environment;
-use crate::http::request::{Query, RequestInfo};
-use crate::reply::Reply;
-use crate::request_log;
-use crate::request_trace::RequestTrace;
-use crate::state::State;
+use crate::components::aggregate;
+use crate::components::auth::authorize;
+use crate::components::auth::rbac::Attributes;
+use crate::components::auth::user::UserInfo;
+use crate::components::call::delete_options::{DeleteOptions, options_body};
+use crate::components::call::{Body, Call};
+use crate::components::write_loops::{self, Attempt, Target};
+use crate::config::environment::Environment;
+use crate::handlers::dispatch::{self, RequestParts};
+use crate::handlers::reply::Reply;
+use crate::handlers::request_log;
+use crate::handlers::request_trace::RequestTrace;
+use crate::handlers::state::State;
+use crate::handlers::watch::{WatchEvent, WatchStream};
+use crate::protocol::http::request::{Query, RequestInfo};
 use crate::storage::encode::Stored;
-use crate::verbs::delete_options::{DeleteOptions, options_body};
-use crate::verbs::watch::{WatchEvent, WatchStream};
-use crate::write_loops::{self, Attempt, Target};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use skiff_api::Kind;
@@ -59,10 +59,10 @@ pub enum PatchType {
 impl PatchType {
     fn media(self) -> &'static str {
         match self {
-            PatchType::Json => crate::verbs::patch::JSON,
-            PatchType::Merge => crate::verbs::patch::MERGE,
-            PatchType::Strategic => crate::verbs::patch::STRATEGIC,
-            PatchType::Apply { .. } => crate::verbs::patch::APPLY,
+            PatchType::Json => crate::handlers::verbs::patch::JSON,
+            PatchType::Merge => crate::handlers::verbs::patch::MERGE,
+            PatchType::Strategic => crate::handlers::verbs::patch::STRATEGIC,
+            PatchType::Apply { .. } => crate::handlers::verbs::patch::APPLY,
         }
     }
 }
@@ -436,7 +436,7 @@ pub enum Event {
 
 /// The next decoded event, or `None` when the watch has ended.
 pub async fn next_event(stream: &mut WatchStream) -> Option<Event> {
-    use crate::verbs::watch::Change;
+    use crate::handlers::watch::Change;
     let notice = stream.next().await?;
     Some(match notice {
         WatchEvent::Change { change, object } => {

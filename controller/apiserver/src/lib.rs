@@ -1,21 +1,18 @@
 //! The Kubernetes API server, on top of the store.
 //!
+//! The modules are layers, and each imports only those below it:
+//!
 //! ```text
-//!   server         HTTP and TLS, one task per connection; routes the agents' gRPC separately
-//!   auth           authentication (certificates, tokens, impersonation) and authorization (RBAC, Node)
-//!   fairness       API Priority and Fairness
-//!   dispatch       request routing, based on the kind registry (skiff_api::kinds)
-//!   verbs          get, list, watch, create, update, patch and delete, shared by all kinds
-//!   custom         CRDs: serving, name acceptance and deletion
-//!   aggregate      APIServices: proxying, discovery and availability
-//!   subresources   scale, binding, eviction, token, reviews, logs
-//!   extra_service  the image registry, on the same port with the same authentication
-//!   stream         exec, attach and port-forward over WebSocket and SPDY
-//!   audit          audit events by policy, to a file and a webhook
-//!   admission      built-in admission: namespaces, service accounts, priorities, nodes, RBAC escalation
-//!   dialer         connections to webhooks, extension servers and proxy targets, through agents or directly
-//!   relay          proxies a request and its response over such a connection
-//!   storage        keys and encoding; objects are encoded once and spliced into responses
+//!   server       HTTP and TLS, the steps of a request, and extra services such as the image registry
+//!   reconcilers  tasks that maintain the API server's own objects: bootstrap roles, CRDs, APIServices, ServiceCIDRs
+//!   client       the in-process client
+//!   handlers     routing by the kind registry; the verbs that all kinds share, subresources and discovery
+//!   components   authentication, authorization, audit, admission, flow control, aggregation and custom resources
+//!   outbound     connections to webhooks, extension servers and proxy targets, through agents or directly
+//!   protocol     JSON, YAML, protobuf, WebSocket and SPDY, and the limits on connections and memory
+//!   context      what every layer above needs: configuration, store, kinds and clock
+//!   storage      keys and encoding; objects are encoded once and spliced into responses
+//!   config       settings, limits, the clock and the signer of tokens
 //! ```
 //!
 //! [`Client`] is the in-process client for the same API. Per-object logic (defaults, validation, patches, tables) is in
@@ -37,77 +34,40 @@
     reason = "a Status is built once per rejected request, so boxing it would only add clutter"
 )]
 
-mod admission;
-mod aggregate;
-mod allocation;
-mod audit;
-mod auth;
-mod background;
-mod builtin_classes;
-mod call;
 mod client;
-mod cluster_info;
+mod components;
 mod config;
-mod config_file;
-mod connection;
-mod connection_limiter;
 mod context;
-mod custom;
-mod decode;
-mod default_services;
-mod dialer;
-mod dispatch;
-mod endpoints;
-mod environment;
-mod extra_service;
-mod fairness;
-pub mod feed;
-mod http;
-mod in_flight;
-mod ip_families;
-mod kinds;
-mod limits;
-mod memory_budget;
-mod metadata;
-mod metrics;
-pub mod node;
-mod node_leases;
-mod relay;
-mod reply;
-mod request_body;
-mod request_log;
-mod request_trace;
+mod handlers;
+mod outbound;
+mod protocol;
+mod reconcilers;
 mod server;
-mod service_cidr;
-mod service_ranges;
-mod state;
 mod storage;
-mod stream;
-mod subresources;
-mod verb_labels;
-mod verbs;
-mod write_loops;
 
-pub use admission::AdmissionOptions;
-pub use aggregate::FRONT_PROXY_KEY;
-pub use audit::{AuditOptions, Rotation};
-pub use auth::jwt::TokenSigner;
-pub use auth::oidc::{AuthenticationOptions, OidcOptions};
-pub use auth::user::UserInfo;
-pub use auth::webhooks::AuthorizerOptions;
 pub use client::{Client, Event, ListResult, PatchType, Select, next_event};
+pub use components::admission::AdmissionOptions;
+pub use components::aggregate::FRONT_PROXY_KEY;
+pub use components::audit::{AuditOptions, Rotation};
+pub use components::auth::oidc::{AuthenticationOptions, OidcOptions};
+pub use components::auth::user::UserInfo;
+pub use components::auth::webhooks::AuthorizerOptions;
+pub use components::call::delete_options::DeleteOptions;
+pub use config::environment::{Clock, Entropy, Environment};
+pub use config::jwt::TokenSigner;
+pub use config::limits::ApiLimits;
+pub use config::service_cidr::ServiceCidr;
+pub use config::verb_labels::VerbLabels;
 pub use config::{CertificateCheck, Config, ExtraMetrics, HeartbeatSource, SkiffPaths, UsageSource};
-pub use connection_limiter::PeerSource;
-pub use endpoints::version;
-pub use environment::{Clock, Entropy, Environment};
-pub use extra_service::{ExtraService, Permission, PermissionCheck, Service};
-pub use kinds::Kinds;
-pub use limits::ApiLimits;
-pub use node::NodeConnector;
+pub use handlers::endpoints::version;
+pub use handlers::watch::WatchStream;
+pub use protocol::connection_limiter::PeerSource;
+pub use protocol::node;
+pub use protocol::node::NodeConnector;
+pub use server::extra_service::{ExtraService, Permission, PermissionCheck, Service};
+pub use server::plugins::Plugins;
 pub use server::{ApiServer, GrpcService, PeerCertificate};
-pub use service_cidr::ServiceCidr;
 pub use storage::errors::store_status;
+pub use storage::feed;
+pub use storage::kinds::Kinds;
 pub use storage::objects::{EncryptionAtRest, ObjectStore, PlanGuard};
-pub use verb_labels::VerbLabels;
-pub use verbs::delete_options::DeleteOptions;
-pub use verbs::watch::WatchStream;

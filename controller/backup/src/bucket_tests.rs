@@ -152,6 +152,15 @@ fn only_an_error_that_can_pass_is_retried() {
 }
 
 #[test]
+fn https_to_a_service_without_tls_names_the_scheme() {
+    let mut mock = Mock::new(|_, _| "".into_response());
+    mock.endpoint = mock.endpoint.replace("http:", "https:");
+
+    let error = mock.runtime.block_on(mock.bucket().list()).unwrap_err();
+    assert!(format!("{error:#}").contains("start --s3-endpoint with http://"), "{error:#}");
+}
+
+#[test]
 fn a_redirect_gets_no_token_and_names_the_region() {
     let other = Mock::new(|_, _| "".into_response());
     let target = other.endpoint.clone();

@@ -104,6 +104,14 @@ fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'st
     std::iter::successors(Some(error as &(dyn Error + 'static)), |&error| error.source())
 }
 
+/// The source of an I/O error is not the error that it wraps, so [`causes`] skips that one.
+fn tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e rustls::Error> {
+    match error.downcast_ref::<std::io::Error>() {
+        Some(io_error) => tls_error(io_error.get_ref()?),
+        None => error.downcast_ref(),
+    }
+}
+
 /// Maps the error of a missing object to `None`. A missing bucket stays an error.
 pub fn if_exists<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
     match result {
@@ -125,9 +133,9 @@ pub fn describe(error: &object_store::Error) -> String {
         text = format!("{text}: {root}");
     }
 
-    let advice = match root {
-        _ if root.contains("certificate") => "add the CA of --s3-endpoint to this machine's certificates",
-        _ if root.contains("InvalidContentType") => "if the service has no TLS, start --s3-endpoint with http://",
+    let advice = match causes(error).find_map(tls_error) {
+        Some(rustls::Error::InvalidCertificate(_)) => "add the CA of --s3-endpoint to this machine's certificates",
+        Some(rustls::Error::InvalidMessage(_)) => "if the service has no TLS, start --s3-endpoint with http://",
         _ => "check the endpoint, the bucket and the credentials",
     };
     format!("{text}; {advice}")

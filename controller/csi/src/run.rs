@@ -200,7 +200,7 @@ impl Executor {
     }
 
     async fn write(&self, about: &Identity, write: Write) -> Result<(), Box<Status>> {
-        let kinds = self.leading.view.read().kinds().clone();
+        let kinds = self.leading.api.kinds().now();
         let kind = |of: &Identity| kinds.by_resource(&of.resource.group, "v1", &of.resource.plural);
         let (of, subresource, patch) = match write {
             Write::Change(of, mut patch) => {
@@ -229,7 +229,7 @@ impl Executor {
 
     async fn record_event(&self, about: &Identity, warning: bool, reason: &'static str, message: String) {
         let (resource, key) = (Resource::clone(&about.resource), Key::clone(&about.key));
-        let Some(kind) = self.leading.view.read().kinds().stored(&resource.group, &resource.plural) else { return };
+        let Some(kind) = self.leading.api.kinds().now().stored(&resource.group, &resource.plural) else { return };
         let note = EventNote {
             resource,
             kind: kind.kind.clone().into(),

@@ -283,7 +283,7 @@ async fn send(to_agent: &ToAgent, message: pb::to_agent::Message) -> Result<(), 
 mod tests {
     use super::*;
     use crate::heartbeats::FailureDetector;
-    use skiff_api::object::FeedEvent;
+    use skiff_objects::feed::FeedEvent;
     use skiff_view::{Key, Resource};
 
     fn object(plural: &str, name: &str, revision: u64) -> FeedEvent {

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
+use skiff_objects::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_proto::fleet as pb;
 use skiff_view::Key;
 

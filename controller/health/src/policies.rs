@@ -4,8 +4,8 @@
 //! `ipBlock` or no peers at all. Skiff does not know where the clients are, so any block counts for them.
 
 use k8s_openapi::api::core::v1::Node;
-use skiff_api::network_policy::trace::{self, Direction, Target, TraceEndpoint, Verdict};
-use skiff_api::network_policy::{NetworkPolicy, Peer, Rule};
+use skiff_objects::network_policy::trace::{self, Direction, Target, TraceEndpoint, Verdict};
+use skiff_objects::network_policy::{NetworkPolicy, Peer, Rule};
 use skiff_types::cidr::parse_network;
 use skiff_view::{Pod, View};
 use std::collections::{BTreeMap, BTreeSet};

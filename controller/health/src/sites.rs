@@ -309,7 +309,7 @@ impl<'o> SiteRules<'_, 'o> {
         let is_outside = matches!(clients, Clients::Outside | Clients::OutsideThroughNodes);
         let blocks_clients = is_outside && denial.admitted_nodes.is_none();
         let senders = self.seen.view.nodes.iter().filter(|(_, node)| match clients {
-            Clients::Proxies => !skiff_api::ingress::ports(node).is_empty(),
+            Clients::Proxies => !skiff_objects::ingress::ports(node).is_empty(),
             Clients::Nodes | Clients::OutsideThroughNodes => true,
             Clients::Outside => false,
         });

@@ -277,7 +277,7 @@ fn changed(leading: &LeaderContext, object: &Identity, patch: &Value) -> Result<
     let Identity { resource, key, resource_version, .. } = object;
     let version = resource_version.parse().unwrap_or_default();
     let json = feed::full_object(leading.api.objects(), resource, key, version);
-    let stored = json.and_then(|json| skiff_api::size::parse_stored(&json).ok());
+    let stored = json.and_then(|json| skiff_objects::size::parse_stored(&json).ok());
     let mut stored =
         stored.ok_or_else(|| Status::conflict(&resource.group, &resource.plural, &key.name, Status::MODIFIED))?;
     if let Some(meta) = stored.get_mut("metadata").and_then(Value::as_object_mut) {

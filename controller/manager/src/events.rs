@@ -1,10 +1,10 @@
 //! Event recording for the control plane.
 
 use parking_lot::Mutex;
-use skiff_api::correlator::{Correlated, Correlator, EventKey};
 use skiff_api::kinds;
 use skiff_apiserver::{Client, PatchType};
 use skiff_json::{Value, json};
+use skiff_objects::correlator::{Correlated, Correlator, EventKey};
 use skiff_reconcile::EventNote;
 use skiff_types::meta;
 use skiff_types::meta::format_time;

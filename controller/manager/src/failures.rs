@@ -2,6 +2,7 @@
 
 use skiff_api::status::{Details, Status};
 use skiff_daemon::tasks;
+use skiff_objects::messages;
 use std::fmt::Display;
 
 /// The reason of a write that panicked.
@@ -17,8 +18,7 @@ pub fn is_rejection(status: &Status) -> bool {
         return false;
     }
 
-    // A webhook chooses the code and the reason of its denial.
-    let is_denial = status.message.starts_with("admission webhook \"");
+    let is_denial = messages::is_from_webhook(&status.message);
     is_denial || (400..=500).contains(&status.code) && !matches!(status.code, 409 | 429) && status.reason != PANICKED
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn is_missing_permission(status: &Status) -> bool {
     let Some(Details { group, kind, name, .. }) = status.details.as_ref().filter(|_| status.code == 403) else {
         return false;
     };
-    status.message.starts_with(&Status::forbidden(group, kind, name, "User \"system:").message)
+    status.message.starts_with(&Status::forbidden(group, kind, name, messages::SYSTEM_USER).message)
 }
 
 fn is_fault(status: &Status) -> bool {

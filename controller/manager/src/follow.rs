@@ -3,12 +3,12 @@
 
 use crate::pacing;
 use futures_util::{Stream, StreamExt as _, stream};
-use skiff_api::components::Disabled;
-use skiff_api::object::FeedEvent;
 use skiff_apiserver::ObjectStore;
 use skiff_apiserver::feed::Feed;
 use skiff_daemon::supervise;
 use skiff_daemon::tasks::Tasks;
+use skiff_objects::components::Disabled;
+use skiff_objects::feed::FeedEvent;
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;
 use tokio::sync::broadcast;

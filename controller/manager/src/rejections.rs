@@ -3,7 +3,7 @@
 use skiff_api::status::Status;
 use skiff_reconcile::{Action, EventNote};
 use skiff_types::meta;
-use skiff_view::{Key, Resource, View};
+use skiff_view::{Key, View};
 
 /// An event about the object that was written, or about the owner of one that could not be created.
 pub fn event(view: &View, action: &Action, rejection: &Status) -> Option<EventNote> {
@@ -37,7 +37,7 @@ pub fn event(view: &View, action: &Action, rejection: &Status) -> Option<EventNo
     let Some(owner) = meta::controller_of(object) else { return Some(note) };
     let kind = view.kinds().of_object(owner)?;
     Some(EventNote {
-        resource: Resource::new(&kind.group, &kind.version, &kind.plural),
+        resource: kind.resource.clone(),
         kind: kind.kind.clone().into(),
         key: Key::new(&note.key.namespace, meta::str_at(owner, &["name"])),
         uid: meta::str_at(owner, &["uid"]).into(),

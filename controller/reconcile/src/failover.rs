@@ -5,7 +5,7 @@
 
 use crate::pods;
 use k8s_openapi::api::core::v1::{Node, Taint};
-use skiff_api::requirement::NodeTerm;
+use skiff_objects::requirement::NodeTerm;
 use skiff_types::fencing::{FAILOVER, Failover, SPARE, UNREACHABLE};
 use skiff_types::taints::tolerates;
 use skiff_view::{Key, Labels, Pod, View};

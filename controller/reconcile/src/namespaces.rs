@@ -195,8 +195,8 @@ mod tests {
     use crate::action::{Liveness, Settings};
     use crate::testing::{World, object};
     use jiff::Timestamp;
-    use skiff_api::usage::ClusterUsage;
     use skiff_json::json;
+    use skiff_objects::usage::ClusterUsage;
     use std::sync::LazyLock;
 
     fn context(view: &View) -> Context<'_> {
@@ -216,7 +216,7 @@ mod tests {
 
     /// Checks the next actions for a terminating namespace with the given (resource, terminating) content.
     fn check(content: &[(&str, bool)], expect: &[&str]) {
-        let mut view = View::default();
+        let mut view = crate::testing::empty_view();
         let mut put = |plural: &str, key: Key, deleting: bool| {
             let mut meta = json!({"name": key.name, "namespace": key.namespace, "uid": format!("{plural}-uid"), "finalizers": ["a.example/b"]});
             if deleting {
@@ -252,7 +252,7 @@ mod tests {
         let mut object = json!({"metadata": {"name": "d", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
         let mut said = Vec::new();
         for _ in 0..2 {
-            let mut view = View::default();
+            let mut view = crate::testing::empty_view();
             view.apply(&namespaces, &key, Some(object.to_string().as_bytes())).unwrap();
             for action in Namespaces.on_rejected(&context(&view), &key, "not yet") {
                 let Action::Update { object: updates, .. } = action else { panic!("{action:?}") };

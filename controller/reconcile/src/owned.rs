@@ -2,8 +2,8 @@
 
 use crate::action::{Action, value};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector as TypedSelector, ObjectMeta, OwnerReference};
-use skiff_api::selector::LabelSelector;
 use skiff_json::json;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::bug;
 use skiff_view::{Identity, Key, Labels, Owner, Resource};
 

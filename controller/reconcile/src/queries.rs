@@ -2,8 +2,8 @@
 //! reconciliation.
 
 use crate::{autoscaler, disruption};
-use skiff_api::hpa_queries::HpaQuery;
-use skiff_api::usage::ClusterUsage;
+use skiff_objects::hpa_queries::HpaQuery;
+use skiff_objects::usage::ClusterUsage;
 use skiff_view::View;
 use std::collections::BTreeSet;
 

@@ -9,9 +9,9 @@ use crate::{Controller, Reads};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
-use skiff_api::admission::quota::{self, Usage};
-use skiff_api::kinds::Kind;
 use skiff_json::{Value, json};
+use skiff_objects::quota::{self, Usage};
+use skiff_objects::served::ServedKind;
 use skiff_types::fencing::Failover;
 use skiff_types::quantity::{Format, Quantity};
 use skiff_view::{Change, Identity, Key, Pod, Resource, View};
@@ -36,12 +36,12 @@ impl Controller for Quota {
             return Vec::new();
         }
 
-        let Some(kind) = kind_of(view, &change.resource) else { return Vec::new() };
+        let Some(kind) = view.kinds().by_resource(&change.resource) else { return Vec::new() };
         let comes_or_goes = change.before.is_none() || change.after.is_none();
         let concerns = |key: &Key, quota: &ResourceQuota| {
             *key == change.key && change.resource == resource()
-                || has_amounts(&kind)
-                || comes_or_goes && limits(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()), &kind)
+                || has_amounts(kind)
+                || comes_or_goes && limits(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()), kind)
         };
 
         let quotas = view.resource_quotas.namespace(&change.key.namespace);
@@ -81,19 +81,15 @@ fn resource() -> Resource {
     Resource::new("", "v1", "resourcequotas")
 }
 
-fn kind_of(view: &View, resource: &Resource) -> Option<Arc<Kind>> {
-    view.kinds().by_resource(&resource.group, &resource.version, &resource.plural)
-}
-
 /// Whether objects of this kind are charged by their requests and not only by count.
-fn has_amounts(kind: &Kind) -> bool {
-    kind.group.is_empty() && ["pods", "services", "persistentvolumeclaims"].contains(&&*kind.plural)
-        || kind.is("resource.k8s.io", "ResourceClaim")
+fn has_amounts(kind: &ServedKind) -> bool {
+    let resource = (kind.resource.group.as_str(), kind.resource.plural.as_str());
+    matches!(resource, ("", "pods" | "services" | "persistentvolumeclaims") | ("resource.k8s.io", "resourceclaims"))
 }
 
 /// Whether the quota limits the object count of this kind.
-fn limits(hard: Option<&BTreeMap<String, Typed>>, kind: &Kind) -> bool {
-    hard.is_some_and(|hard| quota::usage(kind, &Value::Null).keys().any(|name| hard.contains_key(name)))
+fn limits(hard: Option<&BTreeMap<String, Typed>>, kind: &ServedKind) -> bool {
+    hard.is_some_and(|hard| kind.quota.usage(&Value::Null).keys().any(|name| hard.contains_key(name)))
 }
 
 /// The fields of an object that quota evaluation needs.
@@ -122,8 +118,8 @@ fn charged_until(pod: &Pod) -> Option<Timestamp> {
 fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timestamp) -> Usage {
     let hard = stored_quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     let is_limited = |name: &String| hard.is_some_and(|hard| hard.contains_key(name));
-    let amounts = |kind: &Kind, counted: &Value| {
-        let mut used = if quota::in_scope(object, kind, counted) { quota::usage(kind, counted) } else { Usage::new() };
+    let amounts = |kind: &ServedKind, counted: &Value| {
+        let mut used = if kind.quota.is_in_scope(object, counted) { kind.quota.usage(counted) } else { Usage::new() };
         used.retain(|name, _| is_limited(name));
         used
     };
@@ -133,7 +129,7 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timesta
     let mut templates = BTreeMap::new();
     for identity in view.identities_in(stored_quota.metadata.namespace.as_deref().unwrap_or_default()) {
         let kind = kinds.entry(&*identity.resource).or_insert_with(|| {
-            kind_of(view, &identity.resource).filter(|kind| has_amounts(kind) || limits(hard, kind))
+            view.kinds().by_resource(&identity.resource).filter(|kind| has_amounts(kind) || limits(hard, kind))
         });
         let Some(kind) = kind else { continue };
         let pod = view.pods.get(&identity.key).filter(|pod| Arc::ptr_eq(&pod.identity, identity));
@@ -188,7 +184,7 @@ mod tests {
 
     #[test]
     fn counts_existing_objects() {
-        let mut view = View::default();
+        let mut view = crate::testing::empty_view();
         let mut put = |plural: &str, name: &str, object: Value| {
             let resource = Resource::new("", "v1", plural);
             view.apply(&resource, &Key::new("d", name), Some(object.to_string().as_bytes())).unwrap();

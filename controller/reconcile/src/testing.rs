@@ -19,8 +19,9 @@ use crate::controller::Controller;
 use crate::liveness::{NodeLiveness, Stage};
 use jiff::Timestamp;
 use skiff_api::kinds;
-use skiff_api::usage::ClusterUsage;
 use skiff_json::{Value, json};
+use skiff_objects::api_version::split_api_version;
+use skiff_objects::usage::ClusterUsage;
 use skiff_view::{Change, Key, Resource, View};
 use std::collections::BTreeMap;
 
@@ -43,7 +44,7 @@ pub fn now() -> Timestamp {
 
 /// Builds an object from only the relevant fields. `name` is `NAME` or `NAMESPACE/NAME`.
 pub fn object(api_version: &str, kind: &str, name: &str, rest: Value) -> Value {
-    let (group, version) = kinds::split_api_version(api_version);
+    let (group, version) = split_api_version(api_version);
     let namespaced = kinds::by_kind(group, version, kind).unwrap().namespaced;
     let (namespace, name) = name.split_once('/').unwrap_or((if namespaced { "d" } else { "" }, name));
     let mut object = json!({"apiVersion": api_version, "kind": kind,
@@ -72,7 +73,7 @@ pub fn owned_by(api_version: &str, kind: &str, name: &str) -> Value {
 
 fn resource_and_key(object: &Value) -> (Resource, Key) {
     let word = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-    let (group, version) = kinds::split_api_version(object["apiVersion"].as_str().unwrap());
+    let (group, version) = split_api_version(object["apiVersion"].as_str().unwrap());
     let kind = kinds::by_kind(group, version, object["kind"].as_str().unwrap()).unwrap();
     (Resource::new(group, version, &kind.plural), Key::new(word("namespace"), word("name")))
 }
@@ -89,7 +90,7 @@ impl World {
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         };
         let mut world = World {
-            view: View::default(),
+            view: empty_view(),
             liveness: Liveness::default(),
             settings,
             usage: ClusterUsage::default(),
@@ -287,4 +288,11 @@ fn fields(patch: &Value) -> Vec<String> {
 /// Asserts the plan for `key` in `world`.
 pub fn check(what: &str, world: &World, controller: &dyn Controller, key: &str, expect: &[&str]) {
     assert_eq!(world.lines(&world.plan(controller, key)), expect, "{what}");
+}
+
+/// A view of a cluster that serves the built-in kinds, and has no objects yet.
+pub fn empty_view() -> View {
+    let mut view = View::default();
+    view.set_kinds(kinds::builtin().summary());
+    view
 }

@@ -23,6 +23,7 @@ fn every_controller_plans_for_unusual_objects() {
     let mut planned = 0;
     for seed in 0..40 {
         let (mut view, mut odd) = (View::default(), Odd::new(seed));
+        view.set_kinds(skiff_api::kinds::builtin().summary());
         let mut changes = Vec::new();
         for n in 0..60 {
             let kind = KINDS[odd.below(KINDS.len())];

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
     TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_objects::requirement::{Labels, NodeTerm, Selector};
 use skiff_types::compose;
 use skiff_types::taints::tolerates;
 use skiff_view::{Key, Pod, PodSpec, View};

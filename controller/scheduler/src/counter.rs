@@ -8,7 +8,7 @@ use crate::changelog::Changelog;
 use crate::class::{Eligible, PodClass, PodTerm};
 use crate::ids::{DomainId, IdMap, KeyId};
 use crate::node::{Node, PodCount};
-use skiff_api::requirement::{Labels, Selector};
+use skiff_objects::requirement::{Labels, Selector};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use crate::amounts::Amounts;
 use crate::class::{PodClass, Strategy};
 use crate::images::Images;
 use k8s_openapi::api::core::v1::{Node, Taint};
-use skiff_api::requirement::Labels;
+use skiff_objects::requirement::Labels;
 use skiff_types::{fencing, suspicion};
 use skiff_view::{Pod, View};
 use std::collections::BTreeMap;

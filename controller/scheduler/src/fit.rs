@@ -5,7 +5,7 @@ use crate::class::PodClass;
 use crate::facts::NodeFacts;
 use crate::node::Node;
 use crate::storage::Storage;
-use skiff_api::requirement::NodeTerm;
+use skiff_objects::requirement::NodeTerm;
 use skiff_types::bug;
 use std::fmt;
 

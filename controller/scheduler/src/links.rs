@@ -4,7 +4,7 @@
 use crate::class::PodClass;
 use crate::counter::{Counted, CounterQuery, Role};
 use crate::ids::CounterId;
-use skiff_api::requirement::Labels;
+use skiff_objects::requirement::Labels;
 
 /// A `DoNotSchedule` spread constraint of a class.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! The ResourceClaims that a pod needs, and node-independent problems with them.
 
-use skiff_api::devices::{PROTECTION, USERS_MAX, is_reserved, users};
+use skiff_objects::devices::{PROTECTION, USERS_MAX, is_reserved, users};
 use skiff_view::{DeviceClaim, Document, Key, Pod, View};
 
 /// The deduplicated claims of a pending pod, and the reason, if any, that it is unschedulable until one of them

@@ -14,7 +14,7 @@ use crate::pods::{Pod, PodState};
 use crate::topology_rules::Part;
 use crate::{Decision, Key, Scheduler, View};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use skiff_api::requirement::{Labels, Selector};
+use skiff_objects::requirement::{Labels, Selector};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

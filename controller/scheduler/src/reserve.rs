@@ -8,7 +8,7 @@ use crate::ids::{ClassId, NodeId, PodId};
 use crate::storage::Unmet;
 use crate::topology_rules::Part;
 use crate::{Decision, Key, Scheduler, choice};
-use skiff_api::devices::is_reserved;
+use skiff_objects::devices::is_reserved;
 
 impl Scheduler {
     pub(crate) fn choose_with_devices(

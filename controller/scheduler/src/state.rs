@@ -9,7 +9,7 @@ use crate::ids::{ClassId, Id, IdMap, IdSet, NodeId, OwnerId, Slab};
 use crate::links::Links;
 use crate::node::{Nodes, PodCount};
 use crate::topology::{Topology, labels_of};
-use skiff_api::requirement::Labels;
+use skiff_objects::requirement::Labels;
 use skiff_view::Key;
 use std::collections::HashMap;
 use std::sync::Arc;

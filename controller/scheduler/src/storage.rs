@@ -8,7 +8,8 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, TopologySelectorLabelRequirement, TopologySelectorTerm,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
-use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_objects::messages;
+use skiff_objects::requirement::{Labels, NodeTerm, Selector};
 use skiff_types::local_volumes::{DRIVER, NO_PROVISIONER};
 use skiff_types::meta::{list_at, str_at};
 use skiff_types::quantity::Quantity;
@@ -110,7 +111,7 @@ impl fmt::Display for Unmet {
         match self {
             Unmet::Claim(name) => write!(f, "persistentvolumeclaim {name:?} not found"),
             Unmet::Devices(why) => f.write_str(why),
-            Unmet::Binding => f.write_str("pod has unbound immediate PersistentVolumeClaims"),
+            Unmet::Binding => f.write_str(messages::UNBOUND_CLAIMS),
             Unmet::Volume => f.write_str("node(s) didn't find available persistent volumes to bind"),
             Unmet::Taken => f.write_str(
                 "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode",

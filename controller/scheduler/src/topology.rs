@@ -12,7 +12,7 @@ use crate::directory::Directory;
 use crate::ids::{ClassId, CounterId, DomainId, KeyId, NodeId, Slab};
 use crate::links::{HardSpread, Links};
 use crate::node::{Node, Nodes, PodCount};
-use skiff_api::requirement::Labels;
+use skiff_objects::requirement::Labels;
 use std::collections::HashMap;
 use std::sync::Arc;
 

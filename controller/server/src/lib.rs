@@ -6,7 +6,16 @@
 //!                \-> fleet (gRPC from agents) <----------------/
 //! ```
 //!
-//! `startup/tasks.rs` lists the background tasks.
+//! The modules are layers, and each imports only those below it:
+//!
+//! | Modules | Contents |
+//! |---|---|
+//! | `startup` | The order in which a server starts and stops. `startup/tasks.rs` lists the background tasks |
+//! | `admin` | The routes of the administration API |
+//! | One for each feature, such as `backup` or `nodes` | Its tasks and request handlers. No two import each other |
+//! | `messaging` | Requests to nodes and other servers, events, and error responses |
+//! | `state` | What the tasks and handlers of all features share |
+//! | `config` | The flags, the cluster's address ranges, and the data directory |
 //!
 //! # Invariants
 //!
@@ -28,17 +37,16 @@ mod acme;
 mod admin;
 mod alerts;
 pub mod backup;
+mod config;
 mod credentials;
 pub mod encryption;
-mod events;
-mod files;
 mod health;
 mod images;
 mod logs;
 mod manifests;
 mod membership;
+mod messaging;
 mod nodes;
-mod options;
 mod rollouts;
 mod scheduling;
 pub mod settings;
@@ -50,12 +58,12 @@ mod virtual_ip;
 pub mod volumes;
 
 pub use admin::upgrade;
+pub use config::files::ServerFiles;
+pub use config::options::{ClusterSettings, HostNetwork, Options, PeerAddresses, VirtualIpHost};
 pub use credentials::token_keys;
-pub use files::ServerFiles;
 pub use membership::identity;
 pub use membership::join_check::{JoinConflict, check_join};
 pub use nodes::failure_detector::{DETECT_INTERVAL, MonitoredNode, NodeMonitor, NodeTimeouts};
-pub use options::{ClusterSettings, HostNetwork, Options, PeerAddresses, VirtualIpHost};
 pub use scheduling::placer::{Placement, PlacementOutcome, Placer};
 pub use startup::descriptors::raise as raise_descriptors;
 pub use startup::run;

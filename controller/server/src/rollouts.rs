@@ -8,7 +8,6 @@
 #[cfg(test)]
 mod tests;
 
-use skiff_api::selector::LabelSelector;
 use skiff_api::status::Status;
 use skiff_api::{Kind, kinds};
 use skiff_apiserver::{Client, Select, UserInfo};
@@ -16,6 +15,7 @@ use skiff_daemon::supervise::catch_panic_async;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_json::{Value, json};
 use skiff_manager::LeaderContext;
+use skiff_objects::selector::LabelSelector;
 use skiff_reconcile::EventNote;
 use skiff_reconcile::deploy::{Goal, Monitor, Rollout, cause, reload, revision_resource, rollback};
 use skiff_types::meta;

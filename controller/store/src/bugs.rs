@@ -13,6 +13,6 @@ macro_rules! bug {
 #[cfg(simulation)]
 macro_rules! bug {
     ($name:literal) => {
-        $crate::simulation::is_planted($name)
+        $crate::sim_control::is_planted($name)
     };
 }

@@ -6,16 +6,21 @@
 //!                                  transport, log, snapshot                                 hub (watches), lessor
 //! ```
 //!
+//! The modules are layers, and each imports only those below it:
+//!
 //! | Module | Contents |
 //! |---|---|
-//! | `kv`, `machine`, `command` | the deterministic state machine and its log entries |
-//! | `raft` | the replica, which runs consensus, and the threads that persist and apply its log |
-//! | `disk` | the data directory: files, records and the write-ahead log |
-//! | `snapshots` | snapshot files and their transfer between members |
-//! | `peers` | peer transport and authentication |
+//! | `start` | member startup |
 //! | `group` | membership changes and the leader's background tasks |
-//! | `serving` | the in-process API: the handle, watches and leases |
-//! | `start`, `config`, `offline` | member startup, and tools for the data of a stopped member |
+//! | `serving` | the in-process handle, and the gRPC service for the other members |
+//! | `config`, `offline` | a member's identity, and tools for the data of a stopped member |
+//! | `peers` | the transport to the other members |
+//! | `raft` | the replica, which runs consensus, and the threads that persist and apply its log |
+//! | `trust` | mutual TLS, and which key belongs to which member |
+//! | `snapshots` | snapshot files and their transfer between members |
+//! | `disk` | the data directory: files, records and the write-ahead log |
+//! | `machine`, `kv` | the deterministic state machine, and the watches and lease timers that follow it |
+//! | `command`, `types`, `error` | log entries, requests and responses |
 //!
 //! The core logic (state machine, replica, retries, lease expiry) is synchronous and takes the time as an argument, if
 //! at all. I/O is in thin layers: threads (`raft`), gRPC (`peers`) and tasks (`group`). The store is independent of
@@ -38,6 +43,9 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+#[cfg(simulation)]
+mod sim_control;
+mod trust;
 #[macro_use]
 mod bugs;
 
@@ -66,15 +74,15 @@ pub use config::{Config, Limits, Peer, has_data, lock_out_old_releases};
 pub use error::{Error, Failure, MemberCode, UnknownKey, WatchError};
 pub use group::membership::MemberChange;
 pub use group::purge::PurgeError;
+pub use machine::hub::{CatchUp, Feed, FeedBatch, PublishedEvents, RangeToken, Watcher};
 pub use offline::{
     Recovery, Reservation, RestoreOptions, SnapshotStatus, VerifyReport, recover, recover_at, reserve, restore,
     restore_alone, snapshot_range, snapshot_status, verify,
 };
-pub use peers::tls::{PeerPem, PeerTls};
 pub use raft::write_timer::WriteLatency;
-pub use serving::hub::{CatchUp, Feed, FeedBatch, PublishedEvents, RangeToken, Watcher};
-pub use serving::memo::Memo;
 pub use serving::store::Store;
+pub use trust::tls::{PeerPem, PeerTls};
+pub use types::memo::Memo;
 pub use types::*;
 
 /// An id for a new member.

@@ -16,7 +16,7 @@ impl<'de> Deserialize<'de> for AutoscalerJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut object = Value::deserialize(deserializer)?;
         if object["apiVersion"] == "autoscaling/v1" {
-            skiff_api::autoscaling::to_v2(&mut object);
+            skiff_objects::autoscaling::to_v2(&mut object);
             object["apiVersion"] = "autoscaling/v2".into();
         }
         skiff_json::from_value(object).map(AutoscalerJson).map_err(D::Error::custom)

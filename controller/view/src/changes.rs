@@ -2,7 +2,7 @@
 
 use crate::identity::Identity;
 use crate::metadata::Labels;
-use skiff_api::object::{Key, Resource};
+use skiff_objects::object::{Key, Resource};
 use std::sync::Arc;
 
 /// A change to one object.

@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
-use skiff_api::object::Key;
-use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_objects::object::Key;
+use skiff_objects::requirement::{Labels, NodeTerm, Selector};
 use skiff_types::fencing::{has_one_writer, only_node, runs_once};
 use skiff_types::quantity::Quantity;
 use skiff_types::replicated;
@@ -226,8 +226,8 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_api::object::Resource;
     use skiff_json::{Value, json};
+    use skiff_objects::object::Resource;
 
     fn view(objects: &[(&str, &str, Value)]) -> View {
         let mut view = View::default();

@@ -5,7 +5,8 @@ use crate::changes::{Change, Changes};
 use crate::shared::Publisher;
 use crate::view::View;
 use futures_util::{Stream, StreamExt as _};
-use skiff_api::object::{FeedEvent, Key, Resource};
+use skiff_objects::feed::FeedEvent;
+use skiff_objects::object::{Key, Resource};
 use skiff_types::bug;
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 use crate::identity::{Identity, Location};
 use crate::index::Index;
 use imbl::OrdMap;
-use skiff_api::object::{Key, Resource};
+use skiff_objects::object::{Key, Resource};
 use std::ops::Bound;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 use crate::metadata::{Metadata, MetadataOnly};
 use crate::owner::Owner;
 use crate::shared_parts::SharedParts;
-use skiff_api::object::{Key, Resource};
+use skiff_objects::object::{Key, Resource};
 use skiff_types::read::Decode;
 use std::sync::Arc;
 

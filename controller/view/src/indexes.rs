@@ -3,7 +3,7 @@
 use crate::index::Index;
 use crate::metadata::Labels;
 use crate::pod::Pod;
-use skiff_api::object::Key;
+use skiff_objects::object::Key;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 
 use crate::view::View;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use skiff_api::ingress::{CONTROLLER, DEFAULT, class_of};
-use skiff_api::object::Key;
+use skiff_objects::ingress::{CONTROLLER, DEFAULT, class_of};
+use skiff_objects::object::Key;
 use std::sync::Arc;
 
 impl View {

@@ -66,7 +66,7 @@ pub use packed::{Packed, without_metadata_fields};
 pub use pod::{Condition, Lease, Pod, Termination};
 pub use replica_set::ReplicaSet;
 pub use shared::{Publisher, SharedView};
-pub use skiff_api::object::{Key, Resource};
+pub use skiff_objects::object::{Key, Resource};
 pub use spec::{Container, PodSpec};
 pub use summaries::{ConfigMap, Credential, Event, Purpose, Secret};
 pub use table::Table;

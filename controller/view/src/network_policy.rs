@@ -5,8 +5,8 @@ use crate::packed::Packed;
 use crate::row::{Row, RowContext};
 use k8s_openapi::api::networking::v1;
 use serde::Deserialize;
-use skiff_api::network_policy::NetworkPolicy as Meaning;
 use skiff_json::Value;
+use skiff_objects::network_policy::NetworkPolicy as Meaning;
 use skiff_types::read::Decode;
 
 /// A cached NetworkPolicy.

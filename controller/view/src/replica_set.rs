@@ -6,8 +6,8 @@ use crate::packed::Packed;
 use crate::row::{Row, RowContext};
 use k8s_openapi::api::apps::v1;
 use serde::Deserialize;
-use skiff_api::selector::LabelSelector;
 use skiff_json::Value;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::read::Decode;
 
 /// A cached ReplicaSet.

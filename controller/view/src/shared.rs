@@ -4,7 +4,7 @@
 use crate::changes::Changes;
 use crate::view::View;
 use arc_swap::ArcSwap;
-use skiff_api::components::Disabled;
+use skiff_objects::components::Disabled;
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
 

@@ -4,7 +4,7 @@ use crate::metadata::Labels;
 use crate::owner::Owner;
 use crate::pool::Pool;
 use crate::spec::PodSpec;
-use skiff_api::object::Resource;
+use skiff_objects::object::Resource;
 
 /// One pool per type, shared by a view and all its successors.
 #[derive(Debug, Default)]

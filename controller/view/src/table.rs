@@ -4,7 +4,7 @@ use crate::identity::{Identity, Location};
 use crate::row::{Row, RowContext};
 use crate::shared_parts::SharedParts;
 use imbl::OrdMap;
-use skiff_api::object::Key;
+use skiff_objects::object::Key;
 use skiff_types::read::Decode;
 use std::ops::Bound;
 use std::sync::Arc;

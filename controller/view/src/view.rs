@@ -29,9 +29,9 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::StorageClass;
-use skiff_api::components::Disabled;
-use skiff_api::kinds::{self, Registry};
-use skiff_api::object::{Key, Resource};
+use skiff_objects::components::Disabled;
+use skiff_objects::object::{Key, Resource};
+use skiff_objects::served::ServedKinds;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -45,8 +45,7 @@ macro_rules! tables {
             pub revision: u64,
             /// The built-in components that are turned off, and so own none of the objects.
             pub disabled: Disabled,
-            /// None means the built-in kinds.
-            kinds: Option<Arc<Registry>>,
+            kinds: Arc<ServedKinds>,
             $(pub $table: Table<$kind>,)*
             identities: Identities,
             indexes: Indexes,
@@ -220,20 +219,20 @@ impl View {
     }
 
     /// The kinds that are fully cached. For any other kind, absence from the view proves nothing.
-    pub fn kinds(&self) -> &Arc<Registry> {
-        self.kinds.as_ref().unwrap_or_else(|| kinds::builtin())
+    pub fn kinds(&self) -> &ServedKinds {
+        &self.kinds
     }
 
     /// Drops objects of kinds that are no longer served, because their deletions would go unnoticed. They return if the
     /// kind does.
-    pub(crate) fn set_kinds(&mut self, kinds: Arc<Registry>) {
+    pub fn set_kinds(&mut self, kinds: Arc<ServedKinds>) {
         let is_served = |one: &Identity| kinds.stored(&one.resource.group, &one.resource.plural).is_some();
         let left: Vec<_> = self.identities.all().filter(|one| !is_served(one)).cloned().collect();
         for one in left {
             self.table(&one.resource).into_iter().for_each(|table| table.remove(&one.key));
             self.identities.set(&Location { resource: one.resource.clone(), key: one.key.clone() }, None);
         }
-        self.kinds = Some(kinds);
+        self.kinds = kinds;
     }
 
     /// The object with this uid, whatever its kind.

@@ -261,9 +261,9 @@ fn drops_objects_of_removed_kind() {
     };
     apply(&mut view, "services", "s", object("s")).unwrap();
     apply(&mut view, "podtemplates", "t", object("t")).unwrap();
-    view.set_kinds(kinds::builtin().clone());
+    view.set_kinds(skiff_api::kinds::builtin().summary());
     assert_eq!((view.identities_in("d").count(), view.dependents("owner").count()), (2, 2));
-    view.set_kinds(Arc::new(kinds::builtin().without("", "v1", "PodTemplate")));
+    view.set_kinds(skiff_api::kinds::builtin().without("", "v1", "PodTemplate").summary());
     let left: Vec<_> = view.identities_in("d").map(|one| one.key.name.clone()).collect();
     assert_eq!((left, view.dependents("owner").count()), (vec!["s".to_owned()], 1));
     assert!(view.identity("t").is_none());

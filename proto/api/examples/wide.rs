@@ -5,7 +5,8 @@
 //! quadratic rule would block a server thread for minutes. Prints each superlinear step, and fails if there is one.
 
 use skiff_api::schema::{ListOwnership, Shape, TypeDef};
-use skiff_api::{Kind, Status, apply, defaults, kinds, patch, strategy, validate, warnings};
+use skiff_api::warnings;
+use skiff_api::{Kind, Status, apply, defaults, kinds, patch, strategy, validate};
 use skiff_json::{Value, json};
 use std::collections::HashSet;
 use std::process::ExitCode;

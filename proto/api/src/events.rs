@@ -3,8 +3,8 @@
 //!
 //! Source: Kubernetes API reference, "Event" of both groups.
 
-use crate::selector::field_paths;
-use crate::table::cells::{number, since, text};
+use crate::common::cells::{number, since, text};
+use crate::common::field_paths;
 use crate::table::{Column, columns_from_specs};
 use jiff::Timestamp;
 use skiff_json::{Map, Value};

@@ -5,32 +5,26 @@
 //!
 //! An object is a [`skiff_json::Value`].
 //!
-//! | Module | Purpose |
+//! The modules are layers, and each imports only those below it:
+//!
+//! | Modules | Purpose |
 //! |---|---|
-//! | [`object`] | object keys (resource, namespace, name) and watch events |
-//! | [`kinds`] | the kind registry: names, verbs and subresources |
-//! | [`custom`] | custom resources defined by CRDs |
-//! | [`aggregation`] | API aggregation: the server for each group |
-//! | [`schema`] | field schemas, unknown fields and type errors |
 //! | [`openapi`] | OpenAPI documents |
-//! | [`defaults`] | defaulting |
-//! | [`strategy`] | fields that a write may change, and fields that the server sets |
+//! | [`custom`] | the kinds of a CRD, and its accepted names |
+//! | [`kinds`] | the built-in kinds, one file each |
 //! | [`validate`] | validation of objects and updates |
-//! | [`patch`], [`apply`] | patches, server-side apply and field ownership |
-//! | [`admission`] | limits, quotas, pod security and webhook requests |
-//! | [`webhook`] | webhook addresses |
-//! | [`fairness`] | API Priority and Fairness |
-//! | [`selector`], [`cron`] | parsers for values in objects |
-//! | [`manifest`] | YAML and JSON files, with the lines of their fields |
-//! | [`devices`] | ResourceClaim allocations and device selectors |
-//! | [`reads`] | the objects that a pod references |
-//! | [`ingress`] | the Ingresses and ports that nodes serve |
-//! | [`network_policy`] | NetworkPolicy pod and peer selection |
-//! | [`requirement`] | label, node and pod selector requirements |
-//! | [`table`] | `kubectl get` output |
-//! | [`warnings`] | API warnings for valid objects |
-//! | [`correlator`] | event deduplication and rate limiting |
-//! | [`status`] | error responses |
+//! | [`admission`], [`aggregation`] | limits, quotas, pod security, policies and webhooks; the server for each group |
+//! | [`apply`], [`defaults`], [`strategy`] | field ownership, defaults, and the fields that a write may change |
+//! | [`field_selector`], [`table`], [`warnings`] | field selectors, `kubectl get` output, and API warnings |
+//! | [`registry`] | the type of a kind, the trait of its rules, and the set of served kinds |
+//! | [`crd`] | the parts of a CRD: names, schemas, constraints and conversion |
+//! | [`common`] | checks, cells and warnings that the rules of all kinds share |
+//! | [`patch`], [`expression`], `cel` | patches and CEL expressions |
+//! | [`schema`] | field schemas, unknown fields and type errors |
+//! | [`status`], [`field_error`] | error responses |
+//! | [`fairness`], [`manifest`], [`webhook`] | flow control, YAML and JSON files, and webhook addresses |
+//!
+//! What controllers and nodes read from objects, such as label selectors, is below all these in [`skiff_objects`].
 //!
 //! A write passes through them in this order: [`schema::TypeDef::type_error`] and [`schema::TypeDef::prune`],
 //! [`defaults::apply_defaults`], [`apply::track_update`] (or [`apply::apply`]), admission and allocation, [`strategy`],
@@ -55,40 +49,31 @@
 pub mod admission;
 pub mod aggregation;
 pub mod apply;
-pub mod autoscaling;
 mod cel;
-pub mod components;
-pub mod correlator;
-pub mod cron;
+pub mod common;
+pub mod crd;
 pub mod custom;
 pub mod defaults;
-pub mod devices;
 mod events;
 pub mod expression;
 pub mod fairness;
+pub mod field_error;
+pub mod field_selector;
 mod go_regex;
-pub mod handlers;
-pub mod hpa_queries;
-pub mod ingress;
 pub mod kinds;
 pub mod manifest;
-pub mod network_policy;
-pub mod object;
 pub mod openapi;
 pub mod patch;
-pub mod reads;
-pub mod requirement;
+pub mod registry;
 pub mod schema;
-pub mod selector;
-pub mod size;
 pub mod status;
 pub mod strategy;
+mod summary;
 pub mod table;
-pub mod usage;
 pub mod validate;
 pub mod warnings;
 pub mod webhook;
-pub mod yaml;
 
-pub use kinds::Kind;
+pub use cel::DeviceSelectors;
+pub use registry::Kind;
 pub use status::Status;

@@ -3,10 +3,11 @@
 //! Clients use them for validation and `kubectl explain`. The server adds the paths. Descriptions are Skiff's own, one
 //! file per group in `schema/words/`.
 
-pub use crate::custom::published::Dialect;
+pub use crate::crd::published::Dialect;
 
-use crate::custom::published;
-use crate::kinds::{self, Kind, Registry};
+use crate::crd::published;
+use crate::registry;
+use crate::registry::{Kind, Registry};
 use crate::schema::{self, Absent, Field, ListMerge, ListOwnership, ListShape, Schema, Shape, TypeDef};
 use skiff_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -26,12 +27,12 @@ pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> V
 
     for kind in registry.served().iter().filter(|k| k.api_version() == group_version) {
         match &kind.schema {
-            kinds::Schema::Document(document) => {
+            registry::Schema::Document(document) => {
                 schemas.insert(kind.openapi_name(), custom_schema(kind, document.schema(), dialect));
                 wanted.extend(Schema::by_name("meta.v1.ObjectMeta"));
             }
-            kinds::Schema::BuiltIn(def) => wanted.push(def),
-            kinds::Schema::Any => {
+            registry::Schema::BuiltIn(def) => wanted.push(def),
+            registry::Schema::Any => {
                 schemas.insert(kind.openapi_name(), publisher.of_kind(kind, &TypeDef::any()));
             }
         }
@@ -69,7 +70,7 @@ pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> V
 /// The type definition of a built-in kind.
 fn built_in(kind: &Kind) -> Option<&TypeDef> {
     match &kind.schema {
-        kinds::Schema::BuiltIn(def) => Some(def),
+        registry::Schema::BuiltIn(def) => Some(def),
         _ => None,
     }
 }

@@ -3,9 +3,10 @@
 //! Clients branch on `reason` and `code`, and scripts read `message`, so the texts match Kubernetes. `Status` is also
 //! this crate's error type for failed requests.
 
-use crate::validate::FieldError;
+use crate::field_error::FieldError;
 use serde::{Deserialize, Serialize};
 use skiff_json::{Map, Value, json};
+use skiff_objects::size::TooLarge;
 use std::collections::HashSet;
 
 /// Maximum causes reported for one object. Otherwise a response could be hundreds of times larger than its request.
@@ -276,10 +277,16 @@ pub fn aggregate(messages: impl Iterator<Item = String>) -> Option<String> {
     }
 }
 
+impl From<TooLarge> for Status {
+    fn from(error: TooLarge) -> Status {
+        Status::too_large(&error.to_string())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::FieldError;
+    use crate::field_error::FieldError;
 
     #[test]
     fn messages() {

@@ -314,7 +314,7 @@ fn read(kind: &Kind, obj: &mut Value) -> Result<(), Value> {
     Ok(())
 }
 
-fn reject_if_invalid(kind: &Kind, obj: &Value, errs: Vec<validate::FieldError>) -> Result<Value, Value> {
+fn reject_if_invalid(kind: &Kind, obj: &Value, errs: Vec<skiff_api::field_error::FieldError>) -> Result<Value, Value> {
     if errs.is_empty() {
         return Ok(obj.clone());
     }

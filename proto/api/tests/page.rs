@@ -2,9 +2,10 @@
 //!
 //! To update the page, run this test with `SKIFF_BLESS=1`.
 
-use skiff_api::kinds::{self, Kind};
+use skiff_api::common::no_effect;
+use skiff_api::kinds;
 use skiff_api::openapi::openapi_v3;
-use skiff_api::warnings::no_effect;
+use skiff_api::registry::Kind;
 use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

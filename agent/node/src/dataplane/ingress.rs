@@ -4,10 +4,10 @@
 use crate::network::destinations::{Destinations, Purpose};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
-use skiff_api::ingress;
 use skiff_ingress::tls::certificates::PemKeyPair;
 use skiff_ingress::{Backend, BackendProtocol, Routes, Table};
 use skiff_network::rules;
+use skiff_objects::ingress;
 use skiff_pods::Key;
 use skiff_routing::{Port, Target};
 use skiff_runtime::destination::Blocked;
@@ -102,8 +102,8 @@ fn port<'s>(service: &'s Service, wanted: &Port) -> Option<&'s ServicePort> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_api::ingress::{EXCLUDED, PORTS, WITHHELD};
     use skiff_json::{Value, json};
+    use skiff_objects::ingress::{EXCLUDED, PORTS, WITHHELD};
     use skiff_proto::fleet::Object;
 
     #[test]

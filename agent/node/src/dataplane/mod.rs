@@ -236,7 +236,7 @@ impl Inner {
 
     fn observe(&self, status: Status) {
         let condition = (!status.ingress_message.is_empty()).then(|| Condition {
-            kind: skiff_api::ingress::READY,
+            kind: skiff_objects::ingress::READY,
             status: status.is_ingress_ready,
             reason: if status.is_ingress_ready { "Listening" } else { "PortTaken" },
             message: status.ingress_message.clone(),

@@ -113,7 +113,7 @@ impl DerivedNetworkState {
         let slices = now.slices_of(key);
         let ports = service.map(|service| rules::ports(service, &slices, &self.here, &self.protected));
         self.rules.set(namespace, name, ports.unwrap_or_default());
-        match service.filter(|service| skiff_api::ingress::announcer(service) == Some(&self.here.node)) {
+        match service.filter(|service| skiff_objects::ingress::announcer(service) == Some(&self.here.node)) {
             Some(service) => self.announced.insert(key.clone(), rules::announceable(service, &self.protected)),
             None => self.announced.remove(key),
         };
@@ -236,8 +236,8 @@ fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {
 mod tests {
     use super::*;
     use crate::dataplane::{DataPlaneState, Update};
-    use skiff_api::ingress::PORTS;
     use skiff_json::{Value, json};
+    use skiff_objects::ingress::PORTS;
     use skiff_proto::fleet::Object;
 
     fn object(resource: &str, namespace: &str, name: &str, json: Option<&Value>) -> Object {

@@ -4,10 +4,10 @@
 //! any such policy allows. Source: Kubernetes documentation, "Network Policies".
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_api::network_policy::{NetworkPolicy, Number, Peer, Port, Rule, Selection, Size};
 use skiff_network::policies::allowed::{AllowList, AllowRule, Peers, Ports, joined};
 use skiff_network::policies::state::Isolation;
 use skiff_network::{Cidr, Protocol};
+use skiff_objects::network_policy::{NetworkPolicy, Number, Peer, Port, Rule, Selection, Size};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

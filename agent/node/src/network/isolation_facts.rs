@@ -1,9 +1,9 @@
 //! The servers' facts about isolation in the whole cluster, with each NetworkPolicy parsed once.
 
 use serde::{Deserialize, Serialize};
-use skiff_api::network_policy::{Labels, NetworkPolicy, Number, Peer, Port, Rule, Selection, matches};
-use skiff_api::selector::LabelSelector;
 use skiff_network::Cidr;
+use skiff_objects::network_policy::{Labels, NetworkPolicy, Number, Peer, Port, Rule, Selection, matches};
+use skiff_objects::selector::LabelSelector;
 use skiff_routing::isolation::{Fact, PodPort};
 use std::net::IpAddr;
 use std::sync::OnceLock;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::PodActor;
 use crate::context::now_ms;
+use crate::huge_pages;
 use crate::life::fit::{Footprint, NodeAllocatable, needs_node};
-use crate::life::observed::PodOutcome;
 use crate::life::plan::Action;
-use crate::spec::{admit, huge_pages};
+use crate::outcome::PodOutcome;
+use crate::spec::admit;
 
 /// Timeout for reading the Node object.
 const NODE_WAIT_MAX: Duration = Duration::from_secs(3);

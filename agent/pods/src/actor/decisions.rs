@@ -2,9 +2,10 @@
 
 use super::PodActor;
 use crate::context::now_ms;
-use crate::life::observed::{ContainerObserved, Exit, PodOutcome, Sandbox, Stage};
+use crate::life::observed::{ContainerObserved, Exit, Sandbox, Stage};
 use crate::life::plan::Action;
 use crate::logging::one_line;
+use crate::outcome::PodOutcome;
 use crate::probes::check::CheckFailure;
 use crate::probes::probe::ProbeKind;
 

@@ -2,9 +2,10 @@
 
 use super::PodActor;
 use crate::context::now_ms;
-use crate::life::observed::{PodOutcome, Sandbox};
+use crate::eviction::shutdown::{REJECTED, TERMINATED};
+use crate::life::observed::Sandbox;
 use crate::life::plan::{Action, EVICTED};
-use crate::pressure::shutdown::{REJECTED, TERMINATED};
+use crate::outcome::PodOutcome;
 use crate::spec::critical::{is_critical, is_static};
 use crate::spec::translate::identity;
 

@@ -6,15 +6,16 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
 use super::PodActor;
-use crate::desired::Report;
 use crate::life::lease;
-use crate::life::observed::{Sandbox, Stage, container_id, public_id};
+use crate::life::observed::{Sandbox, Stage, public_id};
 use crate::life::record::PodRecord;
 use crate::life::restart::restarts;
 use crate::life::status::status;
 use crate::logging::spawn_blocking_step;
 use crate::metrics;
+use crate::report::Report;
 use crate::spec::ephemeral;
+use crate::spec::translate::container_id;
 use crate::spec::translate::identity;
 use crate::steps::start::{keep_logs, link_log, place_logs};
 use crate::storage::exposed;

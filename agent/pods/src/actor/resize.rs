@@ -6,10 +6,11 @@ use k8s_openapi::api::core::v1::ResourceRequirements as Amounts;
 use super::PodActor;
 use crate::life::allocation::{Rank, Requests};
 use crate::life::fit::Footprint;
-use crate::life::observed::{Resize, Stage, container_id};
+use crate::life::observed::{Resize, Stage};
 use crate::life::plan::grace_seconds;
 use crate::life::resize::{POD, is_allocated, message, needs_restart, requested_resources, with_allocated};
 use crate::spec::resources::{kernel_resources, pod_level, pod_resources, with_pod_limits};
+use crate::spec::translate::container_id;
 
 /// Retry delay after a failed resize.
 const RETRY_MS: u64 = 10_000;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use skiff_api::selector::LabelSelector;
 use skiff_logs::{Event, Follow, Line, NodeQuery, Record, Source};
+use skiff_objects::selector::LabelSelector;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::run::{OpenRun, Run, RunId};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
-use skiff_api::admission::limits::pod_total;
 use skiff_json::json;
+use skiff_objects::pod_resources::pod_total;
 use tokio::sync::watch;
 
 use crate::spec::resources::{NodeCapacity, overhead};
@@ -52,7 +52,7 @@ impl Rank {
     pub fn of(pod: &Pod) -> Rank {
         Rank {
             priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
-            is_guaranteed: skiff_api::strategy::qos_class(&json!(pod)) == "Guaranteed",
+            is_guaranteed: skiff_objects::pod_resources::qos_class(&json!(pod)) == "Guaranteed",
         }
     }
 }

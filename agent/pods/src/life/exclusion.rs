@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::desired::DesiredState;
 use crate::objects::Key;
 use crate::spec::translate::identity;
-use crate::storage::volumes::claims;
+use crate::volumes::claims;
 
 /// Why a pod must wait.
 #[derive(Debug, PartialEq, thiserror::Error)]

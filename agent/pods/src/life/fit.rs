@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use skiff_api::requirement::NodeTerm;
+use skiff_objects::requirement::NodeTerm;
 
 use crate::desired::DesiredState;
-use crate::life::observed::PodOutcome;
 use crate::life::restart::is_sidecar;
 use crate::objects::Key;
+use crate::outcome::PodOutcome;
 use crate::spec::critical::is_critical;
 use crate::spec::resources::{NodeCapacity, amount, pod_requests};
 use crate::spec::translate::identity;

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 
 use crate::desired::DesiredState;
 use crate::spec::translate::identity;
-use crate::storage::volumes::claim;
 use crate::traits::PodIdentity;
+use crate::volumes::claim;
 
 /// A renewal is forwarded to the helper only if it extends the deadline by this much.
 const RENEWAL_STEP_MS: u64 = 1000;

@@ -1,6 +1,7 @@
 //! The observed state of a pod's sandbox, volumes and containers, which determines its next lifecycle actions and
 //! survives agent restarts.
 
+use crate::outcome::PodOutcome;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
@@ -57,17 +58,6 @@ pub struct Resize {
     pub pending: Option<ResizeRejection>,
     /// Set while the allocation is being applied. Holds the last error, or is empty.
     pub progress: Option<String>,
-}
-
-/// The outcome of a terminal pod.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PodOutcome {
-    /// `Failed` rather than `Succeeded`.
-    pub failed: bool,
-    /// `DeadlineExceeded`, or empty.
-    pub reason: String,
-    /// May be empty.
-    pub message: String,
 }
 
 /// The state of the pod's namespaces and address.
@@ -216,11 +206,6 @@ impl ContainerObserved {
             _ => None,
         }
     }
-}
-
-/// The runtime's id of an instance.
-pub fn container_id(name: &str, attempt: u32) -> String {
-    format!("{name}-{attempt}")
 }
 
 /// The ID of an instance in pod status and log names: 64 hexadecimal digits, as log collectors expect.

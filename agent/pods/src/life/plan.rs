@@ -7,8 +7,9 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
-use crate::life::observed::{ContainerObserved, ObservedPod, PodOutcome, Sandbox, Stage, Volumes};
+use crate::life::observed::{ContainerObserved, ObservedPod, Sandbox, Stage, Volumes};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
+use crate::outcome::PodOutcome;
 use crate::spec::docker::{requested_restart, stays_exited};
 
 /// The desired state of a pod.

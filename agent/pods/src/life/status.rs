@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use skiff_types::fencing::LEASED;
 
-use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, container_id, public_id};
+use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, public_id};
 use crate::life::plan::initialized;
 use crate::life::resize::{is_allocated, with_allocated};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
@@ -23,6 +23,7 @@ use crate::spec::docker::stays_exited;
 use crate::spec::ephemeral;
 use crate::spec::fields::DownwardContext;
 use crate::spec::resources::{pod_limits, pod_requests, qos_class};
+use crate::spec::translate::container_id;
 use crate::spec::translate::identity;
 use crate::traits::PodIdentity;
 
@@ -452,8 +453,7 @@ mod tests {
         let pod: Pod = skiff_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": {
             "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}}))
         .unwrap();
-        let end =
-            crate::life::observed::PodOutcome { failed: true, reason: "SysctlForbidden".into(), message: "no".into() };
+        let end = crate::outcome::PodOutcome { failed: true, reason: "SysctlForbidden".into(), message: "no".into() };
         let observed = ObservedPod { end: Some(end), ..ObservedPod::default() };
         let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
         assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("SysctlForbidden")));

@@ -3,8 +3,8 @@
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use skiff_types::taints::tolerates;
 
-use crate::life::observed::PodOutcome;
 use crate::life::plan::EVICTED;
+use crate::outcome::PodOutcome;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
 use crate::spec::critical::is_critical;

@@ -6,7 +6,7 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SELinuxOptions, WindowsSecurityContextOptions};
 
-use crate::life::observed::PodOutcome;
+use crate::outcome::PodOutcome;
 use crate::spec::apparmor::{self, ProfileRequest};
 use crate::spec::docker;
 

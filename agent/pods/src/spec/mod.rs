@@ -10,7 +10,6 @@ pub mod docker;
 pub mod env;
 pub mod ephemeral;
 pub mod fields;
-pub mod huge_pages;
 pub mod resources;
 pub mod seccomp;
 pub mod translate;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use skiff_api::admission::limits::pod_total;
 use skiff_json::json;
+use skiff_objects::pod_resources::pod_total;
 use skiff_runtime::Resources;
 use skiff_types::quantity::Quantity as Parsed;
 

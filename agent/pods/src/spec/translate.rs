@@ -7,14 +7,13 @@ use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
 use skiff_runtime::spec::merge_env;
 use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
 
-use crate::life::observed::container_id;
 use crate::spec::admit::has_user_namespace;
 use crate::spec::budget::Budget;
 use crate::spec::docker;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources, qos_class};
-use crate::storage::mount_options;
-use crate::storage::volumes::{ResolvedVolume, VolumeContent};
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
+use crate::volumes::mount_options;
+use crate::volumes::{ResolvedVolume, VolumeContent};
 
 /// The pod's namespace, name and UID.
 pub fn identity(pod: &Pod) -> PodIdentity {
@@ -347,6 +346,11 @@ pub fn stop_signal(container: &Container, image: &ImageConfig) -> i32 {
 /// `SIGQUIT`, `QUIT`, `SIGRTMIN+3` or `3`; anything else is SIGTERM.
 fn signal_number(text: &str) -> i32 {
     skiff_runtime::signal_number(text).unwrap_or(libc::SIGTERM)
+}
+
+/// The runtime's id of an instance.
+pub fn container_id(name: &str, attempt: u32) -> String {
+    format!("{name}-{attempt}")
 }
 
 #[cfg(test)]

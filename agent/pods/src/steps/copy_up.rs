@@ -1,6 +1,6 @@
 //! Fills the volumes that a pod's `skiff.dev/copy-up` annotation names from its images, as Docker fills named volumes.
 
-use crate::storage::volumes::{ResolvedVolume, VolumeContent};
+use crate::volumes::{ResolvedVolume, VolumeContent};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_runtime::ImageStore;
 

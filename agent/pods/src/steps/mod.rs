@@ -2,7 +2,6 @@
 
 pub mod copy_up;
 pub mod images;
-pub mod kept_files;
 pub mod kill;
 pub mod linger;
 pub mod mounts;

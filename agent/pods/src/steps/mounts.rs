@@ -16,8 +16,8 @@ use crate::metrics;
 use crate::spec::translate::identity;
 use crate::storage::exposed;
 use crate::storage::fs_group::apply_fs_group_to_dir;
-use crate::storage::mount_options;
-use crate::storage::volumes::{ResolvedVolume, VolumeContent};
+use crate::volumes::mount_options;
+use crate::volumes::{ResolvedVolume, VolumeContent};
 
 const RETRY: Duration = Duration::from_secs(10);
 

@@ -6,12 +6,12 @@ use skiff_devices::cdi::{self, Edits};
 use skiff_runtime::{ContainerSpec, Device, Hook, Mount, Pod as RuntimePod};
 
 use crate::context::Context;
+use crate::huge_pages;
 use crate::life::restart::is_sidecar;
 use crate::spec::apparmor::{self, ProfileRequest};
-use crate::spec::huge_pages;
 use crate::spec::resources::amount;
 use crate::spec::translate::identity;
-use crate::storage::mount_options;
+use crate::volumes::mount_options;
 
 /// Adds log limits, memory throttling, huge page limits and the AppArmor profile.
 pub fn confine(

@@ -9,15 +9,15 @@ use std::path::Path;
 use tracing::Instrument as _;
 
 use crate::context::Context;
+use crate::data::folders::{FolderError, LocalFolders};
+use crate::data::local_volumes::LocalVolumes;
+use crate::data::move_record::{MoveRecord, State};
+use crate::data::restores;
 use crate::desired::DesiredState;
 use crate::life::exclusion::Conflict;
 use crate::life::observed::AwaitedData;
-use crate::storage::folders::{FolderError, LocalFolders};
-use crate::storage::local_volumes::LocalVolumes;
-use crate::storage::move_record::{MoveRecord, State};
 use crate::storage::projection::fs_group;
-use crate::storage::restores;
-use crate::storage::volumes::claims;
+use crate::volumes::claims;
 
 /// The event of a pod that must wait.
 pub struct Blocked {

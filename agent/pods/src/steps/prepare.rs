@@ -8,13 +8,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_api::handlers::HANDLERS;
+use skiff_objects::handlers::HANDLERS;
 use skiff_runtime::{Pod as RuntimePod, private};
 use skiff_volumes::log_if_slow;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::{Context, now_ms};
+use crate::data::kept_layers;
 use crate::desired::DesiredState;
+use crate::huge_pages;
 use crate::life::addresses::PodIps;
 use crate::logging::{spawn_blocking_step, spawn_step};
 use crate::metrics;
@@ -22,17 +24,15 @@ use crate::spec::admit;
 use crate::spec::critical::is_static;
 use crate::spec::docker;
 use crate::spec::fields::DownwardContext;
-use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
-use crate::steps::kept_files;
 use crate::steps::{linger, mounts, sizes, volume_files};
 use crate::storage::atomic;
 use crate::storage::etc_files;
 use crate::storage::exposed;
 use crate::storage::fs_group::apply_fs_group_to_dir;
-use crate::storage::kept_layers;
+use crate::storage::kept_files;
 use crate::storage::projection::{self, Sources, fs_group};
-use crate::storage::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
+use crate::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
 
 /// The event reason and message of a sandbox failure.
 pub type SandboxError = (&'static str, String);

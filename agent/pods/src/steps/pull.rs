@@ -9,7 +9,7 @@ use skiff_runtime::image::PullProgress;
 use tokio::sync::watch;
 
 use crate::context::Context;
-use crate::pressure::gc;
+use crate::eviction::gc;
 use crate::traits::{EnsuredImage, ImageError, PullPolicy};
 
 /// Delay before the first progress event. It doubles each time, because pod events are rate-limited.

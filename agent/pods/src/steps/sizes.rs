@@ -6,7 +6,7 @@ use skiff_types::local_volumes::LocalVolume;
 
 use crate::context::Context;
 use crate::storage::quota;
-use crate::storage::volumes::claim;
+use crate::volumes::claim;
 
 /// The volume directories must exist. The event is emitted only if `first` is set.
 pub async fn enforce(ctx: &Context, pod: &Pod, first: bool) {

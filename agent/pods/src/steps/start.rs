@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::kept_logs::store::LogFile;
 use crate::life::addresses::PodIps;
 use crate::life::lease;
-use crate::life::observed::{container_id, public_id};
+use crate::life::observed::public_id;
 use crate::logging;
 use crate::metrics;
 use crate::probes::check::{CheckFailure, ProbeCheck};
@@ -26,11 +26,13 @@ use crate::spec::admit;
 use crate::spec::docker;
 use crate::spec::env::environment;
 use crate::spec::seccomp;
+use crate::spec::translate::container_id;
 use crate::spec::translate::{ContainerInputs, PodPaths, identity};
 use crate::steps::pull::{ImagePull, peer_summary};
-use crate::steps::{copy_up, kept_files, node_settings};
-use crate::storage::volumes::{self, ResolvedVolume, VolumeContent};
+use crate::steps::{copy_up, node_settings};
+use crate::storage::kept_files;
 use crate::traits::{EnsuredImage, PullPolicy};
+use crate::volumes::{self, ResolvedVolume, VolumeContent};
 
 /// How long a pod waits for its fencing lease before an event reports it.
 const LEASE_LATE: Duration = Duration::from_secs(5);

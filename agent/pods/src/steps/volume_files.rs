@@ -13,7 +13,7 @@ use crate::spec::resources::pod_limit;
 use crate::storage::atomic::{self, Files};
 use crate::storage::mount_points::{self, MountPoint};
 use crate::storage::projection::{Sources, fs_group};
-use crate::storage::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
+use crate::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
 
 /// The files of each projected volume by name, or its error.
 type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;

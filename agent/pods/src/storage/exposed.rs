@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skiff_volumes::KubeletDir;
 
-use crate::storage::volumes::{ResolvedVolume, VolumeContent, VolumeRoots, claim};
+use crate::volumes::{ResolvedVolume, VolumeContent, VolumeRoots, claim};
 
 /// A directory in the pod's own with a link to each mount point, which outlives the agent and the volume objects.
 const RECORDS: &str = "exposed";

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use skiff_api::admission::limits::pod_total;
 use skiff_json::json;
+use skiff_objects::pod_resources::pod_total;
 use skiff_runtime::{Phase, Pod as RuntimePod};
 use skiff_types::quantity::Quantity;
 
@@ -59,7 +59,7 @@ impl StorageUsage {
         usage.logs = usage.containers.clone();
 
         for (name, used) in &mut usage.containers {
-            *used += disk_usage(&crate::steps::kept_files::root(sandbox).join(name));
+            *used += disk_usage(&super::kept_files::root(sandbox).join(name));
         }
         for container in sandbox.state().containers.iter().filter(|container| container.phase != Phase::Exited) {
             let name = container.id.rsplit_once('-').map_or("", |(name, _)| name);

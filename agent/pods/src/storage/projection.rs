@@ -1,5 +1,6 @@
 //! Renders the content of configMap, secret, downwardAPI and projected volumes.
 
+use skiff_objects::messages;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -70,7 +71,7 @@ impl<'a> Selection<'a> {
     }
 
     fn missing(&self, kind: &str) -> Result<(), String> {
-        if self.optional { Ok(()) } else { Err(format!("{kind} {:?} not found", self.name)) }
+        if self.optional { Ok(()) } else { Err(messages::missing_source(kind, self.name)) }
     }
 }
 

@@ -2,10 +2,10 @@
 
 use crate::commands::shared::{ClusterArgs, print_text};
 use anyhow::{Context as _, bail};
-use skiff_api::network_policy::trace::{Direction, Pod, Target, TraceEndpoint, Verdict, verdict};
-use skiff_api::network_policy::{Labels, NetworkPolicy};
 use skiff_client::Api;
 use skiff_json::Value;
+use skiff_objects::network_policy::trace::{Direction, Pod, Target, TraceEndpoint, Verdict, verdict};
+use skiff_objects::network_policy::{Labels, NetworkPolicy};
 use skiff_types::meta;
 use std::net::IpAddr;
 use std::process::ExitCode;

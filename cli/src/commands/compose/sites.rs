@@ -3,9 +3,9 @@
 use super::containers::specs;
 use super::objects::{Objects, describe, if_permitted, is_stopped, service, template};
 use crate::commands::shared::query;
-use skiff_api::ingress::{CLASS, POOL, PORTS};
 use skiff_compose::PROJECT_LABEL;
 use skiff_json::Value;
+use skiff_objects::ingress::{CLASS, POOL, PORTS};
 use skiff_types::meta;
 use std::collections::BTreeSet;
 

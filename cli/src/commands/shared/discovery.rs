@@ -23,7 +23,7 @@ pub struct Resource {
 
 impl Resource {
     pub fn api_version(&self) -> String {
-        skiff_api::kinds::api_version(&self.group, &self.version)
+        skiff_objects::api_version::api_version(&self.group, &self.version)
     }
 
     /// Returns the qualified name used in output, such as `deployment.apps`.

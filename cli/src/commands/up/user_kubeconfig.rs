@@ -93,7 +93,7 @@ fn read(path: &Path) -> anyhow::Result<Value> {
 fn parse(text: &str) -> anyhow::Result<Value> {
     const ADVICE: &str = "it is not a valid kubeconfig; fix it or move it away";
     // The rest of the error quotes the file, which holds credentials.
-    let config: Option<Value> = skiff_api::yaml::from_str(text.trim_start_matches('\u{feff}'))
+    let config: Option<Value> = skiff_objects::yaml::from_str(text.trim_start_matches('\u{feff}'))
         .map_err(|error| anyhow::anyhow!("{ADVICE} ({})", crate::config_file::first_line(&error)))?;
     let config = config.unwrap_or(json!({"apiVersion": "v1", "kind": "Config"}));
     ensure!(

@@ -56,7 +56,7 @@ impl Stored {
     /// The object, with its resourceVersion. Bytes that are not JSON are logged, and decode to an object with empty
     /// metadata.
     pub fn decode(&self) -> Value {
-        let mut value: Value = skiff_api::size::parse_stored(&self.bytes).unwrap_or_else(|error| {
+        let mut value: Value = skiff_objects::size::parse_stored(&self.bytes).unwrap_or_else(|error| {
             tracing::error!(revision = self.revision, %error, "a stored object is not valid JSON");
             skiff_json::json!({"metadata": {}})
         });

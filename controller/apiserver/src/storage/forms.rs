@@ -13,7 +13,7 @@ pub fn as_kind(stored: Stored, kind: &Kind) -> Stored {
     if !kind.rules.has_other_versions() || needs_no_conversion(&stored, kind) {
         return stored;
     }
-    let Ok(mut object) = skiff_api::size::parse_stored(&stored.bytes) else { return stored };
+    let Ok(mut object) = skiff_objects::size::parse_stored(&stored.bytes) else { return stored };
     fill(&mut object, kind);
     if !kind.is_version(meta::api_version(&object)) {
         object = value_as(object, kind);
@@ -64,7 +64,8 @@ pub fn conform_to_schema(object: &mut Value, kind: &Kind) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_api::custom::{Definition, kinds as defined};
+    use skiff_api::crd::definition::Definition;
+    use skiff_api::custom::kinds as defined;
     use skiff_api::kinds;
 
     #[test]

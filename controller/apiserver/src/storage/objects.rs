@@ -4,7 +4,7 @@
 //! value is encrypted on write, and the value's format decides whether it is decrypted on read. The set of encrypted
 //! resources can therefore change, and existing plaintext stays readable.
 
-use crate::kinds::Kinds;
+use super::kinds::Kinds;
 use crate::storage::keys;
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -338,6 +338,15 @@ impl Watcher {
     pub fn progress(&mut self) -> WatchBatch {
         self.watcher.progress()
     }
+}
+
+/// A conditional update of another object in the same transaction.
+#[derive(Debug, Clone)]
+pub struct Put {
+    pub key: String,
+    /// The revision at which it was read.
+    pub expected: Revision,
+    pub value: Bytes,
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Reads single fields of stored JSON. Only the objects on the way to them are parsed.
 
-use skiff_api::size;
 use skiff_json::Value;
+use skiff_objects::size;
 use skiff_types::meta;
 
 /// The stored JSON as it is, or null if it is invalid.

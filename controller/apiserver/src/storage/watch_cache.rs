@@ -9,7 +9,7 @@ use crate::storage::keys;
 use crate::storage::objects::{Error as ObjectsError, ObjectStore};
 use anyhow::Context as _;
 use parking_lot::RwLock;
-use skiff_api::kinds::Registry;
+use skiff_api::registry::Registry;
 use skiff_api::status::Status;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_store::{EventKind, KeyValue, RangeRequest, Revision, WatchBatch, WatchRequest, Watcher};

@@ -15,7 +15,7 @@ mod server;
 use random::Random;
 use server::{FuzzRequest, send_checked, setting, start};
 use skiff_api::expression::{Expression, ExpressionInput, ResultType};
-use skiff_api::kinds::Registry;
+use skiff_api::registry::Registry;
 use skiff_api::{Kind, kinds};
 use skiff_json::{Value, json};
 use std::collections::BTreeMap;

@@ -225,7 +225,7 @@ fn compare(
     }
     // Skiff adds warnings for fields that it does not implement.
     let mut warnings = actual_response.warnings();
-    warnings.retain(|text| !text.contains(skiff_api::warnings::no_effect::PREFIX));
+    warnings.retain(|text| !text.contains(skiff_api::common::no_effect::PREFIX));
     let same =
         warnings.len() == want.warnings.len() && want.warnings.iter().zip(&warnings).all(|(w, h)| bindings.text(w, h));
     if !same {
@@ -351,7 +351,7 @@ fn holds(key: &str, want: &Value, actual_response: &ActualResponse, json: &Value
     match key {
         "status" => want.as_u64() == Some(actual_response.status.into()),
         "warnings" => {
-            let prefix = skiff_api::warnings::no_effect::PREFIX;
+            let prefix = skiff_api::common::no_effect::PREFIX;
             want.as_bool() == Some(actual_response.warnings().iter().any(|text| !text.contains(prefix)))
         }
         _ => match key.strip_suffix("#len") {

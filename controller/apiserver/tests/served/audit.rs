@@ -24,14 +24,14 @@ rules:
 
 async fn start(policy: &str, hook: Option<&HttpsServer>) -> anyhow::Result<Cluster> {
     let kubeconfig = hook.map(|site| site.kubeconfig("/events"));
-    Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
+    Cluster::with_plugins(Arc::new(ScriptedNodes), |options, folder| {
         std::fs::write(folder.join("policy.yaml"), policy)?;
         let webhook = kubeconfig.map(|text| {
             let path = folder.join("audit.kubeconfig");
             std::fs::write(&path, text).map(|()| path)
         });
         let (policy, log) = (folder.join("policy.yaml"), Some(folder.join("logs/audit.log")));
-        config.audit = Some(AuditOptions { policy, log, webhook: webhook.transpose()?, ..Default::default() });
+        options.audit = Some(AuditOptions { policy, log, webhook: webhook.transpose()?, ..Default::default() });
         Ok(())
     })
     .await

@@ -38,11 +38,11 @@ fn configuration(order: &[&str], policy: &str, kubeconfig: &std::path::Path) -> 
 }
 
 async fn start(site: &HttpsServer, order: &[&str], policy: &str) -> anyhow::Result<Cluster> {
-    Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
+    Cluster::with_plugins(Arc::new(ScriptedNodes), |options, folder| {
         let (kubeconfig, path) = (folder.join("judge.kubeconfig"), folder.join("authorization.yaml"));
         std::fs::write(&kubeconfig, site.kubeconfig("/authorize"))?;
         std::fs::write(&path, configuration(order, policy, &kubeconfig))?;
-        config.authorizers.configuration = Some(path);
+        options.authorizers.configuration = Some(path);
         Ok(())
     })
     .await

@@ -67,10 +67,10 @@ fn configuration(issuers: &[Value], anonymous: Value) -> String {
 }
 
 async fn start(text: String) -> anyhow::Result<Cluster> {
-    Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
+    Cluster::with_plugins(Arc::new(ScriptedNodes), |options, folder| {
         let path = folder.join("authentication.yaml");
         std::fs::write(&path, text)?;
-        config.authentication.configuration = Some(path);
+        options.authentication.configuration = Some(path);
         Ok(())
     })
     .await
@@ -198,10 +198,10 @@ async fn token_webhook_authenticates_unknown_tokens() -> anyhow::Result<()> {
     });
     let site = site.await?;
     let kubeconfig = site.kubeconfig("/authenticate");
-    let cluster = Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
+    let cluster = Cluster::with_plugins(Arc::new(ScriptedNodes), |options, folder| {
         let path = folder.join("tokens.kubeconfig");
         std::fs::write(&path, kubeconfig)?;
-        config.authentication =
+        options.authentication =
             AuthenticationOptions { token_webhook: Some((path, Duration::from_secs(60))), ..Default::default() };
         Ok(())
     });
@@ -229,8 +229,8 @@ async fn invalid_configuration_fails_startup() -> anyhow::Result<()> {
         why.contains("authentication.yaml: jwt[0].issuer.url: Invalid value: \"http://a\": URL scheme must be https"),
         "{why}"
     );
-    let flags = Cluster::configured(Arc::new(ScriptedNodes), |config, _| {
-        config.authentication.oidc = Some(OidcOptions { issuer_url: "https://a".into(), ..Default::default() });
+    let flags = Cluster::with_plugins(Arc::new(ScriptedNodes), |options, _| {
+        options.authentication.oidc = Some(OidcOptions { issuer_url: "https://a".into(), ..Default::default() });
         Ok(())
     });
     let why = flags.await.err().map(|error| format!("{error:#}")).unwrap_or_default();

@@ -3,10 +3,10 @@
 use crate::boat;
 use crate::support::Cluster;
 use crate::support::request::{TestRequest, TestResponse};
-use skiff_api::kinds::{Kind, Rules, Scale};
-use skiff_api::object::FeedEvent;
+use skiff_api::registry::{Kind, Rules, Scale};
 use skiff_apiserver::feed::Feed;
 use skiff_json::{Value, json};
+use skiff_objects::feed::FeedEvent;
 
 const BOATS: &str = "/apis/boats.example.com/v1/namespaces/default/boats";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";

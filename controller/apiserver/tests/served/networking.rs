@@ -84,7 +84,7 @@ async fn external_ip_cannot_name_an_address_of_the_pool_or_another_namespace() -
 
 async fn with_class() -> anyhow::Result<Cluster> {
     let cluster = Cluster::start().await?;
-    let class = named("own", json!({"controller": skiff_api::ingress::CONTROLLER}));
+    let class = named("own", json!({"controller": skiff_objects::ingress::CONTROLLER}));
     cluster.create("networking.k8s.io", "ingressclasses", "", class).await?;
     Ok(cluster)
 }

@@ -33,7 +33,7 @@ async fn check_existing_pod_unchanged(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn enabled_plugins_take_effect() -> anyhow::Result<()> {
-    let cluster = Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
+    let cluster = Cluster::with_plugins(Arc::new(ScriptedNodes), |options, folder| {
         let path = folder.join("admission.yaml");
         std::fs::write(
             &path,
@@ -41,7 +41,7 @@ async fn enabled_plugins_take_effect() -> anyhow::Result<()> {
              podNodeSelectorPluginConfig: {clusterDefaultNodeSelector: disk=fast}\n",
         )?;
         let plugins = ["AlwaysPullImages", "ExtendedResourceToleration", "PodNodeSelector"].map(String::from).to_vec();
-        config.admission = AdmissionOptions { plugins, configuration: Some(path) };
+        options.admission = AdmissionOptions { plugins, configuration: Some(path) };
         Ok(())
     })
     .await?;

@@ -71,7 +71,7 @@ async fn store_objects(cluster: &Cluster) -> anyhow::Result<HashMap<String, (Str
     let mut all = HashMap::new();
     for text in OBJECTS {
         for object in serde_yaml::from_str::<Vec<Value>>(text)? {
-            let (group, version) = kinds::split_api_version(meta::api_version(&object));
+            let (group, version) = skiff_objects::api_version::split_api_version(meta::api_version(&object));
             let Some(kind) = kinds::by_kind(group, version, meta::kind(&object)) else { continue };
             let root = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/{version}") };
             let namespace = Some(meta::namespace(&object)).filter(|name| !name.is_empty()).unwrap_or("test");

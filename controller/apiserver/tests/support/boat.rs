@@ -1,10 +1,11 @@
 //! Boat: an example kind that shows how to define one.
 
 use jiff::Timestamp;
-use skiff_api::kinds::{Generation, Kind, Rules};
+use skiff_api::common::cells;
+use skiff_api::field_error::FieldError;
+use skiff_api::registry::{Generation, Kind, Rules};
 use skiff_api::schema::NotStructural;
-use skiff_api::table::{self, AGE, Column, cells};
-use skiff_api::validate::FieldError;
+use skiff_api::table::{self, AGE, Column};
 use skiff_json::{Map, Value, json};
 use skiff_types::meta;
 

@@ -11,7 +11,7 @@ pub mod wire;
 use base64::Engine as _;
 use skiff_api::kinds;
 use skiff_apiserver::{
-    ApiLimits, ApiServer, Client, Config, EncryptionAtRest, NodeConnector, ObjectStore, TokenSigner, UserInfo,
+    ApiLimits, ApiServer, Client, Config, EncryptionAtRest, NodeConnector, ObjectStore, Plugins, TokenSigner, UserInfo,
 };
 use skiff_identity::encryption::{EncryptionKeys, Keyring};
 use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
@@ -56,6 +56,20 @@ impl Cluster {
         connector: Arc<dyn NodeConnector>,
         configure: impl FnOnce(&mut Config, &Path) -> anyhow::Result<()>,
     ) -> anyhow::Result<Cluster> {
+        Cluster::launch(connector, |config, _, folder| configure(config, folder)).await
+    }
+
+    pub async fn with_plugins(
+        connector: Arc<dyn NodeConnector>,
+        configure: impl FnOnce(&mut Plugins, &Path) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Cluster> {
+        Cluster::launch(connector, |_, plugins, folder| configure(plugins, folder)).await
+    }
+
+    async fn launch(
+        connector: Arc<dyn NodeConnector>,
+        configure: impl FnOnce(&mut Config, &mut Plugins, &Path) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Cluster> {
         skiff_identity::install_crypto();
         let temporary = skiff_test_support::temp_dir("apiserver");
         let folder = temporary.path().to_owned();
@@ -71,12 +85,13 @@ impl Cluster {
         let address = listener.local_addr()?;
         // Endpoints cannot be on loopback. This address is never dialed.
         config.endpoints = vec![SocketAddr::from(([192, 0, 2, 1], address.port()))];
-        configure(&mut config, &folder)?;
+        let mut plugins = Plugins::default();
+        configure(&mut config, &mut plugins, &folder)?;
         // Secrets are encrypted at rest in all tests.
         let keys = Keyring::new(EncryptionKeys::generate()?)?;
         let objects =
             ObjectStore::new(skiff_store::Store::in_memory().await, EncryptionAtRest::new(keys, &["secrets".into()])?);
-        let server = ApiServer::new(config, objects, connector)?;
+        let server = ApiServer::with_plugins(config, plugins, objects, connector)?;
         let stop = CancellationToken::new();
         let (serving, until) = (server.clone(), stop.clone());
         tokio::spawn(async move { serving.serve(listener, Some(tls), until).await });

@@ -4,8 +4,8 @@ use crate::peers::WIREGUARD_KEY_BYTES;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::Ingress;
-use skiff_api::reads::{self, PodReferences};
 use skiff_json::json;
+use skiff_objects::reads::{self, PodReferences};
 use skiff_proto::fleet::Object;
 use skiff_proto::object_updates::Encoded;
 use skiff_routing::annotations::{FULL_SPEC, Settings};
@@ -65,7 +65,7 @@ pub fn volume(resource: &'static str, claim: &Key, volume: &Identity, json: &[u8
 
 /// The ConfigMaps, Secrets and PVCs that a pod references.
 pub fn reads(pod: &[u8]) -> PodReferences {
-    let mut reads = reads::of_pod(&skiff_api::size::parse_stored(pod).unwrap_or_default());
+    let mut reads = reads::of_pod(&skiff_objects::size::parse_stored(pod).unwrap_or_default());
     reads.retain(|(resource, _)| matches!(*resource, "configmaps" | "secrets" | "persistentvolumeclaims"));
     reads
 }

@@ -4,7 +4,7 @@
 //! bytes whatever the group's size.
 
 use super::cache::{Mark, ObjectCache};
-use skiff_api::network_policy::{Namespaces, Selection, matches};
+use skiff_objects::network_policy::{Namespaces, Selection, matches};
 use skiff_proto::fleet::Object;
 use skiff_proto::object_updates::Encoded;
 use skiff_view::{Key, Pod, View};

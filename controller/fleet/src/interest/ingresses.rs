@@ -3,8 +3,8 @@
 
 use super::encode;
 use k8s_openapi::api::networking::v1::Ingress;
-use skiff_api::ingress;
-use skiff_api::reads::PodReferences;
+use skiff_objects::ingress;
+use skiff_objects::reads::PodReferences;
 use skiff_proto::object_updates::Encoded;
 use skiff_routing::annotations::Settings;
 use skiff_view::{Key, Resource, View};

@@ -35,7 +35,7 @@ impl Isolation {
 
     fn sync_policy(&mut self, view: &View, key: &Key) -> Vec<Update> {
         let policy = view.network_policies.get(key).map(|policy| policy.packed.json());
-        let spec = policy.map(|json| skiff_api::size::parse_stored(&json).unwrap_or_default()["spec"].to_string());
+        let spec = policy.map(|json| skiff_objects::size::parse_stored(&json).unwrap_or_default()["spec"].to_string());
         let mut updates = vec![update(&key.namespace, format!("policy/{}", key.name), spec.map(Fact::Policy))];
 
         let was_empty = self.namespaces.is_empty();

@@ -27,7 +27,7 @@ use cache::{CacheKey, ObjectCache};
 use drain::Drains;
 use ingresses::{Ingresses, Readers};
 use policies::{ForNode, POLICIES, Policies};
-use skiff_api::reads::PodReferences;
+use skiff_objects::reads::PodReferences;
 use skiff_proto::object_updates::Encoded;
 use skiff_types::local_volumes::{LocalVolume, should_reclaim};
 use skiff_view::claims::claim_of;

@@ -4,7 +4,7 @@
 use super::cache::Mark;
 use super::groups::{self, Groups, PEERS};
 use super::{WakeSet, encode};
-use skiff_api::network_policy::{NetworkPolicy, Selection};
+use skiff_objects::network_policy::{NetworkPolicy, Selection};
 use skiff_proto::fleet::Object;
 use skiff_proto::object_updates::Encoded;
 use skiff_view::{Key, Pod, View};

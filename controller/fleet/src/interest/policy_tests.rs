@@ -2,8 +2,8 @@
 
 use super::tests::{Agent, World};
 use super::*;
-use skiff_api::network_policy::{Namespaces, Selection, matches};
 use skiff_json::{Value, json};
+use skiff_objects::network_policy::{Namespaces, Selection, matches};
 use std::collections::BTreeMap;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];

@@ -7,7 +7,7 @@ use k8s_openapi::api::autoscaling::v2::{
     ObjectMetricStatus, PodsMetricStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
-use skiff_api::hpa_queries::{HpaQuery, MetricValue, QueryResponse};
+use skiff_objects::hpa_queries::{HpaQuery, MetricValue, QueryResponse};
 use skiff_types::quantity::Quantity;
 
 /// The quantity in milli-units, at least 1.

@@ -11,7 +11,7 @@ use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricStatus, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ResourceMetricStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
-use skiff_api::usage::{NodeReport, PodReport, ResourceUsage};
+use skiff_objects::usage::{NodeReport, PodReport, ResourceUsage};
 use skiff_types::quantity::Quantity;
 use skiff_view::{Container, Pod};
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 
 use super::target::{self, Target};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricIdentifier, MetricSpec};
-use skiff_api::hpa_queries::{HpaQuery, MetricSeries, QueryTarget, Reference};
-use skiff_api::selector::LabelSelector;
-use skiff_api::usage::ClusterUsage;
 use skiff_json::json;
+use skiff_objects::hpa_queries::{HpaQuery, MetricSeries, QueryTarget, Reference};
+use skiff_objects::selector::LabelSelector;
+use skiff_objects::usage::ClusterUsage;
 use skiff_view::View;
 
 fn series(metric: &MetricIdentifier) -> MetricSeries {

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
-use skiff_api::selector::LabelSelector;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::state_annotations::SCALE_HISTORY;
 use skiff_view::{Key, Resource};
 

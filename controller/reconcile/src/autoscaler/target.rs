@@ -3,11 +3,11 @@
 use crate::action::Action;
 use crate::{owned, pods};
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
-use skiff_api::hpa_queries::{HpaQuery, QueryResponse, QueryTarget, Reference};
-use skiff_api::kinds::split_api_version;
-use skiff_api::selector::LabelSelector;
-use skiff_api::usage::ClusterUsage;
 use skiff_json::{Value, json};
+use skiff_objects::api_version::split_api_version;
+use skiff_objects::hpa_queries::{HpaQuery, QueryResponse, QueryTarget, Reference};
+use skiff_objects::selector::LabelSelector;
+use skiff_objects::usage::ClusterUsage;
 use skiff_view::{Identity, Key, Pod, Resource, View};
 use std::sync::Arc;
 

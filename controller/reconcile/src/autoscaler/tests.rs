@@ -3,9 +3,11 @@
 use super::*;
 use crate::testing::{World, check, merge, object};
 use jiff::Timestamp;
-use skiff_api::hpa_queries::{HpaQuery, MetricSeries, MetricValue, QueryResponse, QueryResult, QueryTarget, Reference};
-use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_json::{Value, json};
+use skiff_objects::hpa_queries::{
+    HpaQuery, MetricSeries, MetricValue, QueryResponse, QueryResult, QueryTarget, Reference,
+};
+use skiff_objects::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_view::Resource;
 
 fn autoscaler(rest: Value) -> Value {

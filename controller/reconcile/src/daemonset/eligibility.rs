@@ -3,7 +3,7 @@
 
 use super::pod::tolerations;
 use k8s_openapi::api::core::v1::{Node, PodTemplateSpec, Taint, Toleration};
-use skiff_api::requirement::NodeTerm;
+use skiff_objects::requirement::NodeTerm;
 use skiff_types::bug;
 use skiff_types::taints::tolerates;
 use skiff_view::{Labels, Pod};

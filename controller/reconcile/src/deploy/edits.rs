@@ -37,14 +37,9 @@ pub fn normalize(mut document: Value) -> Value {
     if is_secret(&document)
         && is_text(&document["stringData"])
         && (document["data"].is_null() || document["data"].is_object())
-        && let Some(kind) = skiff_api::kinds::by_kind("", "v1", "Secret")
+        && let Some(fields) = document.as_object_mut()
     {
-        let mut stored = document.clone();
-        skiff_api::defaults::apply_defaults(&kind, &mut stored);
-        document["data"] = stored["data"].take();
-        if let Some(fields) = document.as_object_mut() {
-            fields.shift_remove("stringData");
-        }
+        skiff_objects::secret::merge_string_data(fields);
     }
 
     if let Some(spec) = pod_spec_pointer(&document).and_then(|pointer| document.pointer_mut(pointer)) {

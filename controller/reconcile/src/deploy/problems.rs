@@ -2,6 +2,7 @@
 
 use super::rollout::{Rollout, condition, final_exit_code, is_true, statuses};
 use skiff_json::Value;
+use skiff_objects::messages;
 use skiff_types::{compose, meta};
 
 /// Pod annotation with `CONTAINER=SECONDS` pairs: how long a container may run without being ready.
@@ -146,7 +147,7 @@ impl Rollout<'_> {
             let unscheduled = condition(pod, "PodScheduled", "False");
             let Some(unscheduled) = unscheduled.filter(|found| found["reason"] == "Unschedulable") else { continue };
 
-            let awaits_volume = meta::str_at(unscheduled, &["message"]).contains("unbound immediate");
+            let awaits_volume = messages::has_unbound_claims(meta::str_at(unscheduled, &["message"]));
             let patience = if awaits_volume { patience.max(PROVISIONING_SECONDS) } else { patience };
             found.push(located(problem("cannot be scheduled", unscheduled, patience), pod, &Value::Null));
         }
@@ -157,7 +158,7 @@ impl Rollout<'_> {
     fn missing_source(self, pod: &Value) -> Option<Problem> {
         let own = || self.events.iter().filter(|event| event["involvedObject"]["uid"] == meta::uid(pod));
         let event = own().find(|event| {
-            event["reason"] == "FailedMount" && meta::str_at(event, &["message"]).ends_with("not found")
+            event["reason"] == "FailedMount" && messages::has_missing_source(meta::str_at(event, &["message"]))
         })?;
 
         // A node turns to the images once the volumes are mounted.

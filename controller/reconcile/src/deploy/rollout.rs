@@ -1,7 +1,7 @@
 //! Finds the pods of a workload's current template, and decides whether its rollout is finished.
 
-use skiff_api::selector::LabelSelector;
 use skiff_json::Value;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::{compose, meta};
 
 pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";

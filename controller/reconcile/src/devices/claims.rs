@@ -3,8 +3,8 @@
 
 use crate::action::{Action, Context, Plan};
 use crate::{Controller, Reads};
-use skiff_api::devices::{PROTECTION, USERS_MAX, is_reserved, matches_node, user, users};
 use skiff_json::{Value, json};
+use skiff_objects::devices::{PROTECTION, USERS_MAX, is_reserved, matches_node, user, users};
 use skiff_types::meta;
 use skiff_view::{Change, Document, Key, Labels, Pod, Resource, View};
 

@@ -2,8 +2,8 @@
 
 use crate::action::{Action, Context, EventNote, Plan};
 use crate::{Controller, Reads};
-use skiff_api::devices::PROTECTION;
 use skiff_json::{Value, json};
+use skiff_objects::devices::PROTECTION;
 use skiff_types::meta;
 use skiff_view::{Change, DeviceClaim, Key, Pod, Resource, View};
 

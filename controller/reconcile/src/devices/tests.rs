@@ -2,8 +2,8 @@
 
 use super::{Claims, Templates};
 use crate::testing::{World, check, merge, object, owned_by};
-use skiff_api::devices::{PROTECTION, user};
 use skiff_json::{Value, json};
+use skiff_objects::devices::{PROTECTION, user};
 
 fn with(mut object: Value, more: Value) -> Value {
     merge(&mut object, more);

@@ -15,7 +15,7 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatu
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use scale::ScaleError;
-use skiff_api::hpa_queries::HpaQuery;
+use skiff_objects::hpa_queries::HpaQuery;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;

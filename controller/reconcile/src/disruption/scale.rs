@@ -4,9 +4,9 @@
 //! Source of the rules: Kubernetes documentation, "Specifying a Disruption Budget for your Application", "Arbitrary
 //! workloads and arbitrary selectors".
 
-use skiff_api::hpa_queries::{HpaQuery, QueryResponse, QueryTarget, Reference};
-use skiff_api::kinds::split_api_version;
-use skiff_api::usage::ClusterUsage;
+use skiff_objects::api_version::split_api_version;
+use skiff_objects::hpa_queries::{HpaQuery, QueryResponse, QueryTarget, Reference};
+use skiff_objects::usage::ClusterUsage;
 use skiff_view::{Owner, Pod, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::testing::{World, check, object, owned_by};
-use skiff_api::hpa_queries::{QueryResponse, QueryResult, QueryTarget, Reference};
-use skiff_api::usage::ClusterUsage;
 use skiff_json::{Value, json};
+use skiff_objects::hpa_queries::{QueryResponse, QueryResult, QueryTarget, Reference};
+use skiff_objects::usage::ClusterUsage;
 
 fn budget(spec: Value) -> Value {
     object("policy/v1", "PodDisruptionBudget", "b", json!({"metadata": {"generation": 1}, "spec": spec}))

@@ -83,7 +83,7 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
             hosts.into_iter().for_each(|host| request.add((by, "Ingress"), host, &owners));
             request.is_premature |= ingresses::status_addresses(ingress).is_empty();
         }
-        if skiff_api::ingress::secrets(ingress).next().is_none() {
+        if skiff_objects::ingress::secrets(ingress).next().is_none() {
             all.entry(Key::new(&key.namespace, "")).or_default().add((by, "Ingress"), "", &owners);
         }
     }

@@ -8,7 +8,7 @@ use super::{addresses, external_ips, gateway, is_local, nodes_with_pods, pools, 
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service};
-use skiff_api::ingress;
+use skiff_objects::ingress;
 use skiff_view::{Change, Key, Resource, View};
 use std::sync::Arc;
 

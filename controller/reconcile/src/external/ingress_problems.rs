@@ -3,7 +3,7 @@
 use super::{claims, condition, harmless};
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
-use skiff_api::ingress::{CLASS, CONTROLLER, DEFAULT, READY, class_of, secrets};
+use skiff_objects::ingress::{CLASS, CONTROLLER, DEFAULT, READY, class_of, secrets};
 use skiff_routing::Report;
 use skiff_routing::annotations::Settings;
 use skiff_view::{Key, View};

@@ -7,7 +7,7 @@ use super::{addresses, claims, is_true, serving_nodes, with_virtual_ip};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus};
-use skiff_api::ingress::{READY, class_of, ports};
+use skiff_objects::ingress::{READY, class_of, ports};
 use skiff_routing::ownership::SHARE_WITH;
 use skiff_view::{AddressManager, Change, Key, View};
 use std::collections::BTreeSet;

@@ -28,7 +28,7 @@ mod unserved;
 
 use crate::action::Context;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Service};
-use skiff_api::ingress;
+use skiff_objects::ingress;
 use skiff_types::node_labels::CONTROL_PLANE;
 use skiff_view::{Key, View};
 use std::collections::BTreeSet;

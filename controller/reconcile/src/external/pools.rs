@@ -8,7 +8,7 @@ use super::{addresses, is_local, nodes_with_pods, serving_nodes};
 use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use skiff_api::ingress::{ANNOUNCED, announcer, is_pooled};
+use skiff_objects::ingress::{ANNOUNCED, announcer, is_pooled};
 use skiff_view::{Key, Resource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -5,7 +5,7 @@
 //! its ports or none, and never one that a pod already uses.
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
-use skiff_api::ingress;
+use skiff_objects::ingress;
 use skiff_routing::Socket;
 use skiff_types::replicated::{MONITOR_PORT, OSD_PORTS};
 use skiff_view::{AddressManager, Key, View};

@@ -4,8 +4,8 @@
 use super::{Ingresses, LoadBalancers};
 use crate::Controller;
 use crate::testing::{World, check, merge, object};
-use skiff_api::ingress;
 use skiff_json::{Value, json};
+use skiff_objects::ingress;
 use skiff_routing::ownership::{CLAIMED_AT, SHARE_WITH};
 
 /// A node that is ready at 192.0.2.N, and serves Ingresses.

@@ -1,6 +1,5 @@
 //! Resolves owner references. The owner is the object with the referenced kind, namespace, name and UID.
 
-use skiff_api::kinds::split_api_version;
 use skiff_view::{Identity, Key, Owner, Resource, View};
 
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
@@ -26,27 +25,20 @@ pub enum OwnerState {
 
 /// The state of the owner that `reference` in `dependent` names.
 pub fn owner_state(view: &View, dependent: &Identity, reference: &Owner) -> OwnerState {
-    let (group, version) = split_api_version(&reference.api_version);
-    let kinds = view.kinds();
-    let Some(kind) = kinds.by_kind(group, version, &reference.kind).filter(|k| k.is_stored()) else {
-        return OwnerState::Unknown;
-    };
-    if kind.namespaced && dependent.key.namespace.is_empty() {
+    let Some(kind) = view.kinds().by_kind(&reference.api_version, &reference.kind) else { return OwnerState::Unknown };
+    let Some(resource) = &kind.stored_as else { return OwnerState::Unknown };
+    if kind.is_namespaced && dependent.key.namespace.is_empty() {
         return OwnerState::Unknown;
     }
 
-    let namespace = if kind.namespaced { dependent.key.namespace.as_str() } else { "" };
-    let (group, plural) = kind.store_resource();
-    let Some(stored) = kinds.stored(group, plural) else { return OwnerState::Unknown };
-    let resource = Resource::new(group, &stored.version, plural);
-
-    match view.identity_at(&resource, &Key::new(namespace, &reference.name)) {
+    let namespace = if kind.is_namespaced { dependent.key.namespace.as_str() } else { "" };
+    match view.identity_at(resource, &Key::new(namespace, &reference.name)) {
         // The stored object cannot be decoded, so it may be the owner.
         Some(owner) if owner.uid.is_empty() => OwnerState::Unknown,
         Some(owner) if owner.uid == reference.uid && waits_for_dependents(owner) => OwnerState::Waiting,
         Some(owner) if owner.uid == reference.uid => OwnerState::Present,
         _ => match view.identity(&reference.uid) {
-            Some(other) if *other.resource == resource && other.key.namespace != namespace => {
+            Some(other) if *other.resource == *resource && other.key.namespace != namespace => {
                 OwnerState::OtherNamespace
             }
             _ => OwnerState::Absent,

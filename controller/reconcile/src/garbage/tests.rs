@@ -50,7 +50,7 @@ impl TestObject {
 }
 
 fn world(things: Vec<TestObject>) -> View {
-    let mut view = View::default();
+    let mut view = crate::testing::empty_view();
     for thing in things {
         put(&mut view, thing);
     }

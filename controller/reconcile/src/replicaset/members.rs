@@ -2,8 +2,8 @@
 
 use crate::parent::{Parent, Workload};
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
-use skiff_api::selector::LabelSelector;
 use skiff_json::Value;
+use skiff_objects::selector::LabelSelector;
 
 pub(super) const SETS: Workload = Workload { group: "apps", plural: "replicasets", kind: "ReplicaSet" };
 

@@ -5,8 +5,8 @@
 //! may still be applied.
 
 use super::offers::Offers;
-use skiff_api::devices::{DeviceId, allocated_devices};
 use skiff_json::Value;
+use skiff_objects::devices::{DeviceId, allocated_devices};
 use skiff_view::{Document, Key, Table, View};
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The devices that drivers publish in ResourceSlices, by node. Only a pool's newest generation counts, and only once
 //! all its slices exist.
 
-use skiff_api::devices::{DeviceId, matches_node};
-use skiff_api::requirement::Labels;
 use skiff_json::Value;
+use skiff_objects::devices::{DeviceId, matches_node};
+use skiff_objects::requirement::Labels;
 use skiff_types::meta::{i64_at, list_at, str_at};
 use skiff_view::Document;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

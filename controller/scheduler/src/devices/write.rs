@@ -1,8 +1,8 @@
 //! The ResourceClaim patch for a scheduling decision. It is computed from the claim's latest state, because pods that
 //! share a claim are bound concurrently.
 
-use skiff_api::devices::{PROTECTION, is_reserved, user, users};
 use skiff_json::{Value, json};
+use skiff_objects::devices::{PROTECTION, is_reserved, user, users};
 use skiff_types::meta;
 use skiff_view::Identity;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //! twice.
 
 use super::*;
-use skiff_api::devices::{PROTECTION, allocated_devices};
 use skiff_api::patch::merge_patch;
+use skiff_objects::devices::{PROTECTION, allocated_devices};
 
 const NONE: &str = "cannot allocate all claims";
 
@@ -198,7 +198,7 @@ fn no_device_is_allocated_twice() {
     site.pod("shares", "p");
     site.decides(&["n2(ab)", NONE]);
     site.write(&site.writes[0].clone()).unwrap();
-    assert_eq!(skiff_api::devices::users(&site.write(&unanswered).unwrap()).len(), 2);
+    assert_eq!(skiff_objects::devices::users(&site.write(&unanswered).unwrap()).len(), 2);
     // A new leader.
     site.scheduler = Scheduler::default();
     site.scheduler.reset(&site.view);
@@ -221,7 +221,7 @@ fn unschedulable_pod_releases_its_devices() {
         site.put("nodes", "n2", node("n2", "4", json!({"unschedulable": true})));
         site.scheduler.forget(&Key::new("d", "p"), "p", Duration::ZERO);
         site.decides(&[NONE]);
-        assert!(skiff_api::devices::users(&site.write(&site.writes[0].clone()).unwrap()).is_empty());
+        assert!(skiff_objects::devices::users(&site.write(&site.writes[0].clone()).unwrap()).is_empty());
         site.wants("p", exactly(&[json!({})]));
         site.decides(&["n3(a)"]);
     }

@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::pods::PodState;
 use crate::topology::labels_of;
 use crate::topology_rules::Part;
-use skiff_api::requirement::Labels;
+use skiff_objects::requirement::Labels;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Panics if the choice breaks a rule, is not the best, or is missing although a node fits.

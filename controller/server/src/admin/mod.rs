@@ -4,17 +4,17 @@
 //! `cluster-admin` has. A rule for non-resource URLs is not enough.
 
 mod debug;
-pub mod relay;
 pub mod upgrade;
 
 use crate::ServerState;
 use crate::backup;
 use crate::credentials::token_keys;
+use crate::messaging::response::error_response;
 use crate::settings;
 use axum::body::Body;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use futures_util::future::BoxFuture;
-use http::{Method, Request, StatusCode};
+use http::{Method, Request};
 use skiff_api::status::Status;
 use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
 use std::sync::Arc;
@@ -58,9 +58,4 @@ async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Respo
         Some("volumes") => crate::volumes::handle(&shared, request).await,
         _ => Err(Status::failure(404, "NotFound", "this server does not support the request; upgrade it")),
     }
-}
-
-pub fn error_response(status: &Status) -> Response {
-    let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    (code, axum::Json(status.to_value())).into_response()
 }

@@ -4,9 +4,9 @@
 //! of [`skiff_daemon::upgrade::handle`] on a machine. The action `copy/SHA256` is `stage` with a binary that this
 //! server has staged, which saves the client an upload.
 
-use super::relay;
 use crate::ServerState;
-use crate::nodes::tunnel;
+use crate::messaging::relay;
+use crate::messaging::tunnel;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use http::{Method, Request};

@@ -3,8 +3,8 @@
 use super::endpoint::Endpoint;
 use super::stored::Receiver;
 use crate::ServerState;
-use crate::admin::relay;
-use crate::health::inputs::Peer;
+use crate::messaging::relay;
+use crate::state::health_inputs::Peer;
 use axum::body::{Body, to_bytes};
 use futures_util::future::join_all;
 use http::StatusCode;

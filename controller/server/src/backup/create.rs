@@ -5,7 +5,7 @@ use super::incremental::Run;
 use super::worker::{STALL_MAX, wait};
 use super::{data, folders, reader};
 use crate::ServerState;
-use crate::nodes::tunnel;
+use crate::messaging::tunnel;
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
 use futures_util::TryStreamExt as _;

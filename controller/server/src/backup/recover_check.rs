@@ -2,7 +2,7 @@
 //! recovering it would create a second cluster.
 
 use crate::ServerState;
-use crate::nodes::tunnel;
+use crate::messaging::tunnel;
 use anyhow::Context as _;
 use axum::body::Body;
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 //! The CA cannot revoke certificates. Instead, a node's certificate is valid only while its Node exists and records the
 //! hash of its key, and a server's only while the store's membership has its key.
 
-use crate::nodes::streams;
+use crate::credentials::holder;
 use skiff_identity::Trust;
 use skiff_store::Store;
 use skiff_types::keys::NODE_KEY_HASH;
@@ -26,13 +26,13 @@ pub fn check(view: &SharedView, members: &Store, trust: &Trust, der: &[u8]) -> R
     if !matches!(skiff_identity::organization(der).as_deref(), Some("system:nodes" | "system:skiff-servers")) {
         return Ok(());
     }
-    if streams::is_server(der) {
+    if holder::is_server(der) {
         let key = skiff_identity::certificate_key_hash(der).ok_or("the certificate cannot be read")?;
         return members
             .check_key(&key)
             .map_err(|reason| format!("this server's certificate is no longer valid: {reason}"));
     }
-    let Some(node) = streams::name_in(der) else { return Ok(()) };
+    let Some(node) = holder::node_name(der) else { return Ok(()) };
     let object = view.read().nodes.get(&Key::new("", &node)).cloned();
     let Some(object) = object else { return Err(skiff_fleet::removed(&node)) };
     let claimed = object.metadata.annotations.as_ref().and_then(|a| a.get(NODE_KEY_HASH));

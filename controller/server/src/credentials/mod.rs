@@ -3,7 +3,8 @@
 pub mod ca;
 pub mod cert_check;
 pub mod csr_signer;
+pub(crate) mod holder;
 pub mod kubelet_certificate;
-pub mod renew;
+pub(crate) mod renew;
 pub mod revoked;
 pub mod token_keys;

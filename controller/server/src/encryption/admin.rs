@@ -1,8 +1,8 @@
 //! Admin API for the encryption-at-rest keys: status, rotation, and deletion of old keys.
 
-use super::records::{self, KeyPlan, KeyRecords};
 use super::rewrite::{self, EncryptionCounts};
 use super::{ServerState, plan_txn};
+use crate::state::key_records::{self, KeyPlan, KeyRecords};
 use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
 use skiff_apiserver::store_status;
@@ -77,7 +77,7 @@ pub(crate) async fn handle(shared: &ServerState, method: &str, path: &str) -> Re
 
 async fn read(shared: &ServerState) -> Result<KeyRecords, Status> {
     shared.store.barrier().await.map_err(store_status)?;
-    records::read(&shared.store).await.map_err(store_status)
+    key_records::read(&shared.store).await.map_err(store_status)
 }
 
 async fn report(shared: &ServerState) -> Result<EncryptionStatus, Status> {

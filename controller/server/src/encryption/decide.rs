@@ -5,7 +5,7 @@
 //! four observed states: one server has the new key; all have it; all encrypt with it; all stored data is encrypted
 //! with it. An unavailable server blocks the rotation until it returns or is removed.
 
-use super::records::{KeyPlan, KeyRecords, ServerKeyRecord};
+use crate::state::key_records::{KeyPlan, KeyRecords, ServerKeyRecord};
 use skiff_identity::encryption::{EncryptionKeys, KeyId};
 use skiff_store::MemberId;
 

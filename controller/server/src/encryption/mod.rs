@@ -12,17 +12,15 @@
 
 pub mod admin;
 mod decide;
-mod keyring;
 pub(crate) mod purge;
-mod records;
 mod rewrite;
 
 use crate::ServerState;
+use crate::state::key_records::{KeyPlan, KeyRecords, ServerKeyRecord};
+pub use crate::state::keyring::KeyManager;
+use crate::state::keyring::plan_txn;
 use anyhow::Context as _;
 use decide::{KeyAction, KeySyncInput};
-pub use keyring::KeyManager;
-use keyring::plan_txn;
-use records::{KeyPlan, KeyRecords, ServerKeyRecord};
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_identity::encryption::EncryptionKey;
 use skiff_identity::handover::{self, KeyRequest};
@@ -37,7 +35,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
     let mut task = KeySyncTask { shared, request: None, is_first_plan: false };
     loop {
-        let range = KeyRange::prefix(records::PREFIX);
+        let range = KeyRange::prefix(crate::state::key_records::PREFIX);
         let mut watcher = task.shared.store.watch(WatchRequest { range, ..Default::default() }).await?;
         let mut leadership = task.shared.store.leadership();
         let mut members = Vec::new();
@@ -84,7 +82,7 @@ impl KeySyncTask {
     async fn step(&mut self, members: &[MemberId]) -> anyhow::Result<bool> {
         let shared = self.shared.clone();
         let store = &shared.store;
-        let records = records::read(store).await?;
+        let records = crate::state::key_records::read(store).await?;
         let leading = store.leadership().borrow().clone();
         let keys = shared.sealing.ring.keys();
         let seen = KeySyncInput {
@@ -112,12 +110,14 @@ impl KeySyncTask {
                 let given = records.given.get(&(me, id)).context("the key response is gone")?;
                 // A request key is used only once, whether or not decryption succeeds.
                 let key = self.request.take().context("no key request is pending")?.decrypt(given);
-                self.write(Txn::of(Op::delete(records::given_key(me, id)))).await?;
+                self.write(Txn::of(Op::delete(crate::state::key_records::given_key(me, id)))).await?;
                 let key = key?;
                 manager.change(|keys| keys.add(key))?;
                 tracing::info!(%id, "this server received an encryption key");
             }
-            KeyAction::Drop(id) => self.write(Txn::of(Op::delete(records::given_key(me, id)))).await?,
+            KeyAction::Drop(id) => {
+                self.write(Txn::of(Op::delete(crate::state::key_records::given_key(me, id)))).await?
+            }
             KeyAction::Request => self.request = Some(KeyRequest::new()?),
             KeyAction::Use(id) => {
                 manager.change(|keys| keys.current = Some(id))?;
@@ -129,7 +129,8 @@ impl KeySyncTask {
             }
             KeyAction::Report(held) => {
                 let asks = held.asks.is_some();
-                self.write(Txn::of(Op::put(records::server_key(me), skiff_json::to_vec(&held)?))).await?;
+                self.write(Txn::of(Op::put(crate::state::key_records::server_key(me), skiff_json::to_vec(&held)?)))
+                    .await?;
                 if !asks {
                     self.request = None;
                 }
@@ -137,7 +138,7 @@ impl KeySyncTask {
             KeyAction::Give { id, member, to } => {
                 let keys = manager.ring.keys();
                 let given = handover::respond(keys.get(id).context("the key is gone")?, &to)?;
-                let put = Op::put(records::given_key(member, id), skiff_json::to_vec(&given)?);
+                let put = Op::put(crate::state::key_records::given_key(member, id), skiff_json::to_vec(&given)?);
                 self.write(Txn::of(put)).await?;
                 tracing::info!(%id, member = format_args!("{member:x}"), "sent the key to another server");
             }
@@ -153,8 +154,9 @@ impl KeySyncTask {
             KeyAction::Rewrite(plan) => self.rewrite(plan, records, term).await?,
             KeyAction::Clear(member) => {
                 let given = records.given.keys().filter(|(m, _)| *m == member);
-                let mut ops: Vec<_> = given.map(|(m, id)| Op::delete(records::given_key(*m, *id))).collect();
-                ops.push(Op::delete(records::server_key(member)));
+                let mut ops: Vec<_> =
+                    given.map(|(m, id)| Op::delete(crate::state::key_records::given_key(*m, *id))).collect();
+                ops.push(Op::delete(crate::state::key_records::server_key(member)));
                 self.write(Txn { success: ops, fence: Some(term), ..Default::default() }).await?;
             }
         }
@@ -213,5 +215,5 @@ pub(super) fn held(shared: &ServerState, records: &KeyRecords) -> anyhow::Result
     let (me, keys) = (shared.store.id(), shared.sealing.ring.keys());
     let asks = records.servers.get(&me).and_then(|held| held.asks.clone());
     let held = ServerKeyRecord::of(&keys, shared.objects.sealing().prefixes(), asks);
-    Ok(Op::put(records::server_key(me), skiff_json::to_vec(&held)?))
+    Ok(Op::put(crate::state::key_records::server_key(me), skiff_json::to_vec(&held)?))
 }

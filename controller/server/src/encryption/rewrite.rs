@@ -1,7 +1,7 @@
 //! Scans the store to count values per encryption key, and re-encrypts those in plaintext or under an older key.
 
 use super::ServerState;
-use super::records::{KeyPlan, KeyRecords, PLAN};
+use crate::state::key_records::{KeyPlan, KeyRecords, PLAN};
 use anyhow::Context as _;
 use skiff_identity::encryption::{KeyId, sealed_with};
 use skiff_store::{Compare, KeyRange, KeyValue, Op, RangeRequest, Store, Term, Txn};

@@ -1,8 +1,8 @@
 //! Serves the list of problems, limited to what the requester may read in the API. It needs no quorum.
 
-use super::inputs::PAUSE_MIN;
 use crate::ServerState;
-use crate::admin::error_response;
+use crate::messaging::response::error_response;
+use crate::state::health_inputs::PAUSE_MIN;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::Query;

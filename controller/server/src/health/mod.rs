@@ -3,7 +3,6 @@
 
 mod api;
 mod certificates;
-pub mod inputs;
 mod observer;
 pub mod own;
 pub mod peers;
@@ -11,7 +10,7 @@ pub mod peers;
 pub use api::service;
 
 use crate::ServerState;
-use inputs::PAUSE_MIN;
+use crate::state::health_inputs::PAUSE_MIN;
 use observer::Observer;
 use skiff_daemon::metrics::{family, labels};
 use skiff_daemon::polling::next_round;

@@ -1,8 +1,8 @@
 //! Collects what this server knows into the observations for one evaluation.
 
 use super::certificates::Certificates;
-use super::inputs::Peer;
 use super::own;
+use crate::state::health_inputs::Peer;
 use crate::{ServerState, backup, virtual_ip};
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};

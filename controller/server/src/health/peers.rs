@@ -1,7 +1,7 @@
 //! Polls the other servers for their measurements of themselves.
 
-use super::inputs::{Peer, Peers};
 use crate::ServerState;
+use crate::state::health_inputs::{Peer, Peers};
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use jiff::Timestamp;

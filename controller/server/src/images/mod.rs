@@ -10,7 +10,6 @@ pub(crate) mod catalog;
 mod naming;
 mod registry_api;
 mod replicate;
-mod store;
 
 use crate::ServerState;
 use replicate::record;
@@ -23,9 +22,9 @@ use skiff_runtime::image::{Credentials, Digest, ImageName, PullProgress};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
+pub use crate::state::images::ServerImages;
+use crate::state::images::{blocking, rejected};
 pub use replicate::run as replicate;
-pub use store::ServerImages;
-use store::{blocking, rejected};
 
 /// Returns the registry service for the API server, and starts the cleanup of abandoned uploads.
 pub fn registry(tasks: &Tasks<Arc<ServerState>>) -> Service {

@@ -6,17 +6,17 @@
 mod node;
 
 use crate::ServerState;
-use crate::admin::error_response;
+use crate::messaging::response::error_response;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Uri};
-use skiff_api::selector::LabelSelector;
 use skiff_api::status::Status;
 use skiff_apiserver::{ExtraService, Permission, PermissionCheck, Service};
 use skiff_logs::{Event, Follow, Incarnation, NodeQuery, PATH_PREFIX, Query, Record};
+use skiff_objects::selector::LabelSelector;
 use skiff_types::meta;
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;

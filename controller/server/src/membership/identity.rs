@@ -3,8 +3,8 @@
 //! A server that starts at a new address has either moved or been cloned. It is a clone if its key still responds at
 //! the old address. That finding is stored, or the clone would take over with outdated data when the original reboots.
 
-use crate::files::ServerFiles;
-use crate::options::Options;
+use crate::config::files::ServerFiles;
+use crate::config::options::Options;
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use skiff_store::{PeerTls, Store};

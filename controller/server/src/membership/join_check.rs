@@ -2,14 +2,14 @@
 //!
 //! A server's join request changes nothing in the cluster, so a rejected machine leaves no trace there.
 
+use super::embedded_agent;
 use crate::ServerState;
-use crate::files::ServerFiles;
-use crate::nodes::embedded_agent;
-use crate::options::Options;
+use crate::config::files::ServerFiles;
+use crate::config::flags::{CLUSTER_CIDR, SERVICE_CIDR, Values};
+use crate::config::options::Options;
 use crate::settings::decide::{self, Entry, Record};
 use crate::settings::local::LocalCopy;
 use crate::settings::sync;
-use crate::settings::table::{CLUSTER_CIDR, SERVICE_CIDR, Values};
 use anyhow::Context as _;
 use skiff_api::kinds;
 use skiff_identity::{Role, Token};

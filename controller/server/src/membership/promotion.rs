@@ -3,8 +3,8 @@
 //! A second voter is needed for every write, so a server that gets its vote and then fails to start stops the cluster.
 //! A learner can fail, be stopped or be erased without any effect on the quorum.
 
+use super::embedded_agent;
 use crate::ServerState;
-use crate::nodes::embedded_agent;
 use anyhow::{Context as _, ensure};
 use skiff_api::kinds;
 use skiff_daemon::tasks::{self, TaskResult};

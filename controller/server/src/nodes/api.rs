@@ -14,7 +14,8 @@ use crate::nodes::reports;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_api::kinds::{self, Kind};
+use skiff_api::kinds;
+use skiff_api::registry::Kind;
 use skiff_api::status::Status;
 use skiff_apiserver::{ApiServer, Client, DeleteOptions, PatchType, UserInfo};
 use skiff_fleet::{NodeApi, NodeApiError};
@@ -170,8 +171,9 @@ impl NodeClients {
         let sign = |subject: Subject| ca.sign_request(&subject, &request.signing_request).map_err(|e| rejected(&e));
         let mut serving_certificate = String::new();
         if !request.serving_addresses.is_empty() {
-            let is_own = node
-                .is_some_and(|node| crate::nodes::embedded_agent::is_own(&self.shared.options, &node).unwrap_or(false));
+            let is_own = node.is_some_and(|node| {
+                crate::membership::embedded_agent::is_own(&self.shared.options, &node).unwrap_or(false)
+            });
             serving_certificate =
                 sign(kubelet_certificate::subject(&self.shared, &request.name, is_own, &request.serving_addresses))?;
         }
@@ -267,7 +269,7 @@ impl NodeClients {
              is a clone of the other",
             claimant.address, holder.address
         );
-        crate::events::warn_about(&self.shared, node, "DuplicateNode", &message).await;
+        crate::messaging::events::warn_about(&self.shared, node, "DuplicateNode", &message).await;
         Err(NodeApiError::Duplicate(message))
     }
 

@@ -4,8 +4,8 @@
 //! the request. `Join` is unauthenticated, so its message size, concurrency and duration are limited.
 
 use crate::credentials::cert_check;
+use crate::credentials::holder;
 use crate::nodes::join_limiter::JoinLimiter;
-use crate::nodes::streams;
 use axum::body::Body;
 use http::{Request, Response};
 use skiff_apiserver::{GrpcService, PeerCertificate, PeerSource};
@@ -62,8 +62,8 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
 
 /// Attaches the identity from a DER certificate to the request. Returns whether it may make fleet calls.
 fn attach_identity(request: &mut Request<Body>, der: &[u8]) -> bool {
-    let name = streams::name_in(der);
-    let trusted = streams::is_trusted(der);
+    let name = holder::node_name(der);
+    let trusted = holder::is_trusted(der);
     let known = name.is_some() || trusted;
     if let Some(name) = name {
         request.extensions_mut().insert(NodeName(name));

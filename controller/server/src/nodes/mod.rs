@@ -1,7 +1,6 @@
 //! The server's side of the agents: their gRPC service, their reports, their streams and their liveness.
 
 pub mod api;
-pub mod embedded_agent;
 pub mod failure_detector;
 pub mod fencing;
 pub mod grpc_auth;
@@ -10,5 +9,4 @@ pub mod join_limiter;
 pub mod liveness;
 pub mod reports;
 pub mod streams;
-pub mod tunnel;
 pub mod welcome;

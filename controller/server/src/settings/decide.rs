@@ -3,7 +3,7 @@
 //! A flag that differs from the record is either the operator's change or a leftover from before a change on another
 //! server. The flags of the server's previous start distinguish the two.
 
-use super::table::{Flags, SETTINGS, Setting, Syntax, VIRTUAL_IP, Values};
+use crate::config::flags::{Flags, SETTINGS, Setting, Syntax, VIRTUAL_IP, Values};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Checks new address ranges against the addresses that the cluster already uses.
 
-use super::table::{CLUSTER_CIDR, SERVICE_CIDR};
+use crate::config::flags::{CLUSTER_CIDR, SERVICE_CIDR};
 use anyhow::Context as _;
 use skiff_api::kinds;
 use skiff_apiserver::{Client, Select};

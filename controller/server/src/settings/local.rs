@@ -1,8 +1,8 @@
 //! A server's copy of the cluster's settings, with which it starts before the store has a quorum.
 
 use super::decide::{self, Record};
-use super::table::{Flags, VIRTUAL_IP, Values};
-use crate::files::ServerFiles;
+use crate::config::files::ServerFiles;
+use crate::config::flags::{Flags, VIRTUAL_IP, Values};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use std::path::Path;

@@ -7,8 +7,6 @@
 pub(crate) mod decide;
 mod in_use;
 pub(crate) mod local;
-pub(crate) mod ranges;
 pub(crate) mod sync;
-pub(crate) mod table;
 
-pub use table::{Flags, SETTINGS, Setting, Values};
+pub use crate::config::flags::{Flags, SETTINGS, Setting, Values};

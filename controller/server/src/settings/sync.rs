@@ -3,7 +3,7 @@
 use super::decide::{self, Record};
 use super::in_use;
 use super::local::LocalCopy;
-use super::table::{SETTINGS, VIRTUAL_IP, Values};
+use crate::config::flags::{SETTINGS, VIRTUAL_IP, Values};
 use crate::{ServerState, virtual_ip};
 use anyhow::Context as _;
 use axum::response::{IntoResponse as _, Response};
@@ -163,7 +163,7 @@ async fn refresh(shared: &ServerState, seen: &mut Option<Record>) -> anyhow::Res
     let copy = synchronize(shared).await?;
     let differences = decide::differences(&copy.record, &settings.running, &settings.flags);
     for difference in &differences {
-        crate::events::warn(shared, "ServerSettingsDiffer", difference).await;
+        crate::messaging::events::warn(shared, "ServerSettingsDiffer", difference).await;
     }
     shared.health_inputs.own.settings.send_replace(differences);
     *seen = stored;

@@ -10,7 +10,7 @@ use crate::nodes::{fencing, grpc_auth, welcome};
 use crate::scheduling::placer;
 use crate::{ServerState, admin, backup, encryption, images, timeline, virtual_ip};
 use skiff_apiserver::{
-    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, SkiffPaths,
+    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, Plugins, SkiffPaths,
     TokenSigner, UsageSource,
 };
 use skiff_daemon::supervise;
@@ -26,7 +26,9 @@ const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer> {
     let server = tasks.context();
     let mut config = api_config(server)?;
-    config.extra_services = vec![
+    add_callbacks(&mut config, server);
+
+    let extra_services = vec![
         images::registry(tasks),
         admin::service(server),
         crate::health::service(server),
@@ -34,9 +36,16 @@ pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer
         crate::logs::service(server),
         virtual_ip::api::service(server),
     ];
-    add_callbacks(&mut config, server);
+    let plugins = Plugins {
+        authentication: server.options.authentication.clone(),
+        authorizers: server.options.authorizers.clone(),
+        admission: server.options.admission.clone(),
+        audit: server.options.audit.clone(),
+        extra_services,
+    };
+    let nodes = Arc::new(AgentConnector::new(server.calls.clone()));
+    let api = ApiServer::with_plugins(config, plugins, server.objects.clone(), nodes)?;
 
-    let api = ApiServer::new(config, server.objects.clone(), Arc::new(AgentConnector::new(server.calls.clone())))?;
     let fleet = fleet_service(server, &api);
     let grpc = grpc_auth::grpc_service(fleet, server.store.clone(), server.authority.trust().clone());
     Ok(api.with_grpc(cluster_id::wrap(grpc, server.store.clone())?))
@@ -66,10 +75,6 @@ fn api_config(server: &ServerState) -> anyhow::Result<ApiConfig> {
 
     let mut config = ApiConfig::new(Arc::new(TokenSigner::from_keys(ISSUER, &server.files.token_keys()?)?));
     config.token_file = options.token_file.clone();
-    config.authentication = options.authentication.clone();
-    config.authorizers = options.authorizers.clone();
-    config.admission = options.admission.clone();
-    config.audit = options.audit.clone();
     config.service_cidr = server.ranges.services[0];
     config.second_service_cidr = server.ranges.services.get(1).copied();
     config.balancer_pool = options.balancer_pool.clone();

@@ -1,10 +1,10 @@
 //! Starts a server's member of the store, and builds the state that its tasks share.
 
+use crate::config::ranges::ClusterCidrs;
 use crate::credentials::ca::{self, ClusterCa};
 use crate::encryption::KeyManager;
 use crate::images::ServerImages;
 use crate::membership::{identity, join};
-use crate::settings::ranges::ClusterCidrs;
 use crate::state::peer_pem;
 use crate::{Options, ServerFiles, ServerState};
 use anyhow::Context as _;

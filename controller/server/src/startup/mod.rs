@@ -8,10 +8,10 @@ mod member;
 pub mod tasks;
 
 use crate::backup::restored;
+use crate::config::ranges::ClusterCidrs;
+use crate::membership::embedded_agent;
 use crate::membership::{identity, join, join_check};
-use crate::nodes::embedded_agent;
 use crate::settings::local::LocalCopy;
-use crate::settings::ranges::ClusterCidrs;
 use crate::state::write_admin_kubeconfig;
 use crate::{Options, ServerFiles, ServerState, settings, virtual_ip};
 use anyhow::Context as _;

@@ -2,8 +2,10 @@
 
 use super::boot_clock;
 use crate::credentials::{ca, csr_signer, renew, revoked, token_keys};
+use crate::membership::embedded_agent;
 use crate::membership::{join, promotion};
-use crate::nodes::{embedded_agent, liveness, tunnel, welcome};
+use crate::messaging::tunnel;
+use crate::nodes::{liveness, welcome};
 use crate::state::Leader;
 use crate::{
     ServerState, acme, backup, encryption, images, manifests, scheduling, settings, timeline, virtual_ip, volumes,

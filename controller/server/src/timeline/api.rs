@@ -5,7 +5,7 @@
 use super::servers::ServerProbe;
 use super::stored::{self, now_ms};
 use crate::ServerState;
-use crate::admin::error_response;
+use crate::messaging::response::error_response;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::Query;

@@ -2,7 +2,6 @@
 //! it. `skiff_timeline` makes the decisions.
 
 mod api;
-pub mod elections;
 mod record;
 mod servers;
 mod stored;

@@ -1,7 +1,7 @@
 //! Serves the cluster's addresses to any authenticated client. It needs no quorum.
 
 use crate::ServerState;
-use crate::admin::error_response;
+use crate::messaging::response::error_response;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;

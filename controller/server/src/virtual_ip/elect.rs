@@ -1,6 +1,6 @@
 //! Decides whether a server takes, keeps or releases the virtual IP.
 
-use super::claims::Claims;
+use crate::state::virtual_ip::Claims;
 use skiff_proto::fleet::VirtualIpClaim;
 use skiff_store::MemberId;
 

@@ -1,13 +1,13 @@
 //! Takes, renews and releases the virtual IP on this machine, and publishes this server's claim.
 
-use super::claims::{CLAIM_TIMEOUT, Claims, INTERVAL};
 use super::elect::{self, Step};
 use super::setting::{check_listener, ensure_unused, owners};
 use crate::ServerState;
+use crate::state::virtual_ip::{CLAIM_TIMEOUT, Claims, INTERVAL};
 use anyhow::Context as _;
 use futures_util::future::join_all;
-use skiff_api::ingress;
 use skiff_daemon::tasks::{self, TaskResult};
+use skiff_objects::ingress;
 use skiff_proto::fleet::VirtualIpClaim;
 use skiff_runtime::durable;
 use skiff_view::Key;

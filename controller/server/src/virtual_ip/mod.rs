@@ -4,7 +4,6 @@
 //! server whose machine still has the address, or a foreign machine. See decision 47.
 
 pub(crate) mod api;
-pub(crate) mod claims;
 mod elect;
 pub(crate) mod holder;
 pub(crate) mod peers;

@@ -1,7 +1,7 @@
 //! Polls the other servers for their claims, while the cluster has a virtual IP.
 
-use super::claims::INTERVAL;
 use crate::ServerState;
+use crate::state::virtual_ip::INTERVAL;
 use skiff_client::grpc;
 use skiff_daemon::tasks::{TaskResult, Tasks};
 use skiff_proto::fleet as pb;

@@ -3,7 +3,7 @@
 
 use super::{mover, node, stored};
 use crate::ServerState;
-use crate::admin::relay;
+use crate::messaging::relay;
 use anyhow::{Context as _, bail, ensure};
 use axum::Json;
 use axum::body::{Body, to_bytes};

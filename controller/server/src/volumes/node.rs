@@ -1,7 +1,7 @@
 //! Calls a node's agent about its volumes. Data flows through this server, because nodes may not reach each other.
 
 use crate::ServerState;
-use crate::nodes::tunnel;
+use crate::messaging::tunnel;
 use anyhow::{Context as _, anyhow, bail};
 use axum::body::{Body, to_bytes};
 use http::header::CONTENT_TYPE;

@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 /// Runs `work` on a new thread.
 pub fn run(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     #[cfg(simulation)]
-    let work = match crate::simulation::postpone(work) {
+    let work = match crate::sim_control::postpone(work) {
         Ok(()) => return Ok(()),
         Err(work) => work,
     };
@@ -16,7 +16,7 @@ pub fn run(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<
 pub fn wait<T>(receiver: &Receiver<T>) -> Option<T> {
     // The simulation is single-threaded, so a job that has not run yet counts as failed.
     #[cfg(simulation)]
-    if crate::simulation::is_running() {
+    if crate::sim_control::is_running() {
         return receiver.try_recv().ok();
     }
     receiver.recv().ok()

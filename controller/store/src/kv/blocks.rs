@@ -83,7 +83,7 @@ impl Default for Blocks {
     fn default() -> Self {
         // Tiny blocks, so that filling, settling and cleaning happen constantly.
         #[cfg(simulation)]
-        if crate::simulation::is_running() {
+        if crate::sim_control::is_running() {
             return Blocks::with_block_bytes(512);
         }
         Blocks::with_block_bytes(BLOCK_BYTES)

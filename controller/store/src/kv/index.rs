@@ -101,7 +101,7 @@ impl Leaf {
 impl Default for Index {
     fn default() -> Self {
         #[cfg(simulation)]
-        if crate::simulation::is_running() {
+        if crate::sim_control::is_running() {
             return Index::with_leaf_keys(4);
         }
         Index::with_leaf_keys(LEAF_KEYS)

@@ -1,8 +1,4 @@
-//! Communication between store members: transport, gRPC service, mTLS and authorization.
+//! Communication between store members: their addresses, and the transport of Raft messages and requests.
 
 mod addresses;
-pub mod keys;
-pub mod role;
-pub mod service;
-pub mod tls;
 pub mod transport;

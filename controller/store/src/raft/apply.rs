@@ -5,11 +5,11 @@
 
 use crate::disk::background;
 use crate::machine::{Machine, Outcome};
-use crate::peers::keys::remember_removed;
 use crate::raft::replica::{Committed, Input};
 use crate::raft::shared::Shared;
 use crate::snapshots::file as snapshot;
 use crate::snapshots::outgoing;
+use crate::trust::keys::remember_removed;
 use crate::types::*;
 use parking_lot::Mutex;
 use raft::eraftpb::ConfState;
@@ -102,7 +102,7 @@ impl Applier {
         let shared = self.shared.clone();
         let Some(last) = entries.last().map(|e| e.index) else { return Ok(0) };
         #[cfg(simulation)]
-        crate::simulation::record_applied(&entries);
+        super::applied::record_applied(&entries);
 
         let mut outcomes = Vec::new();
         let (revision, size, unswept) = {

@@ -1,5 +1,7 @@
 //! The Raft replica, and the threads that persist and apply its output.
 
+#[cfg(simulation)]
+pub mod applied;
 pub mod apply;
 pub mod driver;
 pub mod election_pace;

@@ -168,7 +168,7 @@ pub struct Replica {
     disk_busy_ticks: usize,
     sizes: Sizes,
     #[cfg(simulation)]
-    timeouts: crate::simulation::SeededTimeouts,
+    timeouts: crate::sim_control::SeededTimeouts,
 }
 
 impl Replica {
@@ -216,7 +216,7 @@ impl Replica {
             disk_busy_ticks: 0,
             sizes,
             #[cfg(simulation)]
-            timeouts: crate::simulation::SeededTimeouts::of(id),
+            timeouts: crate::sim_control::SeededTimeouts::of(id),
         };
 
         // A sole voter need not wait for an election timeout.
@@ -347,7 +347,7 @@ impl Replica {
     /// Replaces Raft's random election timeout with this member's staggered one.
     fn set_election_timeout(&mut self) {
         #[cfg(simulation)]
-        if crate::simulation::is_running() {
+        if crate::sim_control::is_running() {
             return self.timeouts.draw(&mut self.node.raft);
         }
         if self.node.raft.randomized_election_timeout() != self.election_timeout_ticks {

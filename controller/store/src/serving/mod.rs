@@ -1,7 +1,5 @@
-//! The store's in-process API: the handle, watches and leases.
+//! The store's APIs: the handle and leases for this process, and the gRPC service for the other members.
 
-pub mod hub;
 pub mod leases;
-pub mod lessor;
-pub mod memo;
+pub mod peer_service;
 pub mod store;

@@ -3,9 +3,6 @@
 //!
 //! A simulation runs on one thread, so all state here is thread-local.
 
-mod applied;
-mod control;
-
 pub use crate::clock::Clock;
 pub use crate::command::{Command, CommandKind, Proposal, decode_batch};
 pub use crate::config::{InitialCluster, read_identity, write_identity};
@@ -15,6 +12,9 @@ pub use crate::disk::record::{ReadResult, next as next_record};
 pub use crate::kv::Kv;
 pub use crate::kv::sweep::Hasher;
 pub use crate::machine::Machine;
+pub use crate::machine::hub::Hub;
+pub use crate::machine::lessor::Lessor;
+pub use crate::raft::applied::{AppliedEntry, take_applied};
 pub use crate::raft::apply::{Applier, ApplyTask};
 pub use crate::raft::driver::{LEASE, Queues, RaftThread, Round, assemble};
 pub use crate::raft::pending::PendingProposals;
@@ -23,15 +23,11 @@ pub use crate::raft::replica::{
     Commands, Committed, Input, Persist, ReadAuthority, Replica, Timing, conf_change, is_snapshot,
 };
 pub use crate::raft::shared::{Counters, Outbox, Shared, Wake};
-pub use crate::serving::hub::Hub;
-pub use crate::serving::lessor::Lessor;
 pub use crate::sizes::Sizes;
 pub use crate::snapshots::incoming::{
     ReceiveError, SnapshotId, SnapshotOffer, SnapshotReceiver, TransferStart, check_part,
 };
 pub use crate::snapshots::outgoing::{SnapshotSender, read_chunk};
-pub(crate) use applied::record_applied;
-pub use applied::{AppliedEntry, take_applied};
 pub mod snapshots {
     //! Snapshot files, as members write and read them.
     pub use crate::snapshots::file::*;
@@ -39,12 +35,11 @@ pub mod snapshots {
     pub use crate::snapshots::outgoing::remove_outdated;
 }
 pub use crate::raft::writer::{DISK_FULL_POLL_INTERVAL, DiskTask, DiskWriter};
+pub use crate::sim_control::{SeededTimeouts, is_planted, is_running, plant, take_postponed};
 pub use crate::types::*;
-pub(crate) use control::postpone;
-pub use control::{SeededTimeouts, is_planted, is_running, plant, take_postponed};
 
 /// Starts a simulation on this thread with the given seed.
 pub fn begin(seed: u64) {
-    control::begin(seed);
+    crate::sim_control::begin(seed);
     take_applied();
 }

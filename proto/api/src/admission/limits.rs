@@ -3,19 +3,11 @@
 //! Source: Kubernetes documentation, "Limit Ranges".
 
 use skiff_json::{Map, Value, json};
+use skiff_objects::pod_resources::{Amounts, amounts, pod_total};
 use skiff_types::meta;
-use skiff_types::quantity::Quantity;
-use std::collections::BTreeMap;
 
 /// Records on a pod which values a LimitRange set.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-
-type Amounts = BTreeMap<String, Quantity>;
-
-fn amounts(holder: &Value, key: &str) -> Amounts {
-    let map = meta::map_at(holder, &[key]).into_iter().flat_map(Map::iter);
-    map.filter_map(|(name, value)| Some((name.clone(), Quantity::from_value(value)?))).collect()
-}
 
 fn items<'a>(range: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value> {
     meta::list_at(range, &["spec", "limits"]).iter().filter(move |limit| meta::str_at(limit, &["type"]) == kind)
@@ -110,53 +102,6 @@ pub fn violations(object: &Value, range: &Value) -> Vec<String> {
         }
     }
     found
-}
-
-/// A pod's effective requests or limits: the sum of its containers and sidecars, or the largest init container if
-/// greater. Pod-level resources override both.
-pub fn pod_total(pod: &Value, key: &str) -> BTreeMap<String, Quantity> {
-    let spec = pod.get("spec").unwrap_or(&Value::Null);
-    let of = |holder: &Value| amounts(holder.get("resources").unwrap_or(&Value::Null), key);
-    let mut total = Amounts::new();
-    for container in meta::list_at(spec, &["containers"]) {
-        add(&mut total, of(container));
-    }
-
-    let mut sidecars = Amounts::new();
-    let mut largest = Amounts::new();
-    for container in meta::list_at(spec, &["initContainers"]) {
-        if meta::str_at(container, &["restartPolicy"]) == "Always" {
-            add(&mut total, of(container));
-            add(&mut sidecars, of(container));
-            merge_max(&mut largest, sidecars.clone());
-        } else {
-            let mut with_sidecars = of(container);
-            add(&mut with_sidecars, sidecars.clone());
-            merge_max(&mut largest, with_sidecars);
-        }
-    }
-
-    merge_max(&mut total, largest);
-    total.extend(of(spec));
-    total
-}
-
-fn add(total: &mut Amounts, more: Amounts) {
-    for (name, amount) in more {
-        let sum = match total.remove(&name) {
-            Some(old) => old + amount,
-            None => amount,
-        };
-        total.insert(name, sum);
-    }
-}
-
-fn merge_max(total: &mut Amounts, other: Amounts) {
-    for (name, amount) in other {
-        if total.get(&name).is_none_or(|old| *old < amount) {
-            total.insert(name, amount);
-        }
-    }
 }
 
 /// One object's requests and limits, to check against a LimitRange item.

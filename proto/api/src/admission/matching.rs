@@ -3,9 +3,9 @@
 //! Source: Kubernetes API reference, `RuleWithOperations`, `NamedRuleWithOperations`, `MatchResources`; documentation,
 //! "Dynamic Admission Control".
 
-use crate::kinds::{Kind, Registry};
-use crate::selector::LabelSelector;
+use crate::registry::{Kind, Registry};
 use skiff_json::Value;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::meta;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 use super::conditions::{AdmissionScope, failed};
 use super::policies::PolicyCommon;
 use crate::cel::{Program, Untyped, from_json, to_json};
-use crate::kinds::Kind;
+use crate::registry::Kind;
 use crate::{apply, patch};
 use skiff_json::Value;
 use skiff_types::meta;

@@ -5,7 +5,7 @@
 use super::conditions::{AdmissionInput, AdmissionScope, Conditions, MatchOutcome};
 use super::matching::{AdmissionAttributes, is_everything, matching_kind, selects};
 use crate::cel::{Declarations, Program, Type, Untyped, add_variable, compile_typed, from_json, policy_declarations};
-use crate::kinds::{Kind, Registry};
+use crate::registry::{Kind, Registry};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::sync::Arc;

@@ -2,11 +2,11 @@
 //!
 //! Source: Kubernetes documentation, "Resource Quotas".
 
-use super::limits::pod_total;
-use crate::kinds::Kind;
-pub use crate::kinds::Usage;
-use crate::strategy::qos_class;
+use crate::registry::Kind;
 use skiff_json::{Map, Value, json};
+use skiff_objects::pod_resources::pod_total;
+use skiff_objects::pod_resources::qos_class;
+use skiff_objects::quota::{QuotaRules, Usage, as_value};
 use skiff_types::meta;
 use skiff_types::quantity::{Format, Quantity};
 use std::borrow::Cow;
@@ -288,10 +288,6 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
     Ok(Some(charged))
 }
 
-pub fn as_value(amounts: &Usage) -> Value {
-    Value::Object(amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string().into())).collect())
-}
-
 /// Lists the containers that omit a resource that the quota limits: `requests.cpu for: a,b`.
 fn unspecified(hard: &Usage, pod: &Value) -> Vec<String> {
     let is_set_for_pod = |key| meta::map_at(pod, &["spec", "resources", key]).is_some_and(|all| !all.is_empty());
@@ -317,6 +313,16 @@ fn unspecified(hard: &Usage, pod: &Value) -> Vec<String> {
         .iter()
         .map(|(name, of)| format!("{name} for: {}", of.iter().cloned().collect::<Vec<_>>().join(",")))
         .collect()
+}
+
+impl QuotaRules for Kind {
+    fn usage(&self, object: &Value) -> Usage {
+        usage(self, object)
+    }
+
+    fn is_in_scope(&self, quota: &Value, object: &Value) -> bool {
+        in_scope(quota, self, object)
+    }
 }
 
 #[cfg(test)]

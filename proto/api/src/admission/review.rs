@@ -3,10 +3,11 @@
 //! Source: Kubernetes API reference, `AdmissionReview`; documentation, "Dynamic Admission Control", "Webhook request
 //! and response".
 
-use crate::kinds::{Kind, api_version};
+use crate::registry::Kind;
 use crate::status::Status;
 use crate::webhook::check_review;
 use skiff_json::{Map, Value, json};
+use skiff_objects::api_version::api_version;
 use skiff_types::{base64, meta};
 
 skiff_types::message_error! {

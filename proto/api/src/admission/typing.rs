@@ -6,8 +6,9 @@
 //! Source: Kubernetes documentation, "Type checking" of validating policies.
 
 use crate::cel::{Declarations, Schema, Type, add_variable, compile_typed, policy_declarations};
-use crate::kinds::{Kind, Registry, split_api_version};
+use crate::registry::{Kind, Registry};
 use skiff_json::{Value, json};
+use skiff_objects::api_version::split_api_version;
 use skiff_types::meta;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 
 use super::conditions::Conditions;
 use super::matching::{self, AdmissionAttributes};
-use crate::kinds::{Kind, Registry};
+use crate::registry::{Kind, Registry};
 use crate::webhook::WebhookEndpoint;
 use skiff_json::Value;
 use skiff_types::meta;

@@ -1,7 +1,8 @@
 //! Automatically managed APIServices for locally served groups. Their priorities order discovery.
 
-use crate::kinds::{Registry, api_version};
+use crate::registry::Registry;
 use skiff_json::{Value, json};
+use skiff_objects::api_version::api_version;
 
 /// The label of managed APIServices: `onstart` for built-in groups, which are created once, and `true` for CRD groups.
 pub const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
@@ -78,7 +79,8 @@ pub fn local_api_services(kinds: &Registry) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::{self, Kind};
+    use crate::kinds;
+    use crate::registry::Kind;
 
     #[test]
     fn every_group_has_an_api_service() {

@@ -39,7 +39,7 @@ impl Manager {
 
     /// The manager as named in conflict messages.
     pub fn display_name(&self) -> String {
-        let mut text = crate::validate::error::go_quote(&self.name);
+        let mut text = skiff_objects::quote::go_quote(&self.name);
         if !self.subresource.is_empty() {
             text.push_str(&format!(" with subresource \"{}\"", self.subresource));
         }

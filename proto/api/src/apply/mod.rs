@@ -12,7 +12,7 @@ mod set;
 mod typed;
 mod unowned;
 
-use crate::kinds::Kind;
+use crate::registry::Kind;
 use crate::schema::TypeDef;
 use crate::status::{Details, Status};
 use compare::{Comparison, compare};

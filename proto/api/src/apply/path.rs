@@ -3,8 +3,8 @@
 //! A path element is a field, a keyed list item, a set value or an index.
 
 use crate::schema::{Shape, TypeDef};
-use crate::validate::error::go_quote;
 use skiff_json::{Map, Value};
+use skiff_objects::quote::go_quote;
 use std::cmp::Ordering;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

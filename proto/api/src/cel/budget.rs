@@ -19,7 +19,7 @@ pub(crate) const UNITS: i64 = 10_000_000;
 const CALL_UNITS: i64 = 1_000_000;
 
 /// Maximum nesting depth of a value: twice the limit for an object.
-const DEPTH_MAX: usize = 2 * crate::size::DEPTH_MAX;
+const DEPTH_MAX: usize = 2 * skiff_objects::size::DEPTH_MAX;
 
 /// Cost of one authorization check.
 const AUTHORIZATION_UNITS: u64 = 5_000;

@@ -1,10 +1,10 @@
 //! Printer columns that `kubectl get` shows for custom resources.
 
-use super::JsonPath;
-use super::definition::PrinterColumn;
+use crate::crd::definition::PrinterColumn;
 use crate::table::{Column, human_duration};
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_types::jsonpath::JsonPath;
 use skiff_types::meta;
 
 /// A column definition and the JSONPath of its value.

@@ -1,17 +1,19 @@
 //! Builds the API registry entry (`Kind`) for each served version of a CRD.
 
 use super::columns::CustomColumn;
-use super::conversion::Conversion;
-use super::definition::{CONDITION_ESTABLISHED, Definition, ScalePaths, Scope, Version, strip_leading_dot};
 use super::versions::Versions;
-use crate::kinds::{Generation, Kind, Rules, Scale, Schema, Subresource, api_version, storage_version_hash, stored};
-use crate::schema::Document;
-use crate::selector::field_paths;
+use crate::common::field_paths;
+use crate::crd::conversion::Conversion;
+use crate::crd::definition::{CONDITION_ESTABLISHED, Definition, ScalePaths, Scope, Version, strip_leading_dot};
+use crate::crd::document::Document;
+use crate::field_error::FieldError;
+use crate::kinds::stored;
+use crate::registry::{Generation, Kind, Rules, Scale, Schema, Subresource, storage_version_hash};
 use crate::strategy;
 use crate::table::Column;
-use crate::validate::FieldError;
 use jiff::Timestamp;
 use skiff_json::Value;
+use skiff_objects::api_version::api_version;
 use skiff_types::meta;
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -5,8 +5,10 @@
 //!
 //! Source: Kubernetes API reference, `CustomResourceDefinitionStatus`.
 
-use super::approval::Approval;
-use super::definition::{CONDITION_ESTABLISHED, CONDITION_NAMES_ACCEPTED, CONDITION_TERMINATING, Definition, Names};
+use crate::crd::approval::Approval;
+use crate::crd::definition::{
+    CONDITION_ESTABLISHED, CONDITION_NAMES_ACCEPTED, CONDITION_TERMINATING, Definition, Names,
+};
 use crate::{kinds, webhook};
 use jiff::Timestamp;
 use skiff_json::{Value, json};

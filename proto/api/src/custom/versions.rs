@@ -3,10 +3,10 @@
 //! After the storage version changes, existing objects remain in their old version until they are rewritten, even if
 //! that version is no longer served.
 
-use super::conversion::Conversion;
-use super::definition::{Definition, Version, strip_leading_dot};
-use crate::kinds::api_version;
-use crate::schema::Document;
+use crate::crd::conversion::Conversion;
+use crate::crd::definition::{Definition, Version, strip_leading_dot};
+use crate::crd::document::Document;
+use skiff_objects::api_version::api_version;
 use std::sync::Arc;
 
 /// State shared by all kinds of one CRD.

@@ -17,7 +17,7 @@ pub(crate) mod workloads;
 
 pub use workloads::TEMPLATE_GENERATION;
 
-use crate::kinds::Kind;
+use crate::registry::Kind;
 use skiff_json::{Map, Value};
 
 /// Sets defaults for unset fields. Idempotent.

@@ -3,8 +3,9 @@
 //! [`Kind::new`] creates a namespaced, stored kind with all verbs and a derived plural. Each method overrides one of
 //! those defaults.
 
-use super::{Kind, NoRules, Rules, Schema, Subresource, storage_version_hash};
-use crate::schema::{self, Document, NotStructural};
+use crate::crd::document::Document;
+use crate::registry::{Kind, NoRules, Rules, Schema, Subresource, storage_version_hash};
+use crate::schema::{self, NotStructural};
 use skiff_json::Value;
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
 //! Static registry of the built-in Kubernetes kinds, with lookups by resource and by kind.
 
-use super::kind::Kind;
-use super::registry::Registry;
 use super::{
     admissionregistration, apiextensions, apiregistration, apps, authentication, authorization, autoscaling, batch,
     certificates, coordination, core, discovery, events, flowcontrol, metrics, networking, node, policy, rbac,
     resource, scheduling, storage,
 };
+use crate::registry::Kind;
+use crate::registry::Registry;
 use std::sync::{Arc, LazyLock};
 
 static BUILTIN: LazyLock<Arc<Registry>> = LazyLock::new(|| {

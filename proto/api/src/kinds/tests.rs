@@ -1,6 +1,7 @@
 //! Tests of the built-in kinds against a reference table, and of registry lookups.
 
 use super::*;
+use crate::registry::{Kind, storage_version_hash};
 
 /// One line per kind: version and kind, plural and singular, scope, short names, categories, verbs, hash, storage
 /// location, subresources.

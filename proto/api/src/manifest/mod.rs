@@ -62,7 +62,7 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
             continue;
         }
         let read = |duplicate_keys: DuplicateKeyPolicy| {
-            let options = crate::yaml::options(duplicate_keys);
+            let options = skiff_objects::yaml::options(duplicate_keys);
             serde_yaml::from_str_with_options::<Value>(&text, options)
         };
         let line_in_file =

@@ -3,9 +3,9 @@
 //! `replace` of a missing member adds it, text before the first slash of a path is ignored, and `""` is the root.
 
 use super::{does_not_apply, kind_of, undecodable_body};
-use crate::size::{DEPTH_MAX, Size, TooLarge};
 use crate::status::Status;
 use skiff_json::{Map, Value};
+use skiff_objects::size::{DEPTH_MAX, Size, TooLarge};
 
 /// Maximum operations per patch.
 const OPERATIONS_MAX: usize = 10_000;

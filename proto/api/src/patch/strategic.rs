@@ -5,8 +5,8 @@
 
 use crate::schema::{ListMerge, Shape, TypeDef};
 use crate::status::Status;
-use crate::validate::error::go_quote;
 use skiff_json::{Map, Value};
+use skiff_objects::quote::go_quote;
 use std::collections::{HashMap, HashSet};
 
 /// Removes all members that the patch sets to null in one pass, because each single removal shifts the later members.

@@ -13,14 +13,14 @@ use std::fmt;
 
 /// The tree of paths that lead to defaults.
 #[derive(Debug)]
-pub(super) enum Defaulted {
+pub(crate) enum Defaulted {
     Members(Vec<Member>),
     /// Applies to every list item or map value.
     Each(Box<Defaulted>),
 }
 
 #[derive(Debug)]
-pub(super) struct Member {
+pub(crate) struct Member {
     name: Box<str>,
     has_default: bool,
     nullable: bool,

@@ -4,21 +4,17 @@
 //! format in its header. It is parsed on first use into a few hundred kilobytes that borrow its names. CRD types use
 //! the same [`TypeDef`], stored inline.
 
-mod check;
-pub(crate) mod constraints;
-mod document;
-mod missing_defaults;
+pub(crate) mod check;
+pub(crate) mod missing_defaults;
 mod normalize;
 mod parse;
-mod structural;
+pub(crate) mod structural;
 
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
 
 pub use check::UnknownField;
 pub use check::{PROBLEMS_MAX, Step, Trail, changes};
-pub use constraints::{Constraints, Pattern};
-pub use document::Document;
 pub use structural::NotStructural;
 
 /// A name in a schema: borrowed for built-in types.

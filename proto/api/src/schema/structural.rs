@@ -7,12 +7,12 @@
 //! pruning and defaulting.
 
 use super::{Absent, Field, ListMerge, ListOwnership, ListShape, MapShape, Schema, Shape, TypeDef, TypeRef};
-use crate::size::Size;
 use skiff_json::{Map, Value};
+use skiff_objects::size::Size;
 use std::sync::Arc;
 
 /// Maximum schema nesting depth.
-pub(super) const DEPTH_MAX: usize = 64;
+pub(crate) const DEPTH_MAX: usize = 64;
 
 /// Error for a schema that is not structural.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ impl TypeDef {
 
     /// Applies schema defaults to missing fields. Null counts as missing unless the field is nullable. Idempotent.
     ///
-    /// Stops once the defaults alone make the object [too large](crate::size) to write.
+    /// Stops once the defaults alone make the object [too large](skiff_objects::size) to write.
     pub fn fill(&self, object: &mut Value) {
         if let Some(map) = object.as_object_mut() {
             fill_object(self, map, &mut Size::default());
@@ -211,15 +211,15 @@ fn list_shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotStru
     Ok(Shape::List(Box::new(ListShape { item, ownership, merge: ListMerge::Replace })))
 }
 
-pub(super) fn text<'a>(schema: &'a Value, key: &str) -> &'a str {
+pub(crate) fn text<'a>(schema: &'a Value, key: &str) -> &'a str {
     schema.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-pub(super) fn flag(schema: &Value, key: &str) -> bool {
+pub(crate) fn flag(schema: &Value, key: &str) -> bool {
     schema.get(key).and_then(Value::as_bool).unwrap_or_default()
 }
 
-pub(super) fn list<'a>(schema: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
+pub(crate) fn list<'a>(schema: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
     schema.get(key).and_then(Value::as_array).into_iter().flatten()
 }
 

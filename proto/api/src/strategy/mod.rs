@@ -9,12 +9,11 @@ mod fields;
 pub(crate) mod pod;
 pub(crate) mod service;
 
-use crate::kinds::{Generation, Kind};
+use crate::registry::{Generation, Kind};
 use skiff_json::Value;
 use skiff_types::meta;
 
 pub(crate) use fields::{set_member, set_or_remove};
-pub use pod::qos_class;
 
 /// Top-level fields that are not part of the desired state.
 const NON_SPEC_FIELDS: &[&str] = &["apiVersion", "kind", "metadata", "status"];

@@ -3,8 +3,8 @@
 
 use super::set_or_remove;
 use skiff_json::{Map, Value, json};
+use skiff_objects::pod_resources::qos_class;
 use skiff_types::meta;
-use skiff_types::quantity::Quantity;
 
 pub(crate) fn create(obj: &mut Value) {
     let mut status = Map::new();
@@ -123,42 +123,6 @@ pub(crate) fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     let period = requested.or_else(own).unwrap_or(30);
     // A negative period means the shortest graceful deletion.
     if period < 0 { 1 } else { period }
-}
-
-/// `Guaranteed` if every container has CPU and memory limits equal to its requests, `BestEffort` if none has requests
-/// or limits, and `Burstable` otherwise. Pod-level resources, if set, are used instead of the containers'.
-pub fn qos_class(pod: &Value) -> &'static str {
-    let amounts = |holder: &Value, list: &str| -> Vec<(String, Quantity)> {
-        let found = meta::map_at(holder, &["resources", list]).into_iter().flatten();
-        let counted = found.filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
-        let parsed = counted.filter_map(|(name, v)| Some((name.clone(), Quantity::from_value(v)?)));
-        parsed.filter(|(_, q)| !q.is_zero()).collect()
-    };
-
-    let spec = pod.get("spec").unwrap_or(&Value::Null);
-    let pod_level = spec.get("resources").is_some_and(|r| r.get("requests").is_some() || r.get("limits").is_some());
-    let holders: Vec<&Value> = if pod_level {
-        vec![spec]
-    } else {
-        meta::list_at(spec, &["containers"]).iter().chain(meta::list_at(spec, &["initContainers"])).collect()
-    };
-
-    let mut has_amounts = false;
-    let mut guaranteed = !holders.is_empty();
-    for holder in holders {
-        let requests = amounts(holder, "requests");
-        let limits = amounts(holder, "limits");
-        has_amounts |= !requests.is_empty() || !limits.is_empty();
-        let same = limits.len() == 2
-            && limits.iter().all(|(name, limit)| requests.iter().any(|(n, request)| n == name && request == limit));
-        guaranteed &= same;
-    }
-
-    match (has_amounts, guaranteed) {
-        (false, _) => "BestEffort",
-        (true, true) => "Guaranteed",
-        (true, false) => "Burstable",
-    }
 }
 
 #[cfg(test)]

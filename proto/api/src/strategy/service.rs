@@ -120,7 +120,7 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     if kind(new) != "LoadBalancer" && new.get("status").is_some() {
         set_member(new, "status", "loadBalancer", Some(json!({})));
         if let Some(conditions) = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut) {
-            conditions.retain(|condition| condition["type"] != crate::ingress::ANNOUNCED);
+            conditions.retain(|condition| condition["type"] != skiff_objects::ingress::ANNOUNCED);
         }
     }
 }

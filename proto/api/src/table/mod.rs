@@ -4,20 +4,18 @@
 //! columns shows its name and creation time. Cells are plain values, and ages are relative to `now`. Each kind defines
 //! its columns in its own file, and this module holds the shared parts.
 
-pub mod cells;
-mod column;
 pub(crate) mod pods;
 pub(crate) mod rbac;
 pub(crate) mod storage;
 pub(crate) mod workloads;
 
-use crate::kinds::Kind;
+use crate::registry::Kind;
 use jiff::Timestamp;
 use skiff_json::Value;
 
-pub use cells::human_duration;
-pub use column::{AGE, Column, Spec, columns_from_specs};
-pub(crate) use column::{CONTAINERS, IMAGES, SELECTOR};
+pub use crate::common::cells::human_duration;
+pub use crate::common::column::{AGE, Column, Spec, columns_from_specs};
+pub(crate) use crate::common::column::{CONTAINERS, IMAGES, SELECTOR};
 
 /// The columns of a kind, starting with the name column if it has one.
 pub fn columns(kind: &Kind) -> Vec<Column> {

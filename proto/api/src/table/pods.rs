@@ -1,7 +1,7 @@
 //! The `kubectl get` table row for pods, including the status summary of their containers.
 
-use super::cells::{NONE, age, human_duration, number, text_or};
 use super::{AGE, Spec};
+use crate::common::cells::{NONE, age, human_duration, number, text_or};
 use jiff::Timestamp;
 use skiff_json::Value;
 use skiff_types::meta;

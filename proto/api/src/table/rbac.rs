@@ -1,7 +1,7 @@
 //! `kubectl get` table rows for RoleBindings and ClusterRoleBindings.
 
-use super::cells::age;
 use super::{AGE, Spec};
+use crate::common::cells::age;
 use jiff::Timestamp;
 use skiff_json::Value;
 use skiff_types::meta;

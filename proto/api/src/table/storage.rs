@@ -1,6 +1,6 @@
 //! `kubectl get` table cells for PVs and PVCs.
 
-use super::cells::text;
+use crate::common::cells::text;
 use skiff_json::Value;
 use skiff_types::meta;
 use skiff_types::quantity::Quantity;

@@ -1,7 +1,7 @@
 //! `kubectl get` table rows for replicated workloads.
 
-use super::cells::{age, number, template_containers};
 use super::{AGE, CONTAINERS, IMAGES, SELECTOR, Spec};
+use crate::common::cells::{age, number, template_containers};
 use jiff::Timestamp;
 use skiff_json::Value;
 

@@ -3,13 +3,13 @@
 //! Source: Kubernetes API reference, `ValidatingAdmissionPolicySpec`, `MutatingAdmissionPolicySpec` and their bindings.
 //! Messages match the reference server.
 
-use super::check::{
+use super::selectors::label_selector;
+use crate::cel::{Declarations, ExpectedType, Type, add_variable, compile_error, policy_declarations};
+use crate::common::check::{
     Errors, Path, field, indexed, invalid_all, list, one_of, one_of_if_set, required, required_formatted,
     required_one_of, some, strings, text,
 };
-use super::error::FieldError;
-use super::selectors::label_selector;
-use crate::cel::{Declarations, ExpectedType, Type, add_variable, compile_error, policy_declarations};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::names;
 use std::collections::HashSet;

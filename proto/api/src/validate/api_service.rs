@@ -2,8 +2,8 @@
 //!
 //! Source: Kubernetes API reference, "APIService", and upstream's responses.
 
-use super::check::{Errors, Path, field, flag, indexed, int, invalid_all, one_of, shown, some, text};
-use super::error::FieldError;
+use crate::common::check::{Errors, Path, field, flag, indexed, int, invalid_all, one_of, shown, some, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
 

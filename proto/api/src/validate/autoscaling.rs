@@ -2,12 +2,13 @@
 //!
 //! Source: Kubernetes API reference, "HorizontalPodAutoscaler" of autoscaling/v2.
 
-use super::check::{
+use crate::common::check::{
     Errors, NEGATIVE, Path, field, formatted_or_empty, int, invalid_all, list, non_negative, one_of, one_of_if_set,
     quantity, required, some, text,
 };
-use super::error::FieldError;
+use crate::field_error::FieldError;
 use skiff_json::Value;
+use skiff_objects::api_version::split_api_version;
 use skiff_types::meta::names;
 use skiff_types::quantity::Quantity;
 
@@ -43,7 +44,7 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
     reference(errs, spec.get("scaleTargetRef"), &path.child("scaleTargetRef"));
     let target = field(spec, "scaleTargetRef");
     let at = path.child("scaleTargetRef.apiVersion");
-    let (group, _) = crate::kinds::split_api_version(text(target, "apiVersion"));
+    let (group, _) = split_api_version(text(target, "apiVersion"));
     if group.is_empty() && text(target, "kind") != "ReplicationController" {
         errs.push(FieldError::invalid(at, text(target, "apiVersion"), "apiVersion must specify API group"));
     }

@@ -1,15 +1,15 @@
 //! Job and CronJob validation.
 
-use super::check::{
-    Errors, Path, flag, immutable, int, invalid_all, list, non_negative, required, shown, some, sorted, text,
-};
-use super::error::FieldError;
 use super::pod;
 use super::selectors::parsed_selector;
-use crate::cron::Schedule;
-use crate::selector::LabelSelector;
+use crate::common::check::{
+    self, Errors, Path, flag, immutable, int, invalid_all, list, non_negative, required, shown, some, sorted, text,
+};
+use crate::field_error::FieldError;
 use jiff::tz::TimeZone;
 use skiff_json::{Value, json};
+use skiff_objects::cron::Schedule;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::meta::{self, names};
 use std::collections::HashSet;
 
@@ -245,7 +245,7 @@ fn failure_rule(errs: &mut Errors, spec: &Value, rule: &Value, containers: &[&st
         let at = at.index(i);
         let kind = text(condition, "type");
         invalid_all(errs, &at.child("type"), kind, names::qualified_name(kind));
-        super::check::required_one_of(errs, condition, "status", &at, &["False", "True", "Unknown"]);
+        check::required_one_of(errs, condition, "status", &at, &["False", "True", "Unknown"]);
     }
 
     match (codes.is_some(), conditions.is_empty()) {
@@ -262,7 +262,7 @@ fn failure_rule(errs: &mut Errors, spec: &Value, rule: &Value, containers: &[&st
 }
 
 fn exit_codes(errs: &mut Errors, codes: &Value, containers: &[&str], path: &Path) {
-    super::check::required_one_of(errs, codes, "operator", path, &["In", "NotIn"]);
+    check::required_one_of(errs, codes, "operator", path, &["In", "NotIn"]);
     if let Some(name) = some(codes, "containerName").and_then(Value::as_str)
         && !containers.contains(&name)
     {
@@ -400,12 +400,12 @@ pub(crate) fn job_update(errs: &mut Errors, new: &Value, old: &Value) {
 
     if some(spec, "selector") != some(old_spec, "selector") {
         let found = sorted(&shown(spec, "selector"));
-        errs.push(FieldError::invalid(path.child("selector"), found, super::check::IMMUTABLE));
+        errs.push(FieldError::invalid(path.child("selector"), found, check::IMMUTABLE));
     }
 
     let is_unstarted = flag(old_spec, "suspend") && meta::at(old, &["status", "startTime"]).is_none_or(Value::is_null);
     if fixed_template(spec, is_unstarted) != fixed_template(old_spec, is_unstarted) {
-        errs.push(FieldError::invalid(path.child("template"), shown(spec, "template"), super::check::IMMUTABLE));
+        errs.push(FieldError::invalid(path.child("template"), shown(spec, "template"), check::IMMUTABLE));
     }
 
     for key in ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"] {
@@ -449,7 +449,7 @@ pub(crate) fn cron_job(errs: &mut Errors, obj: &Value) {
 
     non_negative(errs, spec, "startingDeadlineSeconds", &path);
     time_zone(errs, spec, &path.child("timeZone"));
-    super::check::required_one_of(errs, spec, "concurrencyPolicy", &path, &["Allow", "Forbid", "Replace"]);
+    check::required_one_of(errs, spec, "concurrencyPolicy", &path, &["Allow", "Forbid", "Replace"]);
 
     let at = path.child("jobTemplate").child("spec");
     let job = meta::at(spec, &["jobTemplate", "spec"]).unwrap_or(&Value::Null);

@@ -3,8 +3,8 @@
 //! Source: Kubernetes API reference, `CertificateSigningRequestStatus`. `Approved` and `Denied` are mutually exclusive,
 //! permanent and set only through `approval`. An issued certificate is immutable.
 
-use super::check::{Errors, Path, list, text};
-use super::error::FieldError;
+use crate::common::check::{Errors, Path, list, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use std::collections::HashSet;
 

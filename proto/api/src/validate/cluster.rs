@@ -1,9 +1,9 @@
 //! Validation of Nodes, ConfigMaps and Secrets.
 
-use super::check::{
+use crate::common::check::{
     Errors, Path, entries, field, flag, immutable, indexed, invalid_all, list, one_of, shown, some, strings, text,
 };
-use super::error::FieldError;
+use crate::field_error::FieldError;
 use skiff_json::{Map, Value, json};
 use skiff_types::meta::{self, names};
 use std::collections::HashSet;

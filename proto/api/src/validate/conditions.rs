@@ -1,7 +1,9 @@
 //! Validation of standard status conditions (`meta.v1.Condition`).
 
-use super::check::{Errors, Path, formatted, indexed, max_bytes, non_negative, one_of, required_formatted, some, text};
-use super::error::FieldError;
+use crate::common::check::{
+    Errors, Path, formatted, indexed, max_bytes, non_negative, one_of, required_formatted, some, text,
+};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::names;
 use std::collections::HashSet;

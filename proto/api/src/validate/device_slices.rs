@@ -1,12 +1,12 @@
 //! ResourceSlice validation. Source: Kubernetes API reference, `ResourceSlice`.
 
-use super::check::{
+use super::devices::{ITEMS_MAX, TAINT_EFFECTS, attribute_name, bounded, driver, named, pool_name};
+use super::selectors::node_selector;
+use crate::common::check::{
     Errors, Path, entries, field, flag, formatted, formatted_if_set, formatted_or_empty, immutable, indexed, int,
     invalid_all, list, max_bytes, non_negative, required_formatted, required_one_of, some,
 };
-use super::devices::{ITEMS_MAX, TAINT_EFFECTS, attribute_name, bounded, driver, named, pool_name};
-use super::error::FieldError;
-use super::selectors::node_selector;
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::names;
 use std::collections::HashSet;

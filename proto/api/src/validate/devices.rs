@@ -2,16 +2,17 @@
 //!
 //! Source: Kubernetes API reference, the kinds of `resource.k8s.io/v1`.
 
-use super::check::{
+use super::selectors::node_selector;
+use crate::cel::{ExpectedType, Type, compile_error};
+use crate::common::check::{
     Errors, Path, at_most, field, formatted, formatted_if_set, formatted_or_empty, immutable, indexed, int,
     invalid_all, list, max_bytes, one_of, one_of_if_set, required, required_formatted, required_one_of, some, text,
     texts,
 };
-use super::error::FieldError;
-use super::selectors::node_selector;
-use crate::cel::{ExpectedType, Type, compile_error};
-use crate::devices::USERS_MAX;
+use crate::common::metadata;
+use crate::field_error::FieldError;
 use skiff_json::Value;
+use skiff_objects::devices::USERS_MAX;
 use skiff_types::meta::{self, names};
 use std::collections::{HashMap, HashSet};
 
@@ -321,7 +322,7 @@ fn device_status(errs: &mut Errors, device: &Value, at: &Path) {
 pub(crate) fn template(errs: &mut Errors, object: &Value) {
     let spec = field(object, "spec");
     let at = Path::new("spec");
-    super::metadata::of_template(errs, spec, &at);
+    metadata::of_template(errs, spec, &at);
     devices(errs, field(spec, "spec"), &at.child("spec"));
 }
 

@@ -3,13 +3,13 @@
 //! Source: Kubernetes API reference, `CSIDriver`, `CSINode`, `CSIStorageCapacity`, `VolumeAttachment`,
 //! `VolumeAttributesClass`.
 
-use super::check::{
-    Errors, IMMUTABLE, Path, field, formatted_if_set, immutable, in_range, int, invalid_all, list, max_bytes,
-    one_of_if_set, required, shown, some, text,
-};
-use super::error::FieldError;
 use super::selectors::label_selector;
 use super::sources::driver_name;
+use crate::common::check::{
+    self, Errors, IMMUTABLE, Path, field, formatted_if_set, immutable, in_range, int, invalid_all, list, max_bytes,
+    one_of_if_set, required, shown, some, text,
+};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
 use skiff_types::quantity::Quantity;
@@ -79,7 +79,7 @@ pub(crate) fn node(errs: &mut Errors, object: &Value) {
             errs.push(FieldError::invalid(at.child("nodeID"), text(entry, "nodeID"), detail));
         }
         if let Some(count) = meta::i64_at(entry, &["allocatable", "count"]).filter(|count| *count < 0) {
-            errs.push(FieldError::invalid(at.child("allocatable").child("count"), count, super::check::NEGATIVE));
+            errs.push(FieldError::invalid(at.child("allocatable").child("count"), count, check::NEGATIVE));
         }
         if !seen.insert(name) {
             errs.push(FieldError::duplicate(at.child("name"), name));
@@ -125,7 +125,7 @@ pub(crate) fn capacity(errs: &mut Errors, object: &Value) {
     for key in ["capacity", "maximumVolumeSize"] {
         let amount = some(object, key).and_then(Quantity::from_value);
         if amount.is_some_and(|amount| amount.sign() == Ordering::Less) {
-            errs.push(FieldError::invalid(root.child(key), shown(object, key), super::check::NEGATIVE));
+            errs.push(FieldError::invalid(root.child(key), shown(object, key), check::NEGATIVE));
         }
     }
 }

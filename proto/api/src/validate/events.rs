@@ -2,8 +2,8 @@
 //!
 //! Both APIs are validated in the core `v1` form, whose field names the errors use. `events.k8s.io` has stricter rules.
 
-use super::check::{Errors, IMMUTABLE, Path, int, invalid_all, required, shown, some, text};
-use super::error::FieldError;
+use crate::common::check::{Errors, IMMUTABLE, Path, int, invalid_all, required, shown, some, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
 

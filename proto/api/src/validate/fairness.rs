@@ -2,9 +2,9 @@
 //!
 //! Source: Kubernetes API reference, and upstream's responses.
 
-use super::check::{Errors, Path, flag, int, invalid_all, list, shown, some, text};
-use super::error::FieldError;
+use crate::common::check::{Errors, Path, flag, int, invalid_all, list, shown, some, text};
 use crate::fairness;
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
 use skiff_types::meta::{self, names};
 use std::collections::HashSet;

@@ -3,8 +3,8 @@
 //! An external controller may manage a Job (`spec.managedBy`), and clients must still see the same lifecycle.
 
 use super::batch::index_ranges;
-use super::check::{Errors, IMMUTABLE, Path, field, flag, indexed, int, list, non_negative, shown, some, text};
-use super::error::FieldError;
+use crate::common::check::{Errors, IMMUTABLE, Path, field, flag, indexed, int, list, non_negative, shown, some, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::HashSet;

@@ -9,18 +9,15 @@ pub(crate) mod api_service;
 pub(crate) mod autoscaling;
 pub(crate) mod batch;
 pub(crate) mod certificates;
-pub(crate) mod check;
 pub(crate) mod cluster;
 mod conditions;
 pub(crate) mod crd;
 pub(crate) mod device_slices;
 pub(crate) mod devices;
 pub(crate) mod drivers;
-pub mod error;
 pub(crate) mod events;
 pub(crate) mod fairness;
 pub(crate) mod job_status;
-pub(crate) mod metadata;
 pub(crate) mod networking;
 pub(crate) mod pod;
 pub(crate) mod policy;
@@ -36,9 +33,11 @@ pub(crate) mod workloads;
 #[cfg(test)]
 mod tests;
 
-use crate::kinds::Kind;
-use check::Errors;
-pub use error::{FieldError, FieldErrorKind};
+use crate::common::check;
+use crate::common::check::Errors;
+use crate::common::metadata;
+use crate::field_error::FieldError;
+use crate::registry::Kind;
 use skiff_json::Value;
 use std::collections::HashSet;
 

@@ -1,11 +1,11 @@
 //! Validation of NetworkPolicies, Ingresses, IngressClasses, ServiceCIDRs and IPAddresses.
 
-use super::check::{
-    Errors, IMMUTABLE, Path, field, formatted_if_set, formatted_or_empty, immutable, indexed, int, invalid_all, list,
-    port_number_or_name, required, required_formatted, some, text,
-};
-use super::error::FieldError;
 use super::selectors::label_selector;
+use crate::common::check::{
+    self, Errors, IMMUTABLE, Path, field, formatted_if_set, formatted_or_empty, immutable, indexed, int, invalid_all,
+    list, port_number_or_name, required, required_formatted, some, text,
+};
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
 use skiff_types::meta::{self, names};
 use std::net::IpAddr;
@@ -43,7 +43,7 @@ pub(crate) fn network_policy(errs: &mut Errors, obj: &Value) {
 }
 
 fn policy_port(errs: &mut Errors, port: &Value, path: &Path) {
-    super::check::one_of_if_set(errs, port, "protocol", path, &["SCTP", "TCP", "UDP"]);
+    check::one_of_if_set(errs, port, "protocol", path, &["SCTP", "TCP", "UDP"]);
     let end = int(port, "endPort");
     let Some(first) = some(port, "port") else {
         if let Some(end) = end {

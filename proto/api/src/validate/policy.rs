@@ -1,12 +1,12 @@
 //! Validation of PodDisruptionBudgets, ResourceQuotas and LimitRanges.
 
-use super::check::{
-    Errors, IMMUTABLE, Path, entries, field, int_or_percent, invalid_all, invalid_among, list, non_negative,
-    not_more_than_100_percent, shown, some, text, texts,
-};
-use super::error::FieldError;
 use super::pod::resources;
 use super::selectors::label_selector;
+use crate::common::check::{
+    self, Errors, IMMUTABLE, Path, entries, field, int_or_percent, invalid_all, invalid_among, list, non_negative,
+    not_more_than_100_percent, shown, some, text, texts,
+};
+use crate::field_error::FieldError;
 use skiff_json::{Map, Value};
 use skiff_types::meta::{self, names};
 use skiff_types::quantity::Quantity;
@@ -33,7 +33,7 @@ pub(crate) fn disruption_budget(errs: &mut Errors, obj: &Value) {
         label_selector(errs, selector, &path.child("selector"));
     }
     let policies = ["AlwaysAllow", "IfHealthyBudget"];
-    super::check::one_of_if_set(errs, spec, "unhealthyPodEvictionPolicy", &path, &policies);
+    check::one_of_if_set(errs, spec, "unhealthyPodEvictionPolicy", &path, &policies);
 }
 
 pub(crate) fn disruption_budget_status(errs: &mut Errors, obj: &Value) {

@@ -1,7 +1,7 @@
 //! Validation of RBAC roles and bindings.
 
-use super::check::{Errors, Path, list, required, some, text};
-use super::error::FieldError;
+use crate::common::check::{self, Errors, Path, list, required, some, text};
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
 use skiff_types::meta::{self, names};
 
@@ -68,7 +68,7 @@ pub(crate) fn binding(errs: &mut Errors, obj: &Value, namespaced: bool) {
     }
     if required(errs, role, "name", &path) {
         let name = text(role, "name");
-        super::check::invalid_all(errs, &path.child("name"), name, names::path_segment(name));
+        check::invalid_all(errs, &path.child("name"), name, names::path_segment(name));
     }
     for (i, subject) in list(obj, "subjects").iter().enumerate() {
         role_subject(errs, subject, namespaced, &Path::new("subjects").index(i));
@@ -82,7 +82,7 @@ fn role_subject(errs: &mut Errors, subject: &Value, namespaced: bool, path: &Pat
     match text(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {
-                super::check::invalid_all(errs, &path.child("name"), name, names::dns1123_subdomain(name));
+                check::invalid_all(errs, &path.child("name"), name, names::dns1123_subdomain(name));
             }
             if !group.is_empty() {
                 errs.push(FieldError::not_supported(path.child("apiGroup"), group, &[""]));

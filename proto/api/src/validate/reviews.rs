@@ -1,8 +1,8 @@
 //! Validation of the three SubjectAccessReview kinds.
 
-use super::check::{Errors, Path, entries, field, indexed, list, required, some, text};
-use super::error::FieldError;
 use super::selectors::label_requirement;
+use crate::common::check::{Errors, Path, entries, field, indexed, list, required, some, text};
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
 
 /// Validates an access review. `namespace` is the URL namespace of a LocalSubjectAccessReview.

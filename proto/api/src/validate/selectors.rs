@@ -1,14 +1,15 @@
 //! Validation of label selectors and node selectors in objects.
 
-use super::check::{Errors, Path, indexed, invalid_all, list, strings, text};
-use super::error::FieldError;
-use crate::selector::LabelSelector;
+use crate::common::check::{Errors, Path, indexed, invalid_all, list, strings, text};
+use crate::common::metadata;
+use crate::field_error::FieldError;
 use skiff_json::Value;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::meta::{self, names};
 
 /// A `LabelSelector` object.
 pub(crate) fn label_selector(errs: &mut Errors, selector: &Value, path: &Path) {
-    super::metadata::labels(errs, meta::map_at(selector, &["matchLabels"]), &path.child("matchLabels"));
+    metadata::labels(errs, meta::map_at(selector, &["matchLabels"]), &path.child("matchLabels"));
     for (i, term) in list(selector, "matchExpressions").iter().enumerate() {
         let at = path.child("matchExpressions").index(i);
         label_requirement(errs, term, &at);

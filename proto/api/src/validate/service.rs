@@ -1,11 +1,11 @@
 //! Validation of Services, Endpoints and EndpointSlices.
 
-use super::check::{
+use crate::common::check::{
     Errors, Format, IMMUTABLE, NEGATIVE, Path, at_most, formatted, indexed, int, invalid_all, list, one_of,
     one_of_if_set, port_number_or_name, required_one_of, shown, some, text,
 };
-use super::error::FieldError;
-use super::metadata;
+use crate::common::metadata;
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
 use skiff_types::meta::{self, names};
 use std::collections::HashSet;

@@ -1,10 +1,10 @@
 //! Validation of the volume sources shared by pods and PersistentVolumes.
 
-use super::check::{
+use crate::common::check::{
     Errors, Path, entries, flag, formatted_if_set, formatted_or_empty, in_range, invalid_all, list,
     local_descending_path, no_backsteps, one_of_if_set, required, some, text,
 };
-use super::error::FieldError;
+use crate::field_error::FieldError;
 use regex::Regex;
 use skiff_json::Value;
 use skiff_types::meta::names;

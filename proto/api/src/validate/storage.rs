@@ -1,11 +1,11 @@
 //! Validation of PVs, PVCs and StorageClasses.
 
-use super::check::{
-    Errors, NEGATIVE, Path, at_most, entries, field, formatted, formatted_or_empty, immutable, indexed, invalid_all,
-    list, no_backsteps, one_of_if_set, quantity, required, required_formatted, some, strings, text,
-};
-use super::error::FieldError;
 use super::sources;
+use crate::common::check::{
+    self, Errors, NEGATIVE, Path, at_most, entries, field, formatted, formatted_or_empty, immutable, indexed,
+    invalid_all, list, no_backsteps, one_of_if_set, quantity, required, required_formatted, some, strings, text,
+};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
 use skiff_types::quantity::Quantity;
@@ -378,7 +378,7 @@ pub(crate) fn storage_class_update(errs: &mut Errors, new: &Value, old: &Value) 
             errs.push(FieldError::forbidden(key, detail));
         }
     }
-    super::check::immutable(errs, new, old, "volumeBindingMode", &Path::new(""));
+    check::immutable(errs, new, old, "volumeBindingMode", &Path::new(""));
 }
 
 /// Validates a term of `allowedTopologies` and returns it in a form that can be compared.

@@ -4,10 +4,10 @@
 //! `WebhookConversion`.
 
 use super::admission::{conditions, resource_rule};
-use super::check::{Errors, Path, int, invalid_all, list, one_of_if_set, required_one_of, some, text};
-use super::error::FieldError;
 use super::selectors::label_selector;
 use crate::cel::webhook_declarations;
+use crate::common::check::{Errors, Path, int, invalid_all, list, one_of_if_set, required_one_of, some, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::names;
 use std::collections::HashSet;

@@ -1,14 +1,14 @@
 //! Workload validation: Deployment, ReplicaSet, ReplicationController, StatefulSet and DaemonSet.
 
-use super::check::{
+use super::selectors::parsed_selector;
+use super::{pod, storage};
+use crate::common::check::{
     Errors, IMMUTABLE, Path, entries, field, int, int_or_percent, int_or_percent_value, invalid_all, list,
     non_negative, not_more_than_100_percent, one_of, shown, some, sorted, text,
 };
-use super::error::FieldError;
-use super::selectors::parsed_selector;
-use super::{pod, storage};
-use crate::selector::LabelSelector;
+use crate::field_error::FieldError;
 use skiff_json::{Map, Value, json};
+use skiff_objects::selector::LabelSelector;
 use skiff_types::meta::{self, names};
 use std::collections::BTreeSet;
 

@@ -3,8 +3,8 @@
 use crate::network::isolation_facts::{CachedFact, Policy};
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
-use skiff_api::network_policy::Labels;
 use skiff_network::{Cidr, rules};
+use skiff_objects::network_policy::Labels;
 use skiff_pods::Key;
 use skiff_routing::isolation::{Fact, Pod};
 use std::collections::HashMap;

@@ -5,8 +5,9 @@
 use crate::pods::mirror::static_uid;
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Pod;
-use skiff_api::{defaults, kinds, reads, validate};
+use skiff_api::{defaults, kinds, validate};
 use skiff_json::{Value, json};
+use skiff_objects::reads;
 use skiff_pods::{Key, ObjectMap};
 use skiff_types::meta;
 use skiff_types::read::Decode as _;
@@ -92,7 +93,7 @@ fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     ensure!((text.len() as u64) < BYTES_MAX, "it is too large");
 
     // The parser's later lines quote the file, which must not leak into events.
-    let written: Value = skiff_api::yaml::from_str(str::from_utf8(text)?)
+    let written: Value = skiff_objects::yaml::from_str(str::from_utf8(text)?)
         .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
     ensure!(
         meta::api_version(&written) == "v1" && meta::kind(&written) == "Pod" && written["spec"].is_object(),

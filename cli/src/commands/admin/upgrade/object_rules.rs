@@ -5,11 +5,14 @@
 
 use crate::commands::shared::print_text;
 use anyhow::Context as _;
-use skiff_api::custom::{self, Definition};
-use skiff_api::kinds::{self, Kind, Registry};
-use skiff_api::{defaults, size, validate};
+use skiff_api::crd::definition::Definition;
+use skiff_api::custom;
+use skiff_api::kinds;
+use skiff_api::registry::{Kind, Registry};
+use skiff_api::{defaults, validate};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
+use skiff_objects::size;
 use skiff_types::meta;
 use skiff_view::{Key, Resource, View};
 use std::io::BufRead;

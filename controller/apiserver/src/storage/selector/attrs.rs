@@ -2,7 +2,9 @@
 
 use crate::storage::peek::peek;
 use skiff_api::Kind;
-use skiff_api::selector::{FieldSelector, LabelSelector, fields};
+use skiff_api::field_selector;
+use skiff_api::field_selector::FieldSelector;
+use skiff_objects::selector::LabelSelector;
 use skiff_types::meta;
 
 /// Pairs sorted by name. Empty fields are omitted, and a missing field reads as the empty string.
@@ -20,9 +22,9 @@ impl SelectorAttrs {
         let mut labels: Vec<_> =
             labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect();
         labels.sort();
-        let mut of_kind: Vec<_> = fields::of_kind(kind)
+        let mut of_kind: Vec<_> = field_selector::of_kind(kind)
             .into_iter()
-            .map(|field| (field.to_owned(), fields::field_of(kind, &object, field)))
+            .map(|field| (field.to_owned(), field_selector::field_of(kind, &object, field)))
             .filter(|(_, value)| !value.is_empty())
             .collect();
         of_kind.sort();
@@ -35,7 +37,7 @@ impl SelectorAttrs {
 
     /// Whether the field selector matches. Name and namespace are ignored here and checked against the key.
     pub fn matches_fields(&self, selector: &FieldSelector) -> bool {
-        let own = selector.terms().iter().filter(|term| !fields::is_in_key(&term.field));
+        let own = selector.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
         own.into_iter().all(|term| (find(&self.fields, &term.field).unwrap_or_default() == term.value) != term.negated)
     }
 }
@@ -85,8 +87,8 @@ mod tests {
         ];
         for (group, name, object) in objects {
             let (kind, marks) = (kinds::by_kind(group, "v1", name).expect("a kind"), attrs(group, name, &object));
-            for field in fields::of_kind(&kind) {
-                let value = fields::field_of(&kind, &object, field);
+            for field in field_selector::of_kind(&kind) {
+                let value = field_selector::field_of(&kind, &object, field);
                 for (text, expect) in
                     [(format!("{field}={}", value.replace(',', "\\,")), true), (format!("{field}=other"), false)]
                 {

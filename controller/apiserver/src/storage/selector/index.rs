@@ -7,8 +7,11 @@ use super::interner::{Interner, Symbol};
 use super::key_set::KeySet;
 use crate::storage::watch_cache::Index;
 use parking_lot::Mutex;
-use skiff_api::kinds::{self, Kind, Registry};
-use skiff_api::selector::{FieldSelector, LabelSelector, fields};
+use skiff_api::field_selector;
+use skiff_api::field_selector::FieldSelector;
+use skiff_api::kinds;
+use skiff_api::registry::{Kind, Registry};
+use skiff_objects::selector::LabelSelector;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -172,7 +175,7 @@ impl KindIndex {
     }
 
     fn matches(&self, entry: &Entry, query: &SelectorQuery<'_>) -> bool {
-        let own = query.fields.terms().iter().filter(|term| !fields::is_in_key(&term.field));
+        let own = query.fields.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
         query.labels.matches_with(|name| find(&entry.labels, name))
             && own.into_iter().all(|t| (find(&entry.fields, &t.field).unwrap_or_default() == t.value) != t.negated)
     }
@@ -182,8 +185,9 @@ impl KindIndex {
         static NONE: KeySet = KeySet::none();
         let labels = query.labels.exact_pairs().map(|(name, value)| (By::Label, name, value));
         let required = query.fields.terms().iter().filter(|t| !t.negated && !t.value.is_empty());
-        let own =
-            required.filter(|t| !fields::is_in_key(&t.field)).map(|t| (By::Field, t.field.as_str(), t.value.as_str()));
+        let own = required
+            .filter(|t| !field_selector::is_in_key(&t.field))
+            .map(|t| (By::Field, t.field.as_str(), t.value.as_str()));
         let of = |(by, name, value): (By, &str, &str)| self.with.get(&(by, name.into(), value.into())).unwrap_or(&NONE);
         labels.chain(own).map(of).min_by_key(|keys| keys.len())
     }

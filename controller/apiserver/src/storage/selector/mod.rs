@@ -18,7 +18,7 @@ use crate::storage::keys;
 use crate::storage::objects::ObjectStore;
 use crate::storage::read::Consistency;
 use crate::storage::watch_cache::WatchCache;
-use skiff_api::kinds::Registry;
+use skiff_api::registry::Registry;
 use skiff_daemon::tasks::TaskResult;
 use skiff_store::Revision;
 use std::sync::Arc;
@@ -65,7 +65,8 @@ impl SelectorCache {
 mod tests {
     use super::*;
     use skiff_api::Kind;
-    use skiff_api::selector::{FieldSelector, LabelSelector};
+    use skiff_api::field_selector::FieldSelector;
+    use skiff_objects::selector::LabelSelector;
     use skiff_store::{Op, Store, Txn};
 
     #[tokio::test]

@@ -2,8 +2,8 @@
 //! one nothing reveals whether the object exists.
 
 use super::verdict::{GROUP, Verdict, fault, read};
-use skiff_api::requirement::{Labels, Selector};
 use skiff_json::Value;
+use skiff_objects::requirement::{Labels, Selector};
 use skiff_types::meta::{list_at, str_at};
 use skiff_view::{Key, Purpose, View};
 use x509_parser::pem::Pem;

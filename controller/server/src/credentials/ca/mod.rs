@@ -9,18 +9,16 @@
 //! The files are written first and suffice for startup: `ca.crt` has the trusted certificates, and `ca.key` the issuing
 //! key, which identifies the issuer among them. A server that crashes during a step therefore resumes it.
 
-mod issuer;
-mod plan;
 mod rotation;
 
 pub use rotation::RotationHandler;
 
 use crate::ServerState;
 use crate::credentials::renew;
+use crate::state::ca_rotation::Rotation;
+pub use crate::state::issuer::{ClusterCa, STEP};
+use crate::state::issuer::{REPORTS, is_issuer, state_after_step};
 use anyhow::Context as _;
-pub use issuer::{ClusterCa, STEP};
-use issuer::{REPORTS, is_issuer, state_after_step};
-use plan::Rotation;
 use skiff_apiserver::ObjectStore;
 use skiff_daemon::tasks::TaskResult;
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
@@ -97,6 +95,7 @@ impl ClusterCa {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::ca_rotation::Step;
     use skiff_identity::Subject;
     use skiff_identity::{Ca, CertPair};
 
@@ -116,7 +115,7 @@ mod tests {
             let server = Subject::Server { name: "s1".into(), names: Vec::new(), addresses: Vec::new() };
             let mut step = begun.clone();
             let mut key = key.clone();
-            for next in [Some(plan::Step::Issue), Some(plan::Step::Finish), None] {
+            for next in [Some(Step::Issue), Some(Step::Finish), None] {
                 let (pair, ca) = state_after_step(&step, key).unwrap();
                 let shown = ca.issue(&server).unwrap().certificate;
                 assert_eq!(

@@ -1,8 +1,8 @@
 //! Handles administrators' CA rotation requests. Any server can serve them: the step and the servers' reports are in
 //! the store, and the nodes' states come from heartbeats.
 
-use super::plan::{Rotation, Step, waiting};
 use super::{ClusterCa, REPORTS, STEP};
+use crate::state::ca_rotation::{Rotation, Step, waiting};
 use skiff_apiserver::ObjectStore;
 use skiff_fleet::{Heartbeats, NodeApiError};
 use skiff_identity::Ca;

@@ -3,7 +3,8 @@
 //!
 //! [`crate::custom`] builds the served kinds. Source: Kubernetes API reference, "CustomResourceDefinition".
 
-use crate::custom::{CLEANUP_FINALIZER, CONDITION_TERMINATING};
+use crate::crd::definition::CLEANUP_FINALIZER;
+use crate::crd::definition::CONDITION_TERMINATING;
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 

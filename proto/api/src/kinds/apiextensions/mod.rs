@@ -2,7 +2,7 @@
 
 mod custom_resource_definition;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![custom_resource_definition::kind()]

@@ -37,13 +37,13 @@ impl Rules for APIService {
 
     /// The name is derived from version and group, and `v1.` is valid although it is not a DNS name.
     fn name_rule(&self) -> NameRule {
-        validate::metadata::segment
+        metadata::segment
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::api_service::all(errs, object);
         let spec = |key| meta::str_at(object, &["spec", key]);
-        validate::metadata::fixed_prefix(errs, object, &format!("{}.{}", spec("version"), spec("group")));
+        metadata::fixed_prefix(errs, object, &format!("{}.{}", spec("version"), spec("group")));
     }
 
     fn columns(&self) -> Vec<Column> {

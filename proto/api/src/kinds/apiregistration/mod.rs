@@ -2,7 +2,7 @@
 
 mod api_service;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![api_service::kind()]

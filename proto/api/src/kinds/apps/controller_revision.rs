@@ -15,7 +15,7 @@ impl Rules for ControllerRevision {
     }
 
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::check::immutable(errs, new, old, "data", &validate::check::Path::new(""));
+        check::immutable(errs, new, old, "data", &check::Path::new(""));
     }
 
     fn columns(&self) -> Vec<Column> {

@@ -6,7 +6,7 @@ mod deployment;
 mod replica_set;
 mod stateful_set;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![controller_revision::kind(), daemon_set::kind(), stateful_set::kind(), deployment::kind(), replica_set::kind()]

@@ -54,7 +54,7 @@ impl Rules for StatefulSet {
         if !subresource.is_empty() {
             return;
         }
-        warnings::no_effect::pod(out, meta::at(object, &["spec", "template", "spec"]), "spec.template.spec");
+        no_effect::pod(out, meta::at(object, &["spec", "template", "spec"]), "spec.template.spec");
     }
 
     fn revalidates_metadata(&self) -> bool {

@@ -5,7 +5,7 @@ mod self_subject_access_review;
 mod self_subject_rules_review;
 mod subject_access_review;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![

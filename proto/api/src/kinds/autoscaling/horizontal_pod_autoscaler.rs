@@ -52,7 +52,7 @@ impl Rules for V2 {
     }
 
     fn convert(&self, object: &mut Value) {
-        crate::autoscaling::to_v2(object);
+        skiff_objects::autoscaling::to_v2(object);
     }
 }
 
@@ -69,7 +69,7 @@ impl Rules for V1 {
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         let mut object = object.clone();
-        crate::autoscaling::to_v2(&mut object);
+        skiff_objects::autoscaling::to_v2(&mut object);
         validate::autoscaling::autoscaler(errs, &object);
     }
 
@@ -90,7 +90,7 @@ impl Rules for V1 {
     }
 
     fn convert(&self, object: &mut Value) {
-        crate::autoscaling::to_v1(object);
+        skiff_objects::autoscaling::to_v1(object);
     }
 }
 

@@ -27,8 +27,8 @@ impl Rules for Job {
 
     fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
         self.validate(errs, new);
-        validate::metadata::update(errs, new, old);
-        validate::metadata::revalidate(errs, new, self.name_rule());
+        metadata::update(errs, new, old);
+        metadata::revalidate(errs, new, self.name_rule());
         validate::batch::job_update(errs, new, old);
     }
 

@@ -3,7 +3,7 @@
 mod cron_job;
 mod job;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![cron_job::kind(), job::kind()]

@@ -2,8 +2,8 @@
 //!
 //! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests".
 
+use crate::common::check::{Path, int, list, required_formatted, shown};
 use crate::kinds::prelude::*;
-use crate::validate::check::{Path, int, list, required_formatted, shown};
 use skiff_types::meta::names;
 use std::collections::HashSet;
 
@@ -111,7 +111,7 @@ fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
     let spec = obj.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
 
-    let request = validate::check::text(spec, "request");
+    let request = check::text(spec, "request");
     let pem = skiff_types::base64::decode(request).unwrap_or_default();
     if !String::from_utf8_lossy(&pem).trim_start().starts_with("-----BEGIN CERTIFICATE REQUEST-----") {
         let detail = "PEM block type must be CERTIFICATE REQUEST";
@@ -137,9 +137,9 @@ fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
         errs.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
     }
 
-    if validate::check::text(spec, "signerName") == "kubernetes.io/legacy-unknown" {
+    if check::text(spec, "signerName") == "kubernetes.io/legacy-unknown" {
         let detail = "the legacy signerName is not allowed via this API version";
-        errs.push(FieldError::invalid(path.child("signerName"), validate::check::text(spec, "signerName"), detail));
+        errs.push(FieldError::invalid(path.child("signerName"), check::text(spec, "signerName"), detail));
         return;
     }
     required_formatted(errs, spec, "signerName", &path, signer_name);

@@ -2,7 +2,7 @@
 
 mod certificate_signing_request;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![certificate_signing_request::kind()]

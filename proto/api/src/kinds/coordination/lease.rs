@@ -1,7 +1,7 @@
 //! The Lease API kind: a time-limited lock. Source: Kubernetes API reference, "Lease".
 
+use crate::common::check::{NEGATIVE, Path, int};
 use crate::kinds::prelude::*;
-use crate::validate::check::{NEGATIVE, Path, int};
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("coordination.k8s.io", "v1", "Lease", Lease)

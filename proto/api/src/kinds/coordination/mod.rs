@@ -2,7 +2,7 @@
 
 mod lease;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![lease::kind()]

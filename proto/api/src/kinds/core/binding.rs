@@ -1,7 +1,7 @@
 //! The Binding API kind: assigns a pod to a node. Not stored. Source: Kubernetes API reference, "Binding".
 
+use crate::common::check::{Path, required};
 use crate::kinds::prelude::*;
-use crate::validate::check::{Path, required};
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("", "v1", "Binding", Binding).unstored("create")
@@ -19,7 +19,7 @@ fn binding(errs: &mut Vec<FieldError>, obj: &Value) {
     let null = Value::Null;
     let target = obj.get("target").unwrap_or(&null);
     let path = Path::new("target");
-    let kind = validate::check::text(target, "kind");
+    let kind = check::text(target, "kind");
     if !matches!(kind, "" | "Node") {
         errs.push(FieldError::not_supported(path.child("kind"), kind, &["Node", "<empty>"]));
     }

@@ -54,6 +54,6 @@ impl Rules for Event {
     }
 
     fn name_rule(&self) -> NameRule {
-        validate::metadata::segment
+        metadata::segment
     }
 }

@@ -18,7 +18,7 @@ mod secret;
 mod service;
 mod service_account;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![

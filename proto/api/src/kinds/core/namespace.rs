@@ -1,9 +1,9 @@
 //! The Namespace kind's API definition. It is removed only after its contents are deleted. Source: Kubernetes
 //! documentation, "Namespaces".
 
+use crate::common::check::Path;
 use crate::defaults::{empty, or, with};
 use crate::kinds::prelude::*;
-use crate::validate::check::Path;
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("", "v1", "Namespace", Namespace)
@@ -42,7 +42,7 @@ impl Rules for Namespace {
     }
 
     fn name_rule(&self) -> NameRule {
-        validate::metadata::label
+        metadata::label
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
@@ -86,7 +86,7 @@ impl Rules for Namespace {
 fn namespace(errs: &mut Vec<FieldError>, obj: &Value) {
     pod_security_labels(errs, obj);
     for name in meta::list_at(obj, &["spec", "finalizers"]) {
-        validate::metadata::namespace_finalizer(errs, name, &Path::new("spec.finalizers"));
+        metadata::namespace_finalizer(errs, name, &Path::new("spec.finalizers"));
     }
 }
 

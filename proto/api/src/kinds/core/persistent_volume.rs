@@ -75,7 +75,7 @@ impl Rules for PersistentVolume {
         let spec = &object["spec"];
         if ["hostPath", "local", "csi", "nfs"].iter().all(|source| spec[source].is_null()) {
             let reason = "nodes cannot mount this volume: the supported types are csi, nfs, hostPath and local";
-            warnings::no_effect::on_main_resource(out, subresource, reason);
+            no_effect::on_main_resource(out, subresource, reason);
         }
     }
 }

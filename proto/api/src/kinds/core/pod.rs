@@ -141,7 +141,7 @@ impl Rules for Pod {
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         if subresource.is_empty() {
-            warnings::no_effect::pod(out, object.get("spec"), "spec");
+            no_effect::pod(out, object.get("spec"), "spec");
         }
     }
 

@@ -19,7 +19,7 @@ impl Rules for PodTemplate {
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         let template = object.get("template").unwrap_or(&Value::Null);
-        validate::pod::template(errs, template, &validate::check::Path::new("template"));
+        validate::pod::template(errs, template, &check::Path::new("template"));
     }
 
     fn is_returned_by_deletion(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::defaults::or;
 use crate::kinds::prelude::*;
-use base64::Engine as _;
+use skiff_objects::secret::merge_string_data;
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("", "v1", "Secret", Secret)
@@ -11,18 +11,9 @@ pub(super) fn kind() -> Kind {
 struct Secret;
 
 impl Rules for Secret {
-    /// Merges `stringData` into `data`, overwriting equal keys (Kubernetes API, `Secret.stringData`).
     fn defaults(&self, map: &mut Map) {
         or(map, "type", "Opaque");
-        let Some(Value::Object(text)) = map.remove("stringData") else { return };
-        let data = map.entry("data").or_insert_with(|| Value::Object(Map::new()));
-        if !data.is_object() {
-            *data = Value::Object(Map::new());
-        }
-        for (key, value) in text {
-            let encoded = base64::engine::general_purpose::STANDARD.encode(value.as_str().unwrap_or_default());
-            data[key] = encoded.into();
-        }
+        merge_string_data(map);
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {

@@ -1,8 +1,8 @@
 //! The Service kind's API definition. The API server allocates its cluster IPs and node ports. Source: Kubernetes
 //! documentation, "Service".
 
+use crate::common::cells::balancer;
 use crate::kinds::prelude::*;
-use crate::table::cells::balancer;
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("", "v1", "Service", Service).short("svc").categories("all").status().sub_of(
@@ -38,7 +38,7 @@ impl Rules for Service {
     }
 
     fn name_rule(&self) -> NameRule {
-        validate::metadata::label
+        metadata::label
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {

@@ -28,7 +28,7 @@ impl Rules for EndpointSlice {
     }
 
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::check::immutable(errs, new, old, "addressType", &validate::check::Path::new(""));
+        check::immutable(errs, new, old, "addressType", &check::Path::new(""));
     }
 
     fn columns(&self) -> Vec<Column> {

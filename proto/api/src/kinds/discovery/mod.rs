@@ -2,7 +2,7 @@
 
 mod endpoint_slice;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![endpoint_slice::kind()]

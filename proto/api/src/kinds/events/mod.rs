@@ -2,7 +2,7 @@
 
 mod event;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![event::kind()]

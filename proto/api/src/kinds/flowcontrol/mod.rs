@@ -3,7 +3,7 @@
 mod flow_schema;
 mod priority_level_configuration;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![flow_schema::kind(), priority_level_configuration::kind()]

@@ -3,7 +3,7 @@
 mod node_metrics;
 mod pod_metrics;
 
-use super::Kind;
+use crate::registry::Kind;
 use node_metrics::columns;
 
 pub(super) fn kinds() -> Vec<Kind> {

@@ -1,7 +1,7 @@
 //! The Ingress API kind: routes external traffic to Services. Source: Kubernetes documentation, "Ingress".
 
+use crate::common::cells::balancer;
 use crate::kinds::prelude::*;
-use crate::table::cells::balancer;
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("networking.k8s.io", "v1", "Ingress", Ingress).short("ing").status()

@@ -6,7 +6,7 @@ mod ip_address;
 mod network_policy;
 mod service_cidr;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![ingress_class::kind(), ingress::kind(), ip_address::kind(), network_policy::kind(), service_cidr::kind()]

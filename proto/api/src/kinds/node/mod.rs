@@ -2,7 +2,7 @@
 
 mod runtime_class;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![runtime_class::kind()]

@@ -1,8 +1,8 @@
 //! The RuntimeClass API kind: selects a container runtime handler. Source: Kubernetes documentation, "Runtime Class".
 
-use crate::handlers::HANDLERS;
+use crate::common::check::{Path, field, indexed, invalid_all, list, some};
 use crate::kinds::prelude::*;
-use crate::validate::check::{Path, field, indexed, invalid_all, list, some};
+use skiff_objects::handlers::HANDLERS;
 use skiff_types::meta::names;
 use std::collections::HashSet;
 
@@ -22,7 +22,7 @@ impl Rules for RuntimeClass {
     }
 
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::check::immutable(errs, new, old, "handler", &validate::check::Path::new(""));
+        check::immutable(errs, new, old, "handler", &check::Path::new(""));
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -34,28 +34,28 @@ impl Rules for RuntimeClass {
     }
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
-        let handler = validate::check::text(object, "handler");
+        let handler = check::text(object, "handler");
         if !handler.is_empty() && !HANDLERS.contains(&handler) {
             let reason = format!(
                 "nodes support only the handlers {}, so pods of this class will not start",
                 HANDLERS.join(", ")
             );
-            warnings::no_effect::on_main_resource(out, subresource, &reason);
+            no_effect::on_main_resource(out, subresource, &reason);
         }
     }
 }
 
 fn runtime_class(errs: &mut Vec<FieldError>, obj: &Value) {
-    let handler = validate::check::text(obj, "handler");
+    let handler = check::text(obj, "handler");
     invalid_all(errs, &Path::new("handler"), handler, names::dns1123_label(handler));
     if let Some(scheduling) = some(obj, "scheduling") {
         let path = Path::new("scheduling");
-        validate::metadata::labels(errs, meta::map_at(scheduling, &["nodeSelector"]), &path.child("nodeSelector"));
+        metadata::labels(errs, meta::map_at(scheduling, &["nodeSelector"]), &path.child("nodeSelector"));
         // Upstream repeats the field name in this path.
         validate::pod::tolerations(errs, list(scheduling, "tolerations"), &path.child("tolerations.tolerations"));
         let mut seen = HashSet::new();
         for (toleration, at) in indexed(scheduling, "tolerations", &path) {
-            if !seen.insert(["key", "operator", "value", "effect"].map(|key| validate::check::text(toleration, key))) {
+            if !seen.insert(["key", "operator", "value", "effect"].map(|key| check::text(toleration, key))) {
                 errs.push(FieldError::duplicate(at, toleration.clone()));
             }
         }

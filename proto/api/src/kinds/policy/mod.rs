@@ -3,7 +3,7 @@
 mod eviction;
 mod pod_disruption_budget;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![pod_disruption_budget::kind(), eviction::kind()]

@@ -15,7 +15,7 @@ impl Rules for ClusterRole {
     }
 
     fn name_rule(&self) -> NameRule {
-        validate::metadata::segment
+        metadata::segment
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {

@@ -20,7 +20,7 @@ impl Rules for ClusterRoleBinding {
     }
 
     fn name_rule(&self) -> NameRule {
-        validate::metadata::segment
+        metadata::segment
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {

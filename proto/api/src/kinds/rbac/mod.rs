@@ -5,7 +5,7 @@ mod cluster_role_binding;
 mod role;
 mod role_binding;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![cluster_role::kind(), role::kind(), cluster_role_binding::kind(), role_binding::kind()]

@@ -14,7 +14,7 @@ impl Rules for Role {
     }
 
     fn name_rule(&self) -> NameRule {
-        validate::metadata::segment
+        metadata::segment
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {

@@ -19,7 +19,7 @@ impl Rules for DeviceClass {
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         if !meta::str_at(object, &["spec", "extendedResourceName"]).is_empty() {
-            warnings::no_effect::on_main_resource(
+            no_effect::on_main_resource(
                 out,
                 subresource,
                 "spec.extendedResourceName: devices can only be requested through ResourceClaims",

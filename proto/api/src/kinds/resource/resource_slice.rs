@@ -43,7 +43,7 @@ impl Rules for ResourceSlice {
         let mut taints =
             meta::list_at(object, &["spec", "devices"]).iter().flat_map(|device| meta::list_at(device, &["taints"]));
         if taints.any(|taint| taint["effect"] == "NoExecute") {
-            warnings::no_effect::on_main_resource(
+            no_effect::on_main_resource(
                 out,
                 subresource,
                 "a NoExecute device taint blocks new claims but does not evict pods yet",

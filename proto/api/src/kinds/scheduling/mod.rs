@@ -2,7 +2,7 @@
 
 mod priority_class;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![priority_class::kind()]

@@ -1,7 +1,7 @@
 //! The PriorityClass API kind: a named pod priority. Source: Kubernetes documentation, "Pod Priority and Preemption".
 
+use crate::common::check::{IMMUTABLE, Path, int, one_of, shown, some};
 use crate::kinds::prelude::*;
-use crate::validate::check::{IMMUTABLE, Path, int, one_of, shown, some};
 
 pub(super) fn kind() -> Kind {
     Kind::builtin("scheduling.k8s.io", "v1", "PriorityClass", PriorityClass).cluster().short("pc")

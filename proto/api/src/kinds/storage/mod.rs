@@ -7,7 +7,7 @@ mod storage_class;
 mod volume_attachment;
 mod volume_attributes_class;
 
-use super::Kind;
+use crate::registry::Kind;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![

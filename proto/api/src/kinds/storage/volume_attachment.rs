@@ -43,7 +43,7 @@ impl Rules for VolumeAttachment {
     }
 
     fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::metadata::revalidate(errs, new, self.name_rule());
+        metadata::revalidate(errs, new, self.name_rule());
         validate::drivers::attachment_status(errs, new);
     }
 

@@ -26,7 +26,7 @@ impl Rules for VolumeAttributesClass {
     }
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::no_effect::on_main_resource(
+        no_effect::on_main_resource(
             out,
             subresource,
             "a VolumeAttributesClass is stored, but no volume is changed by it yet",

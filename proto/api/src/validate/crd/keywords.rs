@@ -3,11 +3,11 @@
 //!
 //! Source: Kubernetes API reference, `JSONSchemaProps`.
 
-use crate::schema::Pattern;
-use crate::validate::check::{
+use crate::common::check::{
     Errors, Path, entries, field, flag, indexed, one_of, one_of_if_set, shown, some, strings, text,
 };
-use crate::validate::error::FieldError;
+use crate::crd::constraints::Pattern;
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use std::collections::HashSet;
 

@@ -6,14 +6,16 @@ mod keywords;
 mod rules;
 mod schema;
 
-use super::check::{
+use crate::common::check::{
     Errors, IMMUTABLE, Path, field, flag, formatted_or_empty, indexed, invalid_all, list, required_one_of, shown, some,
     text,
 };
-use super::error::FieldError;
-use crate::custom::approval::{self, Approval};
-use crate::custom::{CONDITION_ESTABLISHED, JsonPath};
+use crate::common::metadata;
+use crate::crd::approval::{self, Approval};
+use crate::crd::definition::CONDITION_ESTABLISHED;
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
+use skiff_types::jsonpath::JsonPath;
 use skiff_types::meta::{self, names};
 use std::collections::HashSet;
 
@@ -27,7 +29,7 @@ pub(crate) fn name(errs: &mut Errors, object: &Value) {
         let detail = "must be spec.names.plural+\".\"+spec.group";
         errs.push(FieldError::invalid("metadata.name", meta::name(object), detail));
     }
-    super::metadata::fixed_prefix(errs, object, &expect);
+    metadata::fixed_prefix(errs, object, &expect);
     let path = Path::new("metadata").child("annotations").key(approval::ANNOTATION);
     match Approval::of(object) {
         Some(missing @ Approval::Missing) => errs.push(FieldError::required(path, missing.message(object))),

@@ -3,9 +3,9 @@
 //! Source: Kubernetes documentation, "Specifying a structural schema".
 
 use super::keywords::{self, PRESERVE, is_set};
-use crate::schema::Constraints;
-use crate::validate::check::{Errors, Path, entries, field, flag, indexed, list, some, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path, entries, field, flag, indexed, list, some, text};
+use crate::crd::constraints::Constraints;
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
 
 /// Maximum errors reported per schema, which may have thousands of nodes.

@@ -2,9 +2,9 @@
 //! profiles.
 
 use super::{all_containers, scheduling};
+use crate::common::check::{Errors, Path, entries, field, local_descending_path, some, text};
+use crate::field_error::FieldError;
 use crate::strategy::pod::{APP_ARMOR_PREFIX, profile_of_annotation};
-use crate::validate::check::{Errors, Path, entries, field, local_descending_path, some, text};
-use crate::validate::error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::HashSet;

@@ -1,11 +1,11 @@
 //! Validation of regular, init and ephemeral containers.
 
 use super::{Context, env, probes, resources, restart, security};
-use crate::validate::check::{
+use crate::common::check::{
     Errors, Path, flag, int, invalid_all, list, local_descending_path, one_of_if_set, required, required_one_of, some,
     text, texts,
 };
-use crate::validate::error::FieldError;
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::names;
 use std::collections::HashSet;

@@ -1,6 +1,6 @@
 //! Context that the validators of a pod spec share.
 
-use super::super::check::{Path, indexed};
+use crate::common::check::{Path, indexed};
 use skiff_json::Value;
 use std::collections::{HashMap, HashSet};
 

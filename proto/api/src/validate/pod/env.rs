@@ -1,7 +1,7 @@
 //! Validation of environment variables and their sources.
 
-use crate::validate::check::{Errors, Path, field, invalid_all, list, required, required_formatted, some, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{self, Errors, Path, field, invalid_all, list, required, required_formatted, some, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::names;
 use skiff_types::quantity::Quantity;
@@ -84,7 +84,7 @@ fn value_from(errs: &mut Errors, variable: &Value, from: &Value, path: &Path) {
         required_formatted(errs, file, "key", &at, names::env_var_name);
         required_formatted(errs, file, "volumeName", &at, names::dns1123_label);
         if required(errs, file, "path", &at) {
-            crate::validate::check::local_non_reserved_path(errs, text(file, "path"), &at.child("path"));
+            check::local_non_reserved_path(errs, text(file, "path"), &at.child("path"));
         }
     }
 

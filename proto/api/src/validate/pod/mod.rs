@@ -15,9 +15,11 @@ mod update;
 mod volumes;
 mod windows;
 
-use super::check::{Errors, Path, flag, formatted, indexed, int, invalid_all, list, max_bytes, some, text, texts};
-use super::error::FieldError;
-use super::metadata;
+use crate::common::check::{
+    self, Errors, Path, flag, formatted, indexed, int, invalid_all, list, max_bytes, some, text, texts,
+};
+use crate::common::metadata;
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
 use std::collections::HashMap;
@@ -111,8 +113,8 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
     containers::init_containers(errs, &context, path);
     containers::ephemeral_containers(errs, &context, path);
 
-    super::check::required_one_of(errs, spec, "restartPolicy", path, &["Always", "Never", "OnFailure"]);
-    super::check::required_one_of(
+    check::required_one_of(errs, spec, "restartPolicy", path, &["Always", "Never", "OnFailure"]);
+    check::required_one_of(
         errs,
         spec,
         "dnsPolicy",
@@ -135,7 +137,7 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
     scheduling::tolerations(errs, list(spec, "tolerations"), &path.child("tolerations"));
     host_aliases(errs, spec, &path.child("hostAliases"));
     classes(errs, spec, path);
-    super::check::one_of_if_set(errs, spec, "preemptionPolicy", path, &["PreemptLowerPriority", "Never"]);
+    check::one_of_if_set(errs, spec, "preemptionPolicy", path, &["PreemptLowerPriority", "Never"]);
 
     if let Some(overhead) = some(spec, "overhead") {
         resources::overhead(errs, overhead, &path.child("overhead"));

@@ -1,10 +1,10 @@
 //! Validation of probes and lifecycle hooks.
 
 use super::Context;
-use crate::validate::check::{
+use crate::common::check::{
     Errors, Path, int, invalid_all, list, non_negative, one_of, port_number_or_name, required, some, text,
 };
-use crate::validate::error::FieldError;
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::names;
 

@@ -1,11 +1,11 @@
 //! Validation of container and pod-level resource requests and limits.
 
-use crate::defaults::pod::{container_totals, is_pod_level};
-use crate::validate::check::{
+use crate::common::check::{
     Errors, NEGATIVE, Path, entries, field, formatted_if_set, formatted_or_empty, indexed, invalid_all, list, quantity,
     required_formatted, some, text,
 };
-use crate::validate::error::FieldError;
+use crate::defaults::pod::{container_totals, is_pod_level};
+use crate::field_error::FieldError;
 use skiff_json::{Map, Value};
 use skiff_types::meta::{self, names};
 use skiff_types::quantity::Quantity;

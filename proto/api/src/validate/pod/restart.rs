@@ -2,8 +2,8 @@
 //!
 //! Source: Kubernetes API reference, "Pod".
 
-use crate::validate::check::{Errors, Path, list, one_of, one_of_if_set, some, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path, list, one_of, one_of_if_set, some, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta;
 

@@ -1,7 +1,7 @@
 //! Validation of pod affinity, tolerations, topology spread, scheduling gates and DNS settings.
 
-use crate::validate::check::{Errors, Path, entries, int, invalid_all, list, one_of_if_set, some, strings, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{self, Errors, Path, entries, int, invalid_all, list, one_of_if_set, some, strings, text};
+use crate::field_error::FieldError;
 use crate::validate::selectors::{label_selector, node_selector, node_selector_term};
 use skiff_json::Value;
 use skiff_types::meta::names;
@@ -128,13 +128,7 @@ pub(crate) fn tolerations(errs: &mut Errors, all: &[Value], path: &Path) {
             other => errs.push(FieldError::not_supported(at.child("operator"), other, &["Equal", "Exists"])),
         }
         if !effect.is_empty() {
-            crate::validate::check::one_of(
-                errs,
-                toleration,
-                "effect",
-                &at,
-                &["NoSchedule", "PreferNoSchedule", "NoExecute"],
-            );
+            check::one_of(errs, toleration, "effect", &at, &["NoSchedule", "PreferNoSchedule", "NoExecute"]);
         }
     }
 }
@@ -166,13 +160,7 @@ pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
         if key.is_empty() {
             errs.push(FieldError::required(at.child("topologyKey"), "can not be empty"));
         }
-        crate::validate::check::one_of(
-            errs,
-            constraint,
-            "whenUnsatisfiable",
-            &at,
-            &["DoNotSchedule", "ScheduleAnyway"],
-        );
+        check::one_of(errs, constraint, "whenUnsatisfiable", &at, &["DoNotSchedule", "ScheduleAnyway"]);
         if last.get(&(key, mode)) != Some(&i) {
             let at = at.child("{topologyKey, whenUnsatisfiable}");
             errs.push(FieldError::duplicate(at, format!("{{{key}, {mode}}}")));

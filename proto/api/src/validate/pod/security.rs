@@ -1,8 +1,8 @@
 //! Validation of pod and container security contexts.
 
 use super::{Context, all_containers, windows};
-use crate::validate::check::{Errors, Path, flag, int, list, local_descending_path, one_of_if_set, shown, some, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path, flag, int, list, local_descending_path, one_of_if_set, shown, some, text};
+use crate::field_error::FieldError;
 use skiff_json::{Map, Value, json};
 use std::collections::HashSet;
 

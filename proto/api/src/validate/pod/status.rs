@@ -1,12 +1,12 @@
 //! Validation of a Pod's status subresource.
 
 use super::annotations;
-use crate::validate::check::{
+use crate::common::check::{
     Errors, Path, entries, field, formatted, formatted_or_empty, immutable, in_range, indexed, int, invalid_all, list,
     non_negative, one_of, required_formatted, some, text, texts,
 };
-use crate::validate::error::FieldError;
-use crate::validate::metadata;
+use crate::common::metadata;
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
 use std::collections::{HashMap, HashSet};

@@ -1,10 +1,10 @@
 //! Validation of updates through the pod `resize` and `ephemeralcontainers` subresources.
 
 use super::annotations::MIRROR;
-use crate::strategy::qos_class;
-use crate::validate::check::{Errors, Path, entries, field, indexed, list, some, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path, entries, field, indexed, list, some, text};
+use crate::field_error::FieldError;
 use skiff_json::Value;
+use skiff_objects::pod_resources::qos_class;
 use skiff_types::meta;
 use std::collections::{BTreeMap, HashMap};
 

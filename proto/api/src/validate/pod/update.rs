@@ -2,9 +2,9 @@
 //! pod is gated.
 
 use super::{annotations, common_rules};
-use crate::validate::check::{Errors, Path, int, list, required, some, text, texts};
-use crate::validate::error::FieldError;
-use crate::validate::metadata;
+use crate::common::check::{Errors, Path, int, list, required, some, text, texts};
+use crate::common::metadata;
+use crate::field_error::FieldError;
 use skiff_json::{Map, Value};
 use skiff_types::meta;
 use std::collections::HashSet;

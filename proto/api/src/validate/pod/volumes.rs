@@ -1,11 +1,12 @@
 //! Validation of pod volumes, each of which must have exactly one source.
 
 use super::{Context, env};
-use crate::validate::check::{
+use crate::common::check::{
     Errors, Path, field, formatted_or_empty, int, invalid_all, list, local_non_reserved_path, one_of_if_set, required,
     some, text,
 };
-use crate::validate::error::FieldError;
+use crate::common::metadata;
+use crate::field_error::FieldError;
 use crate::validate::{sources, storage};
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
@@ -256,7 +257,7 @@ fn ephemeral(errs: &mut Errors, source: &Value, at: &Path) {
         errs.push(FieldError::required(at, ""));
         return;
     };
-    crate::validate::metadata::of_template(errs, template, &at);
+    metadata::of_template(errs, template, &at);
     storage::claim_spec(errs, field(template, "spec"), &at.child("spec"));
 }
 

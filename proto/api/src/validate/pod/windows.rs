@@ -1,8 +1,8 @@
 //! Validation of Windows pod options. Skiff has no Windows nodes, but manifests for mixed clusters contain them.
 
 use super::all_containers;
-use crate::validate::check::{Errors, Path, flag, formatted_if_set, max_bytes, required, some};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path, flag, formatted_if_set, max_bytes, required, some};
+use crate::field_error::FieldError;
 use skiff_json::Value;
 use skiff_types::meta::{self, names};
 

@@ -1,7 +1,7 @@
 //! Limits on the estimated cost of a CRD's CEL rules.
 
-use crate::validate::check::{Errors, Path};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path};
+use crate::field_error::FieldError;
 
 /// Cost limit for one expression, in units (upstream `StaticEstimatedCostLimit`).
 pub(super) const RULE_UNITS_MAX: u64 = 10_000_000;

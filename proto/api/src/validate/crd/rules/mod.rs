@@ -8,8 +8,8 @@ mod costs;
 mod rule_fields;
 
 use crate::cel::{BatchCompiler, Declarations, Declared, REQUEST_BYTES, Type};
-use crate::validate::check::{Errors, Path, flag, int, list, some, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path, flag, int, list, some, text};
+use crate::field_error::FieldError;
 use costs::{CostTotal, RULE_UNITS_MAX, exceeds};
 use skiff_json::Value;
 

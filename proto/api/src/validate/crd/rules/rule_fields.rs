@@ -1,7 +1,7 @@
 //! Validation of a CEL rule's fields: `message`, `messageExpression`, `reason` and `fieldPath`.
 
-use crate::validate::check::{Errors, Path, some, text};
-use crate::validate::error::FieldError;
+use crate::common::check::{Errors, Path, some, text};
+use crate::field_error::FieldError;
 use skiff_json::{Value, json};
 
 const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];

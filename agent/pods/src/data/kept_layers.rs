@@ -1,0 +1,234 @@
+//! Stores the writable layers that outlive their pod, as a Docker container's do after `stop` or a reboot.
+//!
+//! A pod names a key in [`KEEP_FILES`], and its layers are in `NAMESPACE_KEY/POD-UID`. The next pod with that key on
+//! this node takes the directory over by renaming it, so no two pods ever share one. It is deleted once its pod is gone
+//! and no Service of the namespace has the key. Without a sandbox, it is also [evicted](crate::eviction::unowned) like
+//! a pod's files.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_daemon::tasks::TaskResult;
+use skiff_types::compose::KEEP_FILES;
+
+use crate::context::Context;
+use crate::desired::DesiredState;
+use crate::life::plan::grace_seconds;
+use crate::spec::admit::has_user_namespace;
+use crate::storage::kept_files;
+use crate::storage::local_storage::StorageLimits;
+
+/// Layers are deleted by the second sweep in a row that finds them unused.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a terminating pod may take beyond its grace period before its successor starts without its files.
+const TEARDOWN_TIME: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// `NAMESPACE_KEY` of a pod or Service.
+fn group_name(metadata: &ObjectMeta) -> Option<String> {
+    let key = metadata.annotations.as_ref()?.get(KEEP_FILES)?;
+    let is_valid = (1..=64).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    is_valid.then(|| format!("{}_{key}", metadata.namespace.as_deref().unwrap_or_default()))
+}
+
+/// A pod with a storage limit must leave nothing behind, and the next user namespace has other IDs.
+fn dir_of(ctx: &Context, pod: &Pod) -> Option<PathBuf> {
+    let group = group_name(&pod.metadata).filter(|_| StorageLimits::of(pod).is_none() && !has_user_namespace(pod))?;
+    Some(ctx.deps.runtime.kept_layers_dir().join(group).join(pod.metadata.uid.as_ref()?))
+}
+
+fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}
+
+fn name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+/// The pods that may still start a container.
+fn active_pods(state: &DesiredState) -> impl Iterator<Item = &Arc<Pod>> {
+    state.pods.values().filter(|pod| {
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        // Until its endpoints are removed, a deleted pod has only the grace period.
+        let is_deleted =
+            pod.metadata.deletion_timestamp.is_some() || pod.metadata.deletion_grace_period_seconds.is_some();
+        !is_deleted && !matches!(phase, Some("Succeeded" | "Failed"))
+    })
+}
+
+fn has_active_pod(state: &DesiredState, dir: &Path) -> bool {
+    active_pods(state).any(|pod| pod.metadata.uid.as_deref() == Some(name(dir)))
+}
+
+fn has_sandbox(ctx: &Context, dir: &Path) -> bool {
+    ctx.deps.runtime.pod_dir(name(dir)).exists()
+}
+
+/// Returns the directory for a pod's layers, with those of its predecessor, or `None` if they end with its sandbox.
+pub async fn claim(ctx: &Context, pod: &Pod) -> io::Result<Option<PathBuf>> {
+    let Some(own) = dir_of(ctx, pod) else { return Ok(None) };
+    let group = own.with_file_name("");
+    let patience = TEARDOWN_TIME.saturating_add(Duration::from_secs(grace_seconds(pod)));
+    let begun = Instant::now();
+    skiff_runtime::private::dir(&ctx.deps.runtime.kept_layers_dir())?;
+
+    while !own.try_exists()? {
+        let others = children(&group)?;
+        let state = ctx.now();
+        let released = others.into_iter().filter(|dir| state.synced && !has_active_pod(&state, dir));
+        // The rename of a takeover updates the change time.
+        let newest = released.max_by_key(|dir| dir.metadata().map(|found| (found.ctime(), found.ctime_nsec())).ok());
+
+        match newest {
+            Some(dir) if !has_sandbox(ctx, &dir) => match fs::rename(&dir, &own) {
+                // Another replica was faster.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => result?,
+            },
+            Some(_) if begun.elapsed() < patience => tokio::time::sleep(POLL_INTERVAL).await,
+            _ => fs::create_dir_all(&own)?,
+        }
+    }
+    Ok(Some(own))
+}
+
+/// Deletes the layers of a pod without a sandbox if no later pod should get them: an eviction has to free their space,
+/// and a rolling update has already continued without them.
+pub fn release(ctx: &Context, pod: &Pod, is_evicted_for_storage: bool) {
+    let Some(dir) = dir_of(ctx, pod) else { return };
+    let is_successor = |other: &Arc<Pod>| {
+        other.metadata.owner_references != pod.metadata.owner_references
+            && dir_of(ctx, other).is_some_and(|theirs| theirs.parent() == dir.parent() && theirs.exists())
+            && other.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"))
+    };
+
+    let is_superseded = pod.metadata.deletion_timestamp.is_some() && active_pods(&ctx.now()).any(is_successor);
+    if (is_evicted_for_storage || is_superseded)
+        && let Err(error) = ctx.deps.runtime.trash().discard(&dir)
+    {
+        tracing::warn!("cannot delete the containers' files in {}: {error}", dir.display());
+    }
+}
+
+/// The layers of all pods.
+fn all(ctx: &Context) -> io::Result<Vec<PathBuf>> {
+    let groups = children(&ctx.deps.runtime.kept_layers_dir())?;
+    Ok(groups.iter().map(|group| children(group)).collect::<io::Result<Vec<_>>>()?.concat())
+}
+
+/// The layers that no sandbox uses, each with its namespace.
+pub fn without_sandbox(ctx: &Context) -> io::Result<Vec<(String, PathBuf)>> {
+    let namespace = |dir: &Path| Some(name(dir.parent()?).split_once('_')?.0.to_owned());
+    let dirs = all(ctx)?.into_iter().filter(|dir| !has_sandbox(ctx, dir));
+    Ok(dirs.filter_map(|dir| Some((namespace(&dir)?, dir))).collect())
+}
+
+/// The IDs of the images that a pod's layers protect from garbage collection.
+pub fn images(dir: &Path) -> io::Result<Vec<String>> {
+    Ok(children(dir)?.iter().filter_map(|container| Some(kept_files::image_of(container)?.0)).collect())
+}
+
+/// Deletes the layers in a directory, unless a sandbox has taken them. It stays, because a pod may have claimed it.
+pub fn evict(ctx: &Context, dir: &Path) -> io::Result<()> {
+    if has_sandbox(ctx, dir) {
+        return Ok(());
+    }
+
+    children(dir)?.iter().try_for_each(|container| ctx.deps.runtime.trash().discard(container))?;
+    ctx.kept_layers_evicted.notify_one();
+    Ok(())
+}
+
+/// The directories among `dirs` that neither a pod nor a Service needs.
+fn unused(dirs: &[PathBuf], state: &DesiredState) -> BTreeSet<PathBuf> {
+    let groups: BTreeSet<_> = state.services.values().filter_map(|service| group_name(&service.metadata)).collect();
+    let is_needed = |dir: &Path| {
+        !state.synced || has_active_pod(state, dir) || dir.parent().is_some_and(|group| groups.contains(name(group)))
+    };
+    dirs.iter().filter(|dir| !is_needed(dir)).cloned().collect()
+}
+
+#[derive(Default)]
+struct Sweep {
+    unused: BTreeSet<PathBuf>,
+    /// A layer is useless without its image.
+    pins: Vec<skiff_runtime::image::Pin>,
+}
+
+fn sweep(ctx: &Context, previous: Sweep) -> io::Result<Sweep> {
+    let runtime = &ctx.deps.runtime;
+    let dirs = all(ctx)?;
+    let mut next = Sweep { unused: unused(&dirs, &ctx.now()), ..Sweep::default() };
+
+    for dir in next.unused.intersection(&previous.unused).filter(|dir| !has_sandbox(ctx, dir)) {
+        tracing::info!(dir = %dir.display(), "deleting containers' files: their service was changed or removed");
+        runtime.trash().discard(dir)?;
+        let group = dir.with_file_name("");
+        if children(&group)?.is_empty() {
+            fs::remove_dir(group)?;
+        }
+    }
+
+    for dir in &dirs {
+        next.pins.extend(images(dir)?.iter().filter_map(|id| runtime.images().pin(id).ok()));
+    }
+    Ok(next)
+}
+
+/// Deletes unused layers, and protects the images of the others from garbage collection.
+pub async fn run(ctx: Arc<Context>) -> TaskResult {
+    let mut last = Sweep::default();
+    loop {
+        let own = ctx.clone();
+        let swept = tokio::task::spawn_blocking(move || sweep(&own, last)).await?;
+        last = swept.context("deleting the files of removed containers")?;
+
+        // An eviction needs the images released at once. That sweep is too early to confirm that a layer is unused.
+        if tokio::time::timeout(SWEEP_INTERVAL, ctx.kept_layers_evicted.notified()).await.is_ok() {
+            last.unused.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skiff_json::{from_value, json};
+
+    use super::*;
+
+    fn metadata(key: &str) -> skiff_json::Value {
+        json!({"namespace": "shop", "annotations": {KEEP_FILES: key}})
+    }
+
+    #[test]
+    fn only_a_plain_key_names_a_directory() {
+        let group = |key: &str| group_name(&from_value(metadata(key)).unwrap());
+        assert_eq!(group("0a-1b").unwrap(), "shop_0a-1b");
+        for key in ["", "true", "../a", "a_b", &"a".repeat(65)] {
+            assert_eq!(group(key), None, "{key}");
+        }
+    }
+
+    #[test]
+    fn layers_stay_while_a_pod_or_a_service_needs_them() {
+        let dirs = ["shop_aa/stopped", "shop_bb/running", "shop_bb/replaced", "other_aa/removed"].map(PathBuf::from);
+        let mut state = DesiredState::default();
+        assert!(unused(&dirs, &state).is_empty(), "the agent knows no objects yet");
+
+        let key = ("shop".to_owned(), "web".to_owned());
+        state.services.insert(key.clone(), Arc::new(from_value(json!({"metadata": metadata("aa")})).unwrap()));
+        state.pods.insert(key, Arc::new(from_value(json!({"metadata": {"uid": "running"}})).unwrap()));
+        state.synced = true;
+        assert_eq!(unused(&dirs, &state), dirs[2..].iter().cloned().collect());
+    }
+}

@@ -1,0 +1,191 @@
+//! Built-in mutations of new pods: service account and token, default tolerations, and priority.
+
+use super::Admission;
+use crate::components::auth::pod_graph::used_by;
+use crate::components::call::metadata::random_suffix;
+use crate::config::environment::Environment;
+use crate::storage::read::Consistency;
+use skiff_api::kinds;
+use skiff_api::status::Status;
+use skiff_json::{Value, json};
+use skiff_types::meta;
+
+/// Where a pod's token is mounted.
+const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
+/// A little over an hour: the kubelet's rotation works on the hour.
+const TOKEN_SECONDS: i64 = 3607;
+
+/// Requires the pod's service account to exist, and mounts its token unless the pod or the account opts out.
+pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> Result<(), Status> {
+    if meta::annotation(pod, MIRROR).is_some() {
+        // The node restriction has stricter rules for a node's own mirror pods.
+        let Some(what) = credentials_of(pod).filter(|_| admission.call.user.node().is_none()) else { return Ok(()) };
+        return Err(admission.forbidden(meta::name(pod), &format!("a mirror pod may not reference {what}")));
+    }
+    let name = meta::name(pod).to_string();
+    let account_name = match meta::str_at(pod, &["spec", "serviceAccountName"]) {
+        "" => "default".to_string(),
+        name => name.to_string(),
+    };
+    if !pod["spec"].is_object() {
+        return Ok(());
+    }
+    pod["spec"]["serviceAccountName"] = json!(account_name);
+    pod["spec"]["serviceAccount"] = json!(account_name);
+    let namespace = admission.call.namespace().to_string();
+    let Some(kind) = kinds::by_resource("", "v1", "serviceaccounts") else { return Ok(()) };
+    let mut account = admission.chain.context.read(&kind, &namespace, &account_name, Consistency::Local).await?;
+    if account.is_none() {
+        account = admission.chain.context.read(&kind, &namespace, &account_name, Consistency::Linearizable).await?;
+    }
+    let Some(account) = account else {
+        let reason = format!(
+            "error looking up service account {namespace}/{account_name}: serviceaccount {account_name:?} not found"
+        );
+        return Err(admission.forbidden(&name, &reason));
+    };
+    let account = account.decode();
+    let flag_at = |object: &Value, path: &[&str]| meta::at(object, path).and_then(Value::as_bool);
+    let automount = flag_at(pod, &["spec", "automountServiceAccountToken"])
+        .or_else(|| flag_at(&account, &["automountServiceAccountToken"]))
+        .unwrap_or(true);
+    if automount {
+        mount_token(pod, &admission.chain.context.config.outside);
+    }
+    let pull = meta::list_at(&account, &["imagePullSecrets"]);
+    if meta::list_at(pod, &["spec", "imagePullSecrets"]).is_empty() && !pull.is_empty() {
+        pod["spec"]["imagePullSecrets"] = json!(pull);
+    }
+    Ok(())
+}
+
+/// Adds the volume with token, CA and namespace, and mounts it where nothing is mounted yet.
+fn mount_token(pod: &mut Value, outside: &Environment) {
+    let volumes = meta::list_at(pod, &["spec", "volumes"]).to_vec();
+    let own = volumes
+        .iter()
+        .map(|v| meta::str_at(v, &["name"]))
+        .find(|n| n.starts_with("kube-api-access-"))
+        .map(String::from);
+    let name = own.clone().unwrap_or_else(|| format!("kube-api-access-{}", random_suffix(outside)));
+    let mut needed = false;
+    for list in ["initContainers", "containers"] {
+        let Some(containers) = pod["spec"].get_mut(list).and_then(Value::as_array_mut) else { continue };
+        for container in containers {
+            let mounts = meta::list_at(container, &["volumeMounts"]);
+            if mounts.iter().any(|m| meta::str_at(m, &["mountPath"]) == TOKEN_PATH) {
+                continue;
+            }
+            needed = true;
+            let mut mounts = mounts.to_vec();
+            mounts.push(json!({"name": name, "readOnly": true, "mountPath": TOKEN_PATH}));
+            container["volumeMounts"] = Value::Array(mounts);
+        }
+    }
+    if !needed || own.is_some() {
+        return;
+    }
+    let mut volumes = volumes;
+    volumes.push(json!({"name": name, "projected": {
+        "sources": [
+            {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+            {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
+        ],
+        "defaultMode": 420,
+    }}));
+    pod["spec"]["volumes"] = Value::Array(volumes);
+}
+
+/// Adds the default five-minute tolerations for not-ready and unreachable nodes.
+pub fn default_tolerations(pod: &mut Value) {
+    if !pod["spec"].is_object() {
+        return;
+    }
+    let mut tolerations = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
+    let given = tolerations.len();
+    for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+        let covered = tolerations.iter().any(|t| {
+            let (its_key, effect) = (meta::str_at(t, &["key"]), meta::str_at(t, &["effect"]));
+            (its_key == key || its_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
+        });
+        if !covered {
+            tolerations
+                .push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}));
+        }
+    }
+    if tolerations.len() > given {
+        pod["spec"]["tolerations"] = Value::Array(tolerations);
+    }
+}
+
+/// Sets the priority from the pod's PriorityClass. A conflicting value in the pod is rejected.
+pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<(), Status> {
+    if !pod["spec"].is_object() {
+        return Ok(());
+    }
+    let class = meta::str_at(pod, &["spec", "priorityClassName"]).to_string();
+    let of_class = |class: &Value| {
+        let policy = match meta::str_at(class, &["preemptionPolicy"]) {
+            "" => "PreemptLowerPriority",
+            policy => policy,
+        };
+        (meta::i64_at(class, &["value"]).unwrap_or(0), policy.to_string())
+    };
+    let (value, policy) = match class.as_str() {
+        "" => match super::classes::default_priority(&admission.chain.context).await? {
+            Some(default) => {
+                pod["spec"]["priorityClassName"] = json!(meta::name(&default));
+                of_class(&default)
+            }
+            None => (0, "PreemptLowerPriority".to_string()),
+        },
+        "system-node-critical" => (2_000_001_000, "PreemptLowerPriority".to_string()),
+        "system-cluster-critical" => (2_000_000_000, "PreemptLowerPriority".to_string()),
+        name => {
+            let key = crate::storage::keys::object_of("scheduling.k8s.io", "priorityclasses", "", name);
+            let Some(found) = admission.chain.context.read_key(&key, Consistency::Linearizable).await? else {
+                let reason = format!("no PriorityClass with name {name} was found");
+                return Err(admission.forbidden(meta::name(pod), &reason));
+            };
+            of_class(&found.decode())
+        }
+    };
+    if let Some(given) = meta::i64_at(pod, &["spec", "priority"])
+        && given != value
+    {
+        let reason = format!(
+            "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed \
+             {value} from the given PriorityClass name"
+        );
+        return Err(admission.forbidden(meta::name(pod), &reason));
+    }
+    pod["spec"]["priority"] = json!(value);
+    if let Some(given) = meta::at(pod, &["spec", "preemptionPolicy"]).and_then(Value::as_str)
+        && given != policy
+    {
+        let reason = format!(
+            "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller \
+             computed {policy} from the given PriorityClass name"
+        );
+        return Err(admission.forbidden(meta::name(pod), &reason));
+    }
+    pod["spec"]["preemptionPolicy"] = json!(policy);
+    Ok(())
+}
+
+/// The kind of credentials that a pod refers to, if any.
+fn credentials_of(pod: &Value) -> Option<&'static str> {
+    // Leave out the mirror annotation, which would hide the pod's references.
+    let bare = json!({"spec": pod["spec"]});
+    let volumes = meta::list_at(pod, &["spec", "volumes"]).iter();
+    let mut sources = volumes.flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
+    if !meta::str_at(pod, &["spec", "serviceAccountName"]).is_empty() {
+        Some("service accounts")
+    } else if used_by("", &bare).into_iter().any(|(resource, ..)| resource == "secrets") {
+        Some("secrets")
+    } else {
+        sources.any(|source| source.get("serviceAccountToken").is_some()).then_some("service account tokens")
+    }
+}

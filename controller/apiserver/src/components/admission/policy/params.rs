@@ -1,0 +1,93 @@
+//! Resolves a CEL admission policy's parameters: the objects that its binding's `paramRef` names or selects.
+//!
+//! Source: Kubernetes API reference, `ParamRef`.
+
+use crate::components::admission::AdmissionChain;
+use crate::components::custom::convert;
+use crate::storage::encode::Stored;
+use crate::storage::keys;
+use crate::storage::read::Consistency;
+use skiff_api::Kind;
+use skiff_api::admission::policies::{Binding, ParamKind, ParamRef};
+use skiff_api::registry::Registry;
+use skiff_api::status::Status;
+use skiff_json::Value;
+use skiff_objects::api_version::split_api_version;
+
+/// Why the parameters could not be resolved.
+pub enum ParamError {
+    /// The binding is misconfigured. The message matches upstream's.
+    Misconfigured(String),
+    /// The store read failed.
+    Store(Box<Status>),
+}
+
+impl From<Status> for ParamError {
+    fn from(status: Status) -> ParamError {
+        ParamError::Store(Box::new(status))
+    }
+}
+
+/// Returns a single null if the policy or binding has no parameters, and an empty list if none are found and the
+/// binding allows that.
+pub async fn collect(
+    chain: &AdmissionChain,
+    kinds: &Registry,
+    wanted: Option<&ParamKind>,
+    binding: &Binding,
+    namespace: &str,
+) -> Result<Vec<Value>, ParamError> {
+    let (Some(wanted), Some(reference)) = (wanted, &binding.params) else { return Ok(vec![Value::Null]) };
+    let (group, version) = split_api_version(&wanted.api_version);
+    let Some(kind) = kinds.by_kind(group, version, &wanted.kind) else {
+        let reason =
+            format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'", wanted.kind);
+        return Err(ParamError::Misconfigured(reason));
+    };
+    let namespace = namespace_of(&kind, reference, namespace).map_err(ParamError::Misconfigured)?;
+    let found = match reference.name.as_str() {
+        "" => selected(chain, &kind, namespace, reference).await?,
+        name => {
+            let mut found = chain.context.read(&kind, namespace, name, Consistency::Local).await?;
+            if found.is_none() {
+                found = chain.context.read(&kind, namespace, name, Consistency::Linearizable).await?;
+            }
+            let found = converted(chain, &kind, found.into_iter().collect()).await?;
+            found.iter().map(Stored::decode).collect()
+        }
+    };
+    if found.is_empty() && reference.is_needed {
+        let reason = "no params found for policy binding with `Deny` parameterNotFoundAction";
+        return Err(ParamError::Misconfigured(reason.into()));
+    }
+    Ok(found)
+}
+
+fn namespace_of<'a>(kind: &Kind, reference: &'a ParamRef, namespace: &'a str) -> Result<&'a str, String> {
+    match (kind.namespaced, reference.namespace.as_str()) {
+        (true, "") if namespace.is_empty() => {
+            Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into())
+        }
+        (true, "") => Ok(namespace),
+        (true, named) => Ok(named),
+        (false, "") => Ok(""),
+        (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into()),
+    }
+}
+
+/// A conversion failure counts as a binding error rather than a store error, so `failurePolicy: Ignore` applies to it.
+async fn converted(chain: &AdmissionChain, kind: &Kind, found: Vec<Stored>) -> Result<Vec<Stored>, ParamError> {
+    let to_error = |status: Status| ParamError::Misconfigured(format!("failed to convert params: {}", status.message));
+    convert::to_kind(&chain.converter, kind, found).await.map_err(to_error)
+}
+
+async fn selected(
+    chain: &AdmissionChain,
+    kind: &Kind,
+    namespace: &str,
+    reference: &ParamRef,
+) -> Result<Vec<Value>, ParamError> {
+    let found = chain.context.scan(&keys::scope(kind, namespace)).await?;
+    let objects = converted(chain, kind, found.kvs.iter().map(Stored::of).collect()).await?;
+    Ok(objects.iter().map(Stored::decode).filter(|object| reference.selects(object)).collect())
+}

@@ -1,0 +1,32 @@
+//! Admission step that lets only Skiff's controllers change the annotations with their state
+//! ([`skiff_types::state_annotations`]). Another client's change is dropped, because tools send whole objects back.
+
+use super::Admission;
+use crate::components::auth::user::{MASTERS, UserInfo};
+use skiff_json::Value;
+use skiff_types::state_annotations;
+
+/// The users of the rollouts task, and of the autoscaler, volume and snapshot controllers.
+const WRITERS: [&str; 4] = [
+    "system:apiserver",
+    "system:serviceaccount:kube-system:horizontal-pod-autoscaler",
+    "system:serviceaccount:kube-system:persistent-volume-binder",
+    "system:serviceaccount:kube-system:csi-controller",
+];
+
+pub fn protect(admission: &Admission<'_>, object: &mut Value) {
+    let kind = &admission.call.kind;
+    let annotations = state_annotations::of_kind(&kind.group, &kind.kind);
+    if annotations.is_empty() || may_write(&admission.call.user, admission.old.is_none()) {
+        return;
+    }
+
+    for annotation in annotations {
+        annotation.restore(object, admission.old.unwrap_or(&Value::Null));
+    }
+}
+
+/// An administrator may create an object with its state, to restore it from a backup.
+fn may_write(user: &UserInfo, is_create: bool) -> bool {
+    WRITERS.contains(&user.name.as_str()) || is_create && user.is_in(MASTERS)
+}

@@ -1,0 +1,146 @@
+//! Calls one admission webhook and applies its failure policy.
+
+use super::super::Admission;
+use super::super::subject::Subject;
+use crate::components::call::metadata::new_uid;
+use crate::components::metrics;
+use crate::outbound::dialer::WebhookRequest;
+use skiff_api::Kind;
+use skiff_api::admission::review::{self, ReviewCall, ReviewResponse};
+use skiff_api::admission::webhook::Webhook;
+use skiff_api::status::Status;
+use skiff_json::Value;
+use std::time::{Duration, Instant};
+
+/// An object has at most 3 MiB, and base64 makes a patch a third longer.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+
+/// The admission phase, with upstream's names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Admit,
+    Validate,
+}
+
+impl Phase {
+    fn name(self) -> &'static str {
+        match self {
+            Phase::Admit => "admit",
+            Phase::Validate => "validating",
+        }
+    }
+
+    /// The audit annotation key for a webhook that failed open.
+    fn failed_open(self) -> &'static str {
+        match self {
+            Phase::Admit => "failed-open.mutation.webhook.admission.k8s.io",
+            Phase::Validate => "failed-open.validating.webhook.admission.k8s.io",
+        }
+    }
+}
+
+/// Why a webhook call produced no verdict.
+#[derive(Debug)]
+enum Failure {
+    /// The call failed; `failurePolicy` applies.
+    CallFailed { code: u16, why: String },
+    /// The write is rejected regardless of `failurePolicy`.
+    Rejected(Box<Status>),
+}
+
+fn rejected(status: Status) -> Failure {
+    Failure::Rejected(Box::new(status))
+}
+
+/// The result of one webhook call.
+#[derive(Debug)]
+pub struct WebhookCall {
+    step: Phase,
+    operation: &'static str,
+    took: Duration,
+    outcome: Result<ReviewResponse, Failure>,
+}
+
+/// Calls the webhook with the object in the version of `kind`.
+pub async fn invoke(subject: &Subject<'_>, webhook: &Webhook, kind: &Kind, object: &Value, step: Phase) -> WebhookCall {
+    let started = Instant::now();
+    let outcome = outcome(subject, webhook, kind, object, step).await;
+    WebhookCall { step, operation: subject.operation, took: started.elapsed(), outcome }
+}
+
+async fn outcome(
+    subject: &Subject<'_>,
+    webhook: &Webhook,
+    kind: &Kind,
+    object: &Value,
+    step: Phase,
+) -> Result<ReviewResponse, Failure> {
+    if subject.is_dry_run && !webhook.takes_dry_runs {
+        return Err(rejected(review::no_dry_run(&webhook.name)));
+    }
+    let call_failed = |code: u16, why: String| Failure::CallFailed { code, why };
+    let endpoint = webhook.endpoint.as_ref();
+    let endpoint = endpoint.map_err(|why| call_failed(500, format!("could not get REST client: {why}")))?;
+    let version = webhook.review_version.ok_or_else(|| {
+        let why = "webhook does not accept known AdmissionReview versions (v1, v1beta1)";
+        call_failed(400, format!("could not create admission objects: {why}"))
+    })?;
+    let old_object = subject.convert_to(kind, &subject.old).await.map_err(rejected)?;
+    let uid = new_uid(&subject.chain.context.config.outside);
+    let body = subject.admission_request(&uid, kind, object, &old_object).review(version).to_string().into();
+    let question =
+        WebhookRequest { body, timeout_seconds: webhook.timeout_seconds, response_bytes_max: RESPONSE_BYTES_MAX };
+    let response = subject.chain.reach.post(endpoint, &question).await;
+    let response = response.map_err(|none| call_failed(none.code, format!("failed to call webhook: {}", none.why)))?;
+    let expected = ReviewCall { webhook: &webhook.name, uid: &uid, version, mutates: step == Phase::Admit };
+    expected.read(&response).map_err(|why| call_failed(503, why.into()))
+}
+
+impl WebhookCall {
+    /// Returns the webhook's response, or `None` if it failed open. `place` identifies the call in audit annotations,
+    /// such as `round_0_index_2`.
+    ///
+    /// # Errors
+    /// The write is rejected.
+    pub fn into_result(
+        self,
+        admission: &mut Admission<'_>,
+        webhook: &Webhook,
+        place: &str,
+    ) -> Result<Option<ReviewResponse>, Status> {
+        let call = &mut *admission.call;
+        let WebhookCall { step, operation, took, outcome } = self;
+        let (code, is_unanswered) = match &outcome {
+            Ok(response) => (response.verdict.as_ref().map_or_else(Status::code, |()| 200), false),
+            Err(Failure::CallFailed { code, .. }) => (*code, true),
+            Err(Failure::Rejected(status)) => (status.code(), false),
+        };
+        let settled = match outcome {
+            Ok(response) => {
+                response.warnings.iter().for_each(|warning| call.warn(warning.clone()));
+                call.annotations.extend(response.annotations.iter().cloned());
+                response.verdict.clone().map(|()| Some(response))
+            }
+            Err(Failure::CallFailed { why, .. }) if webhook.fails_open => {
+                tracing::warn!(webhook = %webhook.name, %why, "webhook call failed; continuing because failurePolicy is Ignore");
+                call.annotations.push((format!("{}/{place}", step.failed_open()), webhook.name.clone()));
+                Ok(None)
+            }
+            Err(Failure::CallFailed { why, .. }) => Err(review::call_failed(&webhook.name, &why)),
+            Err(Failure::Rejected(status)) => Err(*status),
+        };
+        let is_rejected = settled.is_err();
+        let (step, webhook) = (step.name(), webhook.name.as_str());
+        let sample = metrics::AdmissionSample {
+            webhook,
+            step,
+            operation,
+            code,
+            is_call_error: is_unanswered,
+            is_rejected,
+            took,
+        };
+        admission.chain.metrics.webhooks.admission(&sample);
+        settled
+    }
+}

@@ -1,0 +1,263 @@
+//! The Node authorizer: a node may access only what its pods need.
+//!
+//! Source: Kubernetes documentation, "Using Node Authorization", including selectors (`AuthorizeNodeWithSelectors`).
+//! Admission (`crate::components::admission::node`) restricts the content of its writes.
+
+use super::pod_graph::PodGraphCache;
+use super::rbac::Attributes;
+use super::{ingress_secrets, node_volumes};
+use crate::context::Context;
+use crate::storage::keys;
+use crate::storage::read::Consistency;
+use skiff_api::status::Status;
+use skiff_json::Value;
+use skiff_types::meta;
+
+/// The static rule for a node's request.
+#[derive(Debug, PartialEq)]
+enum Rule {
+    Allow,
+    /// Not allowed, with a reason for the final error.
+    Deny(String),
+    /// Allowed if a pod on the node uses the object. A Secret is also allowed if the node serves an Ingress with it.
+    IfUsed(&'static str),
+}
+
+/// Authorizes a node's request. The inner error is the reason for denial, which may be empty.
+pub async fn decide(
+    context: &Context,
+    pods: &PodGraphCache,
+    node: &str,
+    attributes: &Attributes,
+) -> Result<Result<(), String>, Status> {
+    let unrelated = || Err(format!("no relationship found between node '{node}' and this object"));
+    Ok(match rule(node, attributes) {
+        Rule::Allow => Ok(()),
+        Rule::Deny(reason) => Err(reason),
+        Rule::IfUsed(_) if attributes.name.is_empty() => Err("No Object name found".into()),
+        Rule::IfUsed("persistentvolumes") => {
+            if uses_volume(context, pods, node, &attributes.name).await? {
+                Ok(())
+            } else {
+                unrelated()
+            }
+        }
+        Rule::IfUsed("volumeattachments") => match node_volumes::has_attachment(context, node, &attributes.name).await?
+        {
+            true => Ok(()),
+            false => unrelated(),
+        },
+        Rule::IfUsed(resource) => {
+            let (namespace, name) = (&attributes.namespace, &attributes.name);
+            let used = pods.uses(&context.store, node, resource, namespace, name).await?
+                || resource == "secrets" && node_volumes::has_secret(context, pods, node, namespace, name).await?
+                || resource == "secrets" && ingress_secrets::has_certificate(context, node, namespace, name).await?;
+            if used { Ok(()) } else { unrelated() }
+        }
+    })
+}
+
+/// Whether a pod on the node uses the PVC that is bound to this volume. The binding must be mutual.
+async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: &str) -> Result<bool, Status> {
+    let read = async |resource: &str, namespace: &str, name: &str| {
+        let found =
+            context.read_key(&keys::object_of("", resource, namespace, name), Consistency::Linearizable).await?;
+        Ok::<Value, Status>(found.map(|f| f.decode()).unwrap_or_default())
+    };
+    let volume = read("persistentvolumes", "", name).await?;
+    let of = |key: &str| meta::str_at(&volume, &["spec", "claimRef", key]).to_string();
+    let (namespace, claim) = (of("namespace"), of("name"));
+    if claim.is_empty() || !pods.uses(&context.store, node, "persistentvolumeclaims", &namespace, &claim).await? {
+        return Ok(false);
+    }
+    let bound = read("persistentvolumeclaims", &namespace, &claim).await?;
+    Ok(meta::str_at(&bound, &["spec", "volumeName"]) == name)
+}
+
+fn rule(node: &str, attributes: &Attributes) -> Rule {
+    if attributes.path.is_some() {
+        return allow_if(false);
+    }
+    let (verb, sub) = (attributes.verb.as_str(), attributes.subresource.as_str());
+    let (read, write) = (matches!(verb, "get" | "list" | "watch"), matches!(verb, "update" | "patch"));
+    match (attributes.group.as_str(), attributes.resource.as_str(), sub) {
+        ("", "secrets", _) => read_only(read, attributes, "secrets"),
+        ("", "configmaps", _) => read_only(read, attributes, "configmaps"),
+        ("", "persistentvolumeclaims", "status") if write => Rule::IfUsed("persistentvolumeclaims"),
+        ("", "persistentvolumeclaims", _) => get_only(verb, sub, "persistentvolumeclaims"),
+        ("", "persistentvolumes", _) => get_only(verb, sub, "persistentvolumes"),
+        ("resource.k8s.io", "resourceclaims", _) => get_only(verb, sub, "resourceclaims"),
+        // Drivers publish devices. A node only deletes its own slices, after their driver has gone.
+        ("resource.k8s.io", "resourceslices", "") => {
+            allow_if(verb == "deletecollection" && attributes.fields.required("spec.nodeName") == Some(node))
+        }
+        ("", "serviceaccounts", "") => get_only(verb, sub, "serviceaccounts"),
+        ("", "serviceaccounts", "token") => match verb == "create" && !attributes.name.is_empty() {
+            true => Rule::IfUsed("serviceaccounts"),
+            false => deny("can only create tokens for individual service accounts"),
+        },
+        ("coordination.k8s.io", "leases", _) => lease(node, attributes),
+        ("storage.k8s.io", "volumeattachments", _) => get_only(verb, sub, "volumeattachments"),
+        ("storage.k8s.io", "csinodes", "") => csi_node(node, attributes),
+        ("", "nodes", "") if read => own_node(node, &attributes.name),
+        ("", "nodes", "") => allow_if(verb == "create" || write),
+        ("", "nodes" | "pods", "status") => allow_if(write),
+        ("", "pods", "") => match verb {
+            "get" => Rule::IfUsed("pods"),
+            "list" | "watch" => match attributes.fields.required("spec.nodeName") == Some(node) {
+                true => Rule::Allow,
+                false => deny("can only list/watch pods with spec.nodeName field selector"),
+            },
+            _ => allow_if(matches!(verb, "create" | "delete")),
+        },
+        ("", "pods", "eviction") => allow_if(verb == "create"),
+        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(read),
+        ("", "endpoints", "") => allow_if(verb == "get"),
+        ("node.k8s.io", "runtimeclasses", "") | ("storage.k8s.io", "csidrivers", "") => allow_if(read),
+        ("" | "events.k8s.io", "events", "") => allow_if(verb == "create" || write),
+        ("authentication.k8s.io", "tokenreviews", "")
+        | ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
+            allow_if(verb == "create")
+        }
+        ("certificates.k8s.io", "certificatesigningrequests", "") => allow_if(read || verb == "create"),
+        _ => allow_if(false),
+    }
+}
+
+fn deny(reason: &str) -> Rule {
+    Rule::Deny(reason.into())
+}
+
+/// Allows, or denies without a reason.
+fn allow_if(allowed: bool) -> Rule {
+    if allowed { Rule::Allow } else { deny("") }
+}
+
+fn read_only(read: bool, attributes: &Attributes, resource: &'static str) -> Rule {
+    match (read, attributes.subresource.as_str(), attributes.namespace.as_str()) {
+        (false, ..) => deny("can only read resources of this type"),
+        (true, "", "") => deny("can only read namespaced object of this type"),
+        (true, "", _) => Rule::IfUsed(resource),
+        _ => deny("cannot read subresource"),
+    }
+}
+
+/// Whether a verb acts on a single object.
+fn is_single_object_verb(verb: &str) -> bool {
+    matches!(verb, "get" | "create" | "update" | "patch" | "delete")
+}
+
+fn lease(node: &str, attributes: &Attributes) -> Rule {
+    if !is_single_object_verb(&attributes.verb) || !attributes.subresource.is_empty() {
+        deny("can only get, create, update, patch, or delete a node lease")
+    } else if attributes.namespace != "kube-node-lease" {
+        deny("can only access leases in the \"kube-node-lease\" system namespace")
+    } else if attributes.verb != "create" && attributes.name != node {
+        deny("can only access node lease with the same name as the requesting node")
+    } else {
+        Rule::Allow
+    }
+}
+
+fn csi_node(node: &str, attributes: &Attributes) -> Rule {
+    if !is_single_object_verb(&attributes.verb) {
+        deny("can only get, create, update, patch, or delete a CSINode")
+    } else if attributes.verb != "create" && attributes.name != node {
+        deny("can only access CSINode with the same name as the requesting node")
+    } else {
+        Rule::Allow
+    }
+}
+
+fn own_node(node: &str, name: &str) -> Rule {
+    match name {
+        name if name == node => Rule::Allow,
+        "" => Rule::Deny(format!("node '{node}' cannot read all nodes, only its own Node object")),
+        name => Rule::Deny(format!("node '{node}' cannot read '{name}', only its own Node object")),
+    }
+}
+
+fn get_only(verb: &str, sub: &str, resource: &'static str) -> Rule {
+    match (verb, sub) {
+        ("get", "") => Rule::IfUsed(resource),
+        ("get", _) => Rule::Deny("cannot get subresource".into()),
+        _ => Rule::Deny("can only get individual resources of this type".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_api::field_selector::FieldSelector;
+
+    #[test]
+    fn node_may_access_what_its_pods_need() {
+        // `verb group/resource/sub namespace name selector`, with `-` for nothing.
+        let check = |request: &str, expect: &str| {
+            let words: Vec<&str> = request.split(' ').map(|w| if w == "-" { "" } else { w }).collect();
+            let path: Vec<&str> = words[1].split('/').collect();
+            let text = |list: &[&str], at: usize| list.get(at).copied().unwrap_or_default().to_string();
+            let attributes = Attributes {
+                verb: text(&words, 0),
+                group: text(&path, 0),
+                resource: text(&path, 1),
+                subresource: text(&path, 2),
+                namespace: text(&words, 2),
+                name: text(&words, 3),
+                fields: FieldSelector::read(&text(&words, 4)).unwrap(),
+                ..Default::default()
+            };
+            let found = match rule("n1", &attributes) {
+                Rule::Allow => "yes".to_string(),
+                Rule::IfUsed(resource) => format!("if {resource}"),
+                Rule::Deny(reason) => format!("no {reason}"),
+            };
+            assert_eq!(found.trim(), expect, "{request}");
+        };
+        check("get /secrets a s", "if secrets");
+        check("list /secrets a s", "if secrets");
+        check("list /secrets - s", "no can only read namespaced object of this type");
+        check("update /secrets a s", "no can only read resources of this type");
+        check("get /persistentvolumes - v", "if persistentvolumes");
+        check("list /persistentvolumes", "no can only get individual resources of this type");
+        check("patch /persistentvolumeclaims/status a c", "if persistentvolumeclaims");
+        check("patch /persistentvolumeclaims a c", "no can only get individual resources of this type");
+        check("get resource.k8s.io/resourceclaims a c", "if resourceclaims");
+        check("create /serviceaccounts/token a app", "if serviceaccounts");
+        check("create /serviceaccounts/token a", "no can only create tokens for individual service accounts");
+        check("list /serviceaccounts a", "no can only get individual resources of this type");
+        check("get /nodes - n1", "yes");
+        check("get /nodes - n2", "no node 'n1' cannot read 'n2', only its own Node object");
+        check("watch /nodes", "no node 'n1' cannot read all nodes, only its own Node object");
+        check("patch /nodes/status - n1", "yes");
+        check("delete /nodes - n1", "no");
+        check("get /nodes/proxy - n1", "no");
+        check("get /pods a p", "if pods");
+        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n1", "yes");
+        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n2", "no");
+        check("create resource.k8s.io/resourceslices", "no");
+        check("list /pods - - spec.nodeName=n1", "yes");
+        check("watch /pods a - spec.nodeName=n2", "no can only list/watch pods with spec.nodeName field selector");
+        check("list /pods - - spec.nodeName!=n1", "no can only list/watch pods with spec.nodeName field selector");
+        check("deletecollection /pods a - spec.nodeName=n1", "no");
+        check("create /pods/exec a p", "no");
+        check("update /pods a p", "no");
+        check("create /pods/eviction a p", "yes");
+        check("update coordination.k8s.io/leases kube-node-lease n1", "yes");
+        check(
+            "update coordination.k8s.io/leases kube-node-lease n2",
+            "no can only access node lease with the same name as the requesting node",
+        );
+        check(
+            "create coordination.k8s.io/leases kube-system x",
+            "no can only access leases in the \"kube-node-lease\" system namespace",
+        );
+        check(
+            "list coordination.k8s.io/leases kube-node-lease",
+            "no can only get, create, update, patch, or delete a node lease",
+        );
+        check("create certificates.k8s.io/certificatesigningrequests", "yes");
+        check("update certificates.k8s.io/certificatesigningrequests/approval - x", "no");
+        check("list apps/deployments", "no");
+    }
+}

@@ -1,0 +1,426 @@
+//! Validates a JWT's claims and maps them to a user.
+
+use super::config::{ClaimMappings, IssuerConfig, JwtAuthenticator, Mapping};
+use crate::components::auth::user::{AUTHENTICATED, UserInfo};
+use skiff_api::expression::{Expression, ExpressionInput, ResultType};
+use skiff_api::field_error::FieldError;
+use skiff_json::{Value, json};
+
+/// Allowed clock skew for the `nbf` claim.
+const CLOCK_SKEW_SECONDS: i64 = 300;
+
+/// The compiled rules of one issuer.
+#[derive(Debug, Default)]
+pub struct ClaimRules {
+    audiences: Vec<String>,
+    username: Option<Source>,
+    groups: Option<Source>,
+    uid: Option<Source>,
+    extra: Vec<(String, Expression)>,
+    required: Vec<(String, String)>,
+    claims: Vec<(Expression, String)>,
+    users: Vec<(Expression, String)>,
+}
+
+/// The source of a user attribute.
+#[derive(Debug)]
+enum Source {
+    Claim { name: String, prefix: String },
+    Expression(Expression),
+}
+
+/// Compiles parts of a configuration and collects their errors.
+struct Reader<'p> {
+    problems: &'p mut Vec<FieldError>,
+}
+
+impl Reader<'_> {
+    fn expression(&mut self, at: &str, text: &str, over: ExpressionInput, gives: ResultType) -> Option<Expression> {
+        let read = Expression::compile(text, over, gives);
+        read.map_err(|why| self.problems.push(FieldError::invalid(at, text, why))).ok()
+    }
+
+    /// `is_prefixed`: whether a prefix must be named beside a claim.
+    fn source(&mut self, at: &str, from: &Mapping, gives: ResultType, is_prefixed: bool) -> Option<Source> {
+        match (from.claim.as_str(), from.expression.as_str()) {
+            ("", "") => None,
+            ("", text) => {
+                if from.prefix.is_some() {
+                    self.problems.push(FieldError::forbidden(
+                        format!("{at}.prefix"),
+                        "may not be specified when expression is set",
+                    ));
+                }
+                self.expression(&format!("{at}.expression"), text, ExpressionInput::Claims, gives)
+                    .map(Source::Expression)
+            }
+            (claim, "") => {
+                if is_prefixed && from.prefix.is_none() {
+                    let detail =
+                        "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
+                    self.problems.push(FieldError::required(format!("{at}.prefix"), detail));
+                }
+                Some(Source::Claim { name: claim.into(), prefix: from.prefix.clone().unwrap_or_default() })
+            }
+            _ => {
+                self.problems.push(FieldError::invalid(at, "", "claim and expression can't both be set"));
+                None
+            }
+        }
+    }
+
+    fn mappings(&mut self, at: &str, from: &ClaimMappings, rules: &mut ClaimRules) {
+        rules.username = self.source(&format!("{at}.username"), &from.username, ResultType::String, true);
+        if from.username.claim.is_empty() && from.username.expression.is_empty() {
+            self.problems.push(FieldError::required(format!("{at}.username"), "claim or expression is required"));
+        }
+        rules.groups = self.source(&format!("{at}.groups"), &from.groups, ResultType::Strings, true);
+        rules.uid = self.source(&format!("{at}.uid"), &from.uid, ResultType::String, false);
+        for (index, extra) in from.extra.iter().enumerate() {
+            let at = format!("{at}.extra[{index}]");
+            let domain = extra.key.split_once('/').map_or("", |(domain, _)| domain);
+            let is_reserved =
+                ["kubernetes.io", "k8s.io"].iter().any(|of| domain == *of || domain.ends_with(&format!(".{of}")));
+            if domain.is_empty() || extra.key != extra.key.to_lowercase() || is_reserved {
+                let detail = "must be a lowercase, domain-prefixed path outside kubernetes.io and k8s.io, such as example.org/foo";
+                self.problems.push(FieldError::invalid(format!("{at}.key"), extra.key.as_str(), detail));
+            }
+            let read = self.expression(
+                &format!("{at}.valueExpression"),
+                &extra.value_expression,
+                ExpressionInput::Claims,
+                ResultType::Strings,
+            );
+            rules.extra.extend(read.map(|read| (extra.key.clone(), read)));
+        }
+    }
+}
+
+impl ClaimRules {
+    /// Compiles the configuration at field path `at`, adding errors to `problems`.
+    pub fn read(from: &JwtAuthenticator, at: &str, problems: &mut Vec<FieldError>) -> ClaimRules {
+        check_issuer(&from.issuer, &format!("{at}.issuer"), problems);
+        let mut reader = Reader { problems };
+        let mut rules = ClaimRules { audiences: from.issuer.audiences.clone(), ..ClaimRules::default() };
+        for (index, rule) in from.claim_validation_rules.iter().enumerate() {
+            let at = format!("{at}.claimValidationRules[{index}]");
+            match (rule.claim.as_str(), rule.expression.as_str()) {
+                ("", "") => reader.problems.push(FieldError::required(at, "claim or expression is required")),
+                ("", text) => {
+                    let read =
+                        reader.expression(&format!("{at}.expression"), text, ExpressionInput::Claims, ResultType::Bool);
+                    rules.claims.extend(read.map(|read| (read, rule.message.clone())));
+                }
+                (claim, "") => rules.required.push((claim.into(), rule.required_value.clone())),
+                _ => reader.problems.push(FieldError::invalid(at, "", "claim and expression can't both be set")),
+            }
+        }
+        reader.mappings(&format!("{at}.claimMappings"), &from.claim_mappings, &mut rules);
+        for (index, rule) in from.user_validation_rules.iter().enumerate() {
+            let at = format!("{at}.userValidationRules[{index}].expression");
+            let read = reader.expression(&at, &rule.expression, ExpressionInput::User, ResultType::Bool);
+            rules.users.extend(read.map(|read| (read, rule.message.clone())));
+        }
+        if rules.trusts_unverified_mail() {
+            let detail = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or \
+                          claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
+            let text = from.claim_mappings.username.expression.as_str();
+            problems.push(FieldError::invalid(format!("{at}.claimMappings.username.expression"), text, detail));
+        }
+        rules
+    }
+
+    fn trusts_unverified_mail(&self) -> bool {
+        let Some(Source::Expression(username)) = &self.username else { return false };
+        let others = self.extra.iter().map(|(_, read)| read).chain(self.claims.iter().map(|(read, _)| read));
+        username.uses_claim("email") && !others.chain([username]).any(|read| read.uses_claim("email_verified"))
+    }
+
+    /// Maps verified claims to a user. `now` is in Unix seconds.
+    ///
+    /// # Errors
+    /// The reason why the token is rejected.
+    pub fn user(&self, claims: &Value, now: i64) -> Result<UserInfo, String> {
+        self.check_time(claims, now)?;
+        self.check_audience(claims)?;
+        let mut user = UserInfo::new(self.username(claims)?, []);
+        user.groups = texts(&source(self.groups.as_ref(), claims, "groups")?, "groups")?;
+        user.uid = match source(self.uid.as_ref(), claims, "uid")? {
+            Value::Null if self.uid.is_none() => String::new(),
+            Value::String(uid) => uid,
+            _ => return Err("the uid is not a string".into()),
+        };
+        for (key, read) in &self.extra {
+            let values: Vec<String> = texts(&read.value(claims)?, key)?.into_iter().filter(|v| !v.is_empty()).collect();
+            if !values.is_empty() {
+                user.extra.insert(key.clone(), values);
+            }
+        }
+        for (claim, value) in &self.required {
+            match claims.get(claim) {
+                None => return Err(format!("required claim {claim} not present in ID token")),
+                Some(found) if found != value.as_str() => {
+                    return Err(format!("required claim {claim} value does not match"));
+                }
+                Some(_) => {}
+            }
+        }
+        check(&self.claims, claims)?;
+        let user_value = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+        check(&self.users, &user_value)?;
+        if !user.is_in(AUTHENTICATED) {
+            user.groups.push(AUTHENTICATED.into());
+        }
+        Ok(user)
+    }
+
+    fn check_time(&self, claims: &Value, now: i64) -> Result<(), String> {
+        // Seconds may have a fraction (RFC 7519, NumericDate).
+        let time = |name: &str| claims.get(name).map(|at| at.as_f64().map(|at| at as i64));
+        match time("exp") {
+            Some(Some(end)) if now < end => {}
+            Some(Some(_)) => return Err("the token is expired".into()),
+            _ => return Err("the token has no valid exp claim".into()),
+        }
+        match time("nbf") {
+            None => Ok(()),
+            Some(Some(begin)) if begin <= now.saturating_add(CLOCK_SKEW_SECONDS) => Ok(()),
+            Some(_) => Err("the token is not valid yet".into()),
+        }
+    }
+
+    fn check_audience(&self, claims: &Value) -> Result<(), String> {
+        let found = texts(claims.get("aud").unwrap_or(&Value::Null), "aud")?;
+        match found.iter().any(|audience| self.audiences.contains(audience)) {
+            true => Ok(()),
+            false => Err(format!("expected audience in {:?} got {found:?}", self.audiences)),
+        }
+    }
+
+    fn username(&self, claims: &Value) -> Result<String, String> {
+        if let Some(Source::Claim { name, .. }) = &self.username
+            && name == "email"
+            && claims.get("email_verified").is_some_and(|verified| *verified != true)
+        {
+            return Err("email not verified".into());
+        }
+        match source(self.username.as_ref(), claims, "username")? {
+            Value::String(name) if !name.is_empty() => Ok(name),
+            _ => Err("the username must be a non-empty string".into()),
+        }
+    }
+}
+
+/// The value of one user attribute. Null if it is not mapped, or if the groups claim is absent.
+fn source(from: Option<&Source>, claims: &Value, part: &str) -> Result<Value, String> {
+    match from {
+        None => Ok(Value::Null),
+        Some(Source::Expression(read)) => Ok(read.value(claims)?),
+        Some(Source::Claim { name, prefix }) => match claims.get(name) {
+            None if part == "groups" => Ok(Value::Null),
+            None => Err(format!("parse {part} claim {name:?}: claim not present")),
+            Some(Value::String(text)) if text.is_empty() => Ok(Value::String(String::new())),
+            Some(Value::String(text)) => Ok(Value::String(format!("{prefix}{text}"))),
+            Some(Value::Array(items)) if part == "groups" => {
+                let texts = items.iter().map(|item| Some(json!(format!("{prefix}{}", item.as_str()?))));
+                texts
+                    .collect::<Option<_>>()
+                    .ok_or_else(|| format!("parse groups claim {name:?}: not a list of strings"))
+            }
+            Some(_) => Err(format!("parse {part} claim {name:?}: not a string")),
+        },
+    }
+}
+
+/// Converts a value to a list of strings. Null and the empty string give an empty list.
+fn texts(value: &Value, part: &str) -> Result<Vec<String>, String> {
+    let wrong = || format!("{part} must be a string or a list of strings");
+    match value {
+        Value::Null => Ok(Vec::new()),
+        Value::String(text) if text.is_empty() => Ok(Vec::new()),
+        Value::String(text) => Ok(vec![text.clone()]),
+        Value::Array(items) => items.iter().map(|item| item.as_str().map(String::from).ok_or_else(wrong)).collect(),
+        _ => Err(wrong()),
+    }
+}
+
+fn check(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
+    for (read, message) in rules {
+        if read.value(input)? != true {
+            let why = if message.is_empty() { "a validation expression evaluated to false" } else { message };
+            return Err(why.to_owned());
+        }
+    }
+    Ok(())
+}
+
+fn check_issuer(issuer: &IssuerConfig, at: &str, problems: &mut Vec<FieldError>) {
+    let mut check_url = |field: &str, url: &str| {
+        let detail = match url.strip_prefix("https://") {
+            None => "URL scheme must be https",
+            Some(rest) if rest.split('/').next().is_some_and(|host| host.contains('@')) => {
+                "URL must not contain a username or password"
+            }
+            Some(rest) if rest.contains('?') => "URL must not contain a query",
+            Some(rest) if rest.contains('#') => "URL must not contain a fragment",
+            Some(_) => return,
+        };
+        problems.push(FieldError::invalid(format!("{at}.{field}"), url, detail));
+    };
+    if !issuer.url.is_empty() {
+        check_url("url", &issuer.url);
+    }
+    if !issuer.discovery_url.is_empty() {
+        check_url("discoveryURL", &issuer.discovery_url);
+    }
+    if issuer.url.is_empty() {
+        problems.push(FieldError::required(format!("{at}.url"), ""));
+    }
+    if !issuer.url.is_empty() && issuer.url.trim_end_matches('/') == issuer.discovery_url.trim_end_matches('/') {
+        let detail = "discoveryURL must be different from URL";
+        problems.push(FieldError::invalid(format!("{at}.discoveryURL"), issuer.discovery_url.as_str(), detail));
+    }
+    if issuer.audiences.is_empty() || issuer.audiences.iter().any(String::is_empty) {
+        problems
+            .push(FieldError::required(format!("{at}.audiences"), "at least one is required, and none may be empty"));
+    }
+    let policy = issuer.audience_match_policy.as_str();
+    if policy != "MatchAny" && (issuer.audiences.len() > 1 || !policy.is_empty()) {
+        let detail =
+            "audienceMatchPolicy must be MatchAny for multiple audiences, and MatchAny or empty for a single one";
+        problems.push(FieldError::invalid(format!("{at}.audienceMatchPolicy"), policy, detail));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::auth::oidc::config::OidcOptions;
+
+    fn rules(more: Value) -> Result<ClaimRules, String> {
+        let mut config = json!({
+            "issuer": {"url": "https://a.example", "audiences": ["skiff"]},
+            "claimMappings": {"username": {"claim": "sub", "prefix": "a:"}, "groups": {"claim": "groups", "prefix": ""}},
+        });
+        for (key, value) in more.as_object().into_iter().flatten() {
+            config[key] = value.clone();
+        }
+        let read: JwtAuthenticator = skiff_json::from_value(config).map_err(|error| error.to_string())?;
+        let mut problems = Vec::new();
+        let rules = ClaimRules::read(&read, "jwt[0]", &mut problems);
+        crate::components::config_file::fail_on_problems(&problems).map(|()| rules)
+    }
+
+    #[test]
+    fn claims_become_users() {
+        let check = |more: Value, change: Value, expect: Result<(&str, &[&str]), &str>| {
+            let mut claims = json!({"iss": "https://a.example", "aud": ["x", "skiff"], "exp": 100, "sub": "ann", "groups": ["devs"], "email": "a@b"});
+            change.as_object().into_iter().flatten().for_each(|(key, value)| claims[key] = value.clone());
+            let found = rules(more).unwrap().user(&claims, 50);
+            match expect {
+                Ok((name, groups)) => {
+                    let user = found.unwrap_or_else(|why| panic!("{change}: {why}"));
+                    assert_eq!(
+                        (user.name.as_str(), user.groups),
+                        (name, groups.iter().map(|g| g.to_string()).collect())
+                    );
+                }
+                Err(part) => assert!(found.as_ref().is_err_and(|why| why.contains(part)), "{change}: {found:?}"),
+            }
+        };
+        let plain = json!({});
+        check(plain.clone(), plain.clone(), Ok(("a:ann", &["devs", "system:authenticated"])));
+        check(plain.clone(), json!({"groups": "ops"}), Ok(("a:ann", &["ops", "system:authenticated"])));
+        check(plain.clone(), json!({"exp": 50}), Err("expired"));
+        check(plain.clone(), json!({"exp": null}), Err("no valid exp claim"));
+        check(plain.clone(), json!({"exp": 50.5, "nbf": 400}), Err("expired"));
+        check(plain.clone(), json!({"nbf": 351}), Err("not valid yet"));
+        check(plain.clone(), json!({"aud": "other"}), Err("expected audience"));
+        check(plain.clone(), json!({"aud": null}), Err("expected audience"));
+        check(plain.clone(), json!({"sub": 7}), Err("not a string"));
+        check(plain.clone(), json!({"sub": ""}), Err("must be a non-empty string"));
+        check(plain.clone(), json!({"groups": [1]}), Err("not a list of strings"));
+        let mail = json!({"claimMappings": {"username": {"claim": "email", "prefix": ""}}});
+        check(mail.clone(), plain.clone(), Ok(("a@b", &["system:authenticated"])));
+        check(mail.clone(), json!({"email_verified": true}), Ok(("a@b", &["system:authenticated"])));
+        check(mail.clone(), json!({"email_verified": false}), Err("email not verified"));
+        check(mail, json!({"email_verified": "true"}), Err("email not verified"));
+        let required = json!({"claimValidationRules": [{"claim": "hd", "requiredValue": "example.com"}]});
+        check(required.clone(), plain.clone(), Err("required claim hd not present"));
+        check(required.clone(), json!({"hd": "other"}), Err("does not match"));
+        check(required, json!({"hd": "example.com"}), Ok(("a:ann", &["devs", "system:authenticated"])));
+        let ruled = json!({
+            "claimValidationRules": [{"expression": "claims.exp - 20 > 0", "message": "too short"}],
+            "userValidationRules": [{"expression": "!user.username.startsWith('system:')", "message": "reserved"}],
+            "claimMappings": {"username": {"expression": "claims.sub"}, "groups": {"expression": "claims.groups.map(g, 't-' + g)"}},
+        });
+        check(ruled.clone(), plain, Ok(("ann", &["t-devs", "system:authenticated"])));
+        check(ruled, json!({"sub": "system:admin"}), Err("reserved"));
+    }
+
+    #[test]
+    fn uid_and_extra_come_from_claims() {
+        let mappings = json!({"claimMappings": {
+            "username": {"claim": "sub", "prefix": ""}, "uid": {"claim": "oid"},
+            "extra": [{"key": "example.org/team", "valueExpression": "claims.team"}, {"key": "example.org/none", "valueExpression": "''"}],
+        }});
+        let claims = json!({"aud": "skiff", "exp": 100, "sub": "ann", "oid": "7", "team": ["a", ""]});
+        let user = rules(mappings).unwrap().user(&claims, 50).unwrap();
+        assert_eq!(
+            (user.uid.as_str(), user.extra),
+            ("7", [("example.org/team".to_string(), vec!["a".to_string()])].into())
+        );
+    }
+
+    #[test]
+    fn errors_name_the_invalid_field() {
+        let check = |more: Value, expect: &str| {
+            let why = rules(more).err().unwrap_or_default();
+            assert!(why.contains(expect), "{expect}: {why}");
+        };
+        check(
+            json!({"issuer": {"url": "http://a", "audiences": ["x"]}}),
+            "jwt[0].issuer.url: Invalid value: \"http://a\": URL scheme must be https",
+        );
+        check(json!({"issuer": {"url": "https://a"}}), "jwt[0].issuer.audiences: Required value");
+        check(json!({"issuer": {"url": "https://a", "audiences": ["x", "y"]}}), "jwt[0].issuer.audienceMatchPolicy");
+        check(json!({"claimMappings": {}}), "jwt[0].claimMappings.username: Required value");
+        check(
+            json!({"claimMappings": {"username": {"claim": "sub"}}}),
+            "jwt[0].claimMappings.username.prefix: Required value",
+        );
+        check(
+            json!({"claimMappings": {"username": {"expression": "claims.email"}}}),
+            "claims.email_verified must be used",
+        );
+        check(
+            json!({"claimValidationRules": [{"expression": "claims."}]}),
+            "jwt[0].claimValidationRules[0].expression",
+        );
+        check(
+            json!({"userValidationRules": [{"expression": "user.username"}]}),
+            "must evaluate to bool but got string",
+        );
+        check(json!({"claimsMappings": {}}), "unknown field `claimsMappings`");
+    }
+
+    #[test]
+    fn flags_match_equivalent_configuration() {
+        let check = |claim: &str, prefix: &str, expect: &str| {
+            let options = OidcOptions {
+                issuer_url: "https://a".into(),
+                client_id: "skiff".into(),
+                username_claim: claim.into(),
+                username_prefix: prefix.into(),
+                ..Default::default()
+            };
+            let rules = ClaimRules::read(&options.authenticator(String::new()), "oidc", &mut Vec::new());
+            let claims = json!({"aud": "skiff", "exp": 100, "sub": "ann", "email": "a@b"});
+            assert_eq!(rules.user(&claims, 50).unwrap().name, expect, "{claim} {prefix}");
+        };
+        check("", "", "https://a#ann");
+        check("sub", "-", "ann");
+        check("email", "", "a@b");
+        check("email", "x:", "x:a@b");
+    }
+}

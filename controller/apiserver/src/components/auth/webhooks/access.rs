@@ -1,0 +1,281 @@
+//! An authorization webhook, called with a SubjectAccessReview. Its decisions are cached.
+//!
+//! Source: Kubernetes documentation, "Webhook Mode"; API reference, `WebhookConfiguration` of
+//! apiserver.config.k8s.io/v1.
+
+use super::cache::TtlCache;
+use crate::components::auth::rbac::{Attributes, Decision};
+use crate::components::auth::user::UserInfo;
+use crate::outbound::dialer::{Dialer, ReloadingEndpoint, WebhookRequest};
+use serde::Deserialize;
+use skiff_api::expression::{Expression, ExpressionInput, ResultType};
+use skiff_api::field_error::FieldError;
+use skiff_api::webhook;
+use skiff_json::{Map, Value, json};
+use std::path::Path;
+use std::time::Duration;
+
+const BYTES_MAX: usize = 1 << 20;
+/// Longer reviews are not cached, because the requester controls their length.
+const CACHEABLE_BYTES_MAX: usize = 10_000;
+/// Upstream's defaults.
+const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
+const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
+const SECONDS_MAX: u64 = 30;
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct WebhookConfig {
+    #[serde(rename = "authorizedTTL")]
+    authorized_ttl: Option<String>,
+    cache_authorized_requests: Option<bool>,
+    #[serde(rename = "unauthorizedTTL")]
+    unauthorized_ttl: Option<String>,
+    cache_unauthorized_requests: Option<bool>,
+    timeout: String,
+    subject_access_review_version: String,
+    #[serde(default)]
+    match_condition_subject_access_review_version: String,
+    failure_policy: String,
+    connection_info: ConnectionInfo,
+    #[serde(default)]
+    match_conditions: Vec<MatchCondition>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ConnectionInfo {
+    #[serde(rename = "type")]
+    kind: String,
+    #[serde(default)]
+    kube_config_file: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct MatchCondition {
+    expression: String,
+}
+
+#[derive(Debug)]
+pub struct AccessWebhook {
+    name: String,
+    endpoint: ReloadingEndpoint,
+    seconds_max: u64,
+    is_beta: bool,
+    /// Whether a failed call is a denial (`failurePolicy: Deny`).
+    denies_on_failure: bool,
+    allow_ttl: Duration,
+    deny_ttl: Duration,
+    conditions: Vec<Expression>,
+    cache: TtlCache<Decision>,
+}
+
+/// A field's duration.
+fn duration(at: &str, text: &str, problems: &mut Vec<FieldError>) -> Duration {
+    skiff_types::duration::parse(text).unwrap_or_else(|why| {
+        problems.push(FieldError::invalid(at, text, why.to_string()));
+        Duration::ZERO
+    })
+}
+
+impl AccessWebhook {
+    /// The webhook of `--authorization-webhook-config-file`: it matches every request, and has no opinion on failure.
+    ///
+    /// # Errors
+    /// The kubeconfig is invalid.
+    pub fn of_kubeconfig(path: &Path) -> anyhow::Result<AccessWebhook> {
+        Ok(AccessWebhook {
+            name: "webhook".into(),
+            endpoint: ReloadingEndpoint::load(path)?,
+            seconds_max: SECONDS_MAX,
+            is_beta: false,
+            denies_on_failure: false,
+            allow_ttl: AUTHORIZED_TTL,
+            deny_ttl: UNAUTHORIZED_TTL,
+            conditions: Vec::new(),
+            cache: TtlCache::default(),
+        })
+    }
+
+    /// Compiles the configuration at field path `at`, adding errors to `problems`.
+    pub fn read(name: &str, from: &WebhookConfig, at: &str, problems: &mut Vec<FieldError>) -> Option<AccessWebhook> {
+        let field = |name: &str| format!("{at}.{name}");
+        let mut one_of = |name: &str, value: &str, known: &[&str]| {
+            if !known.contains(&value) {
+                problems.push(FieldError::not_supported(field(name), value, known));
+            }
+        };
+        one_of("subjectAccessReviewVersion", &from.subject_access_review_version, &["v1", "v1beta1"]);
+        one_of("failurePolicy", &from.failure_policy, &["NoOpinion", "Deny"]);
+        one_of("connectionInfo.type", &from.connection_info.kind, &["KubeConfigFile"]);
+        if !from.match_conditions.is_empty() {
+            let version = &from.match_condition_subject_access_review_version;
+            one_of("matchConditionSubjectAccessReviewVersion", version, &["v1"]);
+        }
+        let timeout = duration(&field("timeout"), &from.timeout, problems);
+        if timeout.is_zero() || timeout > Duration::from_secs(SECONDS_MAX) {
+            problems.push(FieldError::invalid(field("timeout"), from.timeout.as_str(), "must be > 0s and <= 30s"));
+        }
+        let mut cache_ttl =
+            |name: &str, ttl: &Option<String>, is_cached: Option<bool>, default: Duration| match is_cached {
+                Some(false) => Duration::ZERO,
+                _ => ttl.as_ref().map_or(default, |ttl| duration(&field(name), ttl, problems)),
+            };
+        let allow_ttl =
+            cache_ttl("authorizedTTL", &from.authorized_ttl, from.cache_authorized_requests, AUTHORIZED_TTL);
+        let deny_ttl =
+            cache_ttl("unauthorizedTTL", &from.unauthorized_ttl, from.cache_unauthorized_requests, UNAUTHORIZED_TTL);
+        let mut conditions = Vec::new();
+        for (index, MatchCondition { expression }) in from.match_conditions.iter().enumerate() {
+            match Expression::compile(expression, ExpressionInput::Access, ResultType::Bool) {
+                Ok(read) => conditions.push(read),
+                Err(why) => {
+                    let at = field(&format!("matchConditions[{index}].expression"));
+                    problems.push(FieldError::invalid(at, expression.as_str(), why));
+                }
+            }
+        }
+        let path = &from.connection_info.kube_config_file;
+        let endpoint = ReloadingEndpoint::load(Path::new(path)).map_err(|why| {
+            problems.push(FieldError::invalid(
+                field("connectionInfo.kubeConfigFile"),
+                path.as_str(),
+                format!("{why:#}"),
+            ));
+        });
+        Some(AccessWebhook {
+            name: name.to_owned(),
+            endpoint: endpoint.ok()?,
+            seconds_max: timeout.as_secs_f64().ceil() as u64,
+            is_beta: from.subject_access_review_version == "v1beta1",
+            denies_on_failure: from.failure_policy == "Deny",
+            allow_ttl,
+            deny_ttl,
+            conditions,
+            cache: TtlCache::default(),
+        })
+    }
+
+    pub async fn decide(&self, dialer: &Dialer, user: &UserInfo, attributes: &Attributes) -> Decision {
+        let spec = spec(user, attributes);
+        match self.matches(&spec) {
+            Ok(true) => {}
+            Ok(false) => return Decision::NoOpinion(String::new()),
+            Err(why) => return self.failed(&why),
+        }
+        let request = spec.to_string();
+        if let Some(response) = self.cache.get(&request) {
+            return response;
+        }
+        match self.call(dialer, spec).await {
+            Ok(decision) => {
+                let is_allowed = matches!(decision, Decision::Allow(_));
+                if request.len() <= CACHEABLE_BYTES_MAX {
+                    let ttl = if is_allowed { self.allow_ttl } else { self.deny_ttl };
+                    self.cache.put(&request, decision.clone(), ttl);
+                }
+                decision
+            }
+            Err(why) => self.failed(&why),
+        }
+    }
+
+    /// Whether all match conditions hold. A false condition takes precedence over an evaluation error.
+    fn matches(&self, spec: &Value) -> Result<bool, String> {
+        if self.conditions.is_empty() {
+            return Ok(true);
+        }
+        let spec = with_empty_fields(spec.clone());
+        let found: Vec<Result<Value, String>> =
+            self.conditions.iter().map(|read| read.value(&spec).map_err(String::from)).collect();
+        if found.iter().flatten().any(|holds| *holds != true) {
+            return Ok(false);
+        }
+        found.into_iter().collect::<Result<Vec<_>, _>>().map(|_| true)
+    }
+
+    fn failed(&self, why: &str) -> Decision {
+        tracing::warn!(authorizer = self.name, denies = self.denies_on_failure, %why, "authorization webhook call failed");
+        match self.denies_on_failure {
+            true => Decision::Deny(format!("the call to authorizer {} failed", self.name)),
+            false => Decision::NoOpinion(String::new()),
+        }
+    }
+
+    async fn call(&self, dialer: &Dialer, mut spec: Value) -> Result<Decision, String> {
+        let version = if self.is_beta { "authorization.k8s.io/v1beta1" } else { "authorization.k8s.io/v1" };
+        // v1beta1 names this field `group`.
+        if let (true, Some(fields)) = (self.is_beta, spec.as_object_mut())
+            && let Some(groups) = fields.shift_remove("groups")
+        {
+            fields.insert("group".into(), groups);
+        }
+        let review = json!({"kind": "SubjectAccessReview", "apiVersion": version, "metadata": {}, "spec": spec});
+        let (body, seconds_max) = (review.to_string().into(), self.seconds_max);
+        let request = WebhookRequest { body, timeout_seconds: seconds_max, response_bytes_max: BYTES_MAX };
+        let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|unanswered| unanswered.why)?;
+        let review: Value =
+            skiff_json::from_slice(&response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
+        webhook::check_review(&review, version, "SubjectAccessReview")?;
+        let status = &review["status"];
+        let reason = status["reason"].as_str().unwrap_or_default().to_owned();
+        Ok(match (status["allowed"] == true, status["denied"] == true) {
+            (_, true) => Decision::Deny(reason),
+            (true, false) => Decision::Allow(reason),
+            (false, false) => Decision::NoOpinion(reason),
+        })
+    }
+}
+
+/// Fills in empty fields for match conditions, so that `request.resourceAttributes.group != 'apps'` also works for the
+/// core group.
+fn with_empty_fields(mut spec: Value) -> Value {
+    let fill = |of: &mut Value, names: &[&str], empty: &Value| {
+        for name in names.iter().filter(|name| of.get(**name).is_none()).collect::<Vec<_>>() {
+            of[*name] = empty.clone();
+        }
+    };
+    fill(&mut spec, &["user", "uid"], &json!(""));
+    fill(&mut spec, &["groups"], &json!([]));
+    fill(&mut spec, &["extra"], &json!({}));
+    if let Some(resource) = spec.get_mut("resourceAttributes") {
+        let texts = ["namespace", "verb", "group", "version", "resource", "subresource", "name"];
+        fill(resource, &texts, &json!(""));
+    }
+    spec
+}
+
+/// Builds the spec of a SubjectAccessReview, omitting empty fields.
+fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
+    let texts = |fields: &[(&str, &str)]| -> Map {
+        let some = fields.iter().filter(|(_, text)| !text.is_empty());
+        some.map(|(name, text)| (name.to_string(), json!(text))).collect()
+    };
+    let mut spec = Map::new();
+    match &attributes.path {
+        Some(path) => drop(
+            spec.insert("nonResourceAttributes".into(), texts(&[("path", path), ("verb", &attributes.verb)]).into()),
+        ),
+        None => {
+            let resource = texts(&[
+                ("namespace", &attributes.namespace),
+                ("verb", &attributes.verb),
+                ("group", &attributes.group),
+                ("version", &attributes.version),
+                ("resource", &attributes.resource),
+                ("subresource", &attributes.subresource),
+                ("name", &attributes.name),
+            ]);
+            spec.insert("resourceAttributes".into(), resource.into());
+        }
+    }
+    spec.extend(texts(&[("user", &user.name), ("uid", &user.uid)]));
+    if !user.groups.is_empty() {
+        spec.insert("groups".into(), json!(user.groups));
+    }
+    if !user.extra.is_empty() {
+        spec.insert("extra".into(), json!(user.extra));
+    }
+    Value::Object(spec)
+}

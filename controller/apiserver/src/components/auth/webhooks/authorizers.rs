@@ -1,0 +1,166 @@
+//! The authorizer chain: Node then RBAC by default, or as an AuthorizationConfiguration specifies.
+//!
+//! Source: Kubernetes API reference, `AuthorizationConfiguration` of apiserver.config.k8s.io/v1.
+
+use super::access::{AccessWebhook, WebhookConfig};
+use crate::components::config_file;
+use parking_lot::RwLock;
+use serde::Deserialize;
+use skiff_api::field_error::FieldError;
+use skiff_daemon::tasks::Tasks;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+const VERSIONS: [&str; 3] =
+    ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
+
+/// Authorizer options.
+#[derive(Clone, Debug, Default)]
+pub struct AuthorizerOptions {
+    /// An AuthorizationConfiguration, YAML or JSON. It is reloaded when it changes.
+    pub configuration: Option<PathBuf>,
+    /// The kubeconfig of a webhook that is called after Node and RBAC. Mutually exclusive with `configuration`.
+    pub webhook: Option<PathBuf>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct AuthorizationConfiguration {
+    authorizers: Vec<AuthorizerConfig>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct AuthorizerConfig {
+    #[serde(rename = "type")]
+    kind: String,
+    name: String,
+    webhook: Option<WebhookConfig>,
+}
+
+#[derive(Debug)]
+pub enum Authorizer {
+    /// The Node authorizer.
+    Node,
+    Rbac,
+    Webhook(Box<AccessWebhook>),
+}
+
+/// Authorizers in evaluation order.
+pub type AuthorizerChain = Arc<[Authorizer]>;
+
+/// The active chain. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Authorizers(Arc<RwLock<AuthorizerChain>>);
+
+impl Authorizers {
+    /// # Errors
+    /// The configuration is invalid. The error names the file, the field and the reason.
+    pub fn load(options: &AuthorizerOptions, tasks: &Tasks) -> anyhow::Result<Authorizers> {
+        let ordered: AuthorizerChain = match (&options.configuration, &options.webhook) {
+            (Some(_), Some(_)) => {
+                anyhow::bail!(
+                    "--authorization-config and --authorization-webhook-config-file are mutually exclusive; add the webhook to the configuration"
+                )
+            }
+            (Some(path), None) => config_file::load(path, parse)?,
+            (None, None) => Arc::new([Authorizer::Node, Authorizer::Rbac]),
+            (None, Some(path)) => {
+                let webhook = AccessWebhook::of_kubeconfig(path)?;
+                Arc::new([Authorizer::Node, Authorizer::Rbac, Authorizer::Webhook(Box::new(webhook))])
+            }
+        };
+        let found = Authorizers(Arc::new(RwLock::new(ordered)));
+        if let Some(path) = options.configuration.clone() {
+            tasks.with(found.clone()).spawn("authorization-config", move |shared| {
+                config_file::watch_file(path.clone(), move |text| {
+                    let ordered = parse(text)?;
+                    *shared.0.write() = ordered;
+                    Ok(())
+                })
+            });
+        }
+        Ok(found)
+    }
+
+    pub fn now(&self) -> AuthorizerChain {
+        self.0.read().clone()
+    }
+}
+
+fn parse(text: &str) -> Result<AuthorizerChain, String> {
+    let config: AuthorizationConfiguration = config_file::parse(text, "AuthorizationConfiguration", &VERSIONS)?;
+    let (mut problems, mut ordered) = (Vec::new(), Vec::new());
+    if config.authorizers.is_empty() {
+        problems.push(FieldError::required("authorizers", "at least one authorization mode must be defined"));
+    }
+    let mut names: Vec<&str> = Vec::new();
+    for (index, one) in config.authorizers.iter().enumerate() {
+        let at = |field: &str| format!("authorizers[{index}].{field}");
+        if one.name.is_empty() || names.contains(&one.name.as_str()) {
+            problems.push(FieldError::invalid(at("name"), one.name.as_str(), "every authorizer needs a unique name"));
+        }
+        names.push(&one.name);
+        let is_twice = |kind: &str| config.authorizers[..index].iter().any(|before| before.kind == kind);
+        match (one.kind.as_str(), &one.webhook) {
+            ("Webhook", Some(webhook)) => {
+                let read = AccessWebhook::read(&one.name, webhook, &at("webhook"), &mut problems);
+                ordered.extend(read.map(|read| Authorizer::Webhook(Box::new(read))));
+            }
+            ("Webhook", None) => problems.push(FieldError::required(at("webhook"), "required when type=Webhook")),
+            (_, Some(_)) => {
+                problems.push(FieldError::forbidden(at("webhook"), "may only be specified when type=Webhook"))
+            }
+            (kind @ ("Node" | "RBAC"), None) if is_twice(kind) => {
+                problems.push(FieldError::duplicate(at("type"), kind))
+            }
+            ("Node", None) => ordered.push(Authorizer::Node),
+            ("RBAC", None) => ordered.push(Authorizer::Rbac),
+            (other, None) => problems.push(FieldError::not_supported(at("type"), other, &["Node", "RBAC", "Webhook"])),
+        }
+    }
+    config_file::fail_on_problems(&problems).map(|()| ordered.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_authorizer_chain() {
+        let check = |authorizers: &str, expect: Result<&str, &str>| {
+            let text = format!(
+                "{{apiVersion: apiserver.config.k8s.io/v1, kind: AuthorizationConfiguration, authorizers: {authorizers}}}"
+            );
+            let found = parse(&text).map(|ordered| format!("{ordered:?}"));
+            match expect {
+                Ok(words) => assert_eq!(found.as_deref(), Ok(words), "{authorizers}"),
+                Err(part) => assert!(found.as_ref().is_err_and(|why| why.contains(part)), "{authorizers}: {found:?}"),
+            }
+        };
+        check("[{type: RBAC, name: roles}, {type: Node, name: nodes}]", Ok("[Rbac, Node]"));
+        check("[]", Err("authorizers: Required value"));
+        check("[{type: ABAC, name: a}]", Err("authorizers[0].type: Unsupported value: \"ABAC\""));
+        check("[{type: RBAC, name: a}, {type: RBAC, name: a}]", Err("authorizers[1].name: Invalid value"));
+        check("[{type: Webhook, name: a}]", Err("authorizers[0].webhook: Required value"));
+        let webhook = |more: &str| {
+            format!(
+                "[{{type: Webhook, name: a, webhook: {{timeout: 3s, subjectAccessReviewVersion: v1, failurePolicy: Deny, {more}}}}}]"
+            )
+        };
+        let by_file = "connectionInfo: {type: KubeConfigFile, kubeConfigFile: /nowhere/at/all}";
+        check(&webhook(by_file), Err("authorizers[0].webhook.connectionInfo.kubeConfigFile"));
+        check(
+            &webhook("connectionInfo: {type: InClusterConfig}"),
+            Err("authorizers[0].webhook.connectionInfo.type: Unsupported value"),
+        );
+        let conditions = format!(
+            "{by_file}, matchConditionSubjectAccessReviewVersion: v1, matchConditions: [{{expression: request.user}}]"
+        );
+        check(
+            &webhook(&conditions),
+            Err("matchConditions[0].expression: Invalid value: \"request.user\": must evaluate to bool"),
+        );
+        check(&webhook(&format!("{by_file}, timeouts: 1s")), Err("unknown field `timeouts`"));
+    }
+}

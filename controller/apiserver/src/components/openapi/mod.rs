@@ -1,0 +1,64 @@
+//! Builds OpenAPI v3 documents from the kinds, and caches their hashes.
+
+pub mod paths;
+
+use crate::components::aggregate::hash;
+use parking_lot::Mutex;
+use skiff_api::Kind;
+use skiff_api::openapi::{self, Dialect};
+use skiff_api::registry::Registry;
+use skiff_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The group and version of each document, and the kinds in it, by its path below `/openapi/v3/`, such as `api/v1` or
+/// `apis/apps/v1`.
+pub fn documents(kinds: &Registry) -> BTreeMap<String, (String, Vec<Arc<Kind>>)> {
+    let mut all: BTreeMap<String, (String, Vec<Arc<Kind>>)> = BTreeMap::new();
+    for kind in kinds.served() {
+        let path = match kind.group.as_str() {
+            "" => format!("api/{}", kind.version),
+            group => format!("apis/{group}/{}", kind.version),
+        };
+        all.entry(path).or_insert_with(|| (kind.api_version(), Vec::new())).1.push(kind.clone());
+    }
+    all
+}
+
+pub fn build_document(kinds: &Registry, version: &str, dialect: Dialect) -> Value {
+    let mut document = openapi::document(version, kinds, dialect);
+    document["paths"] = paths::of(kinds, version);
+    document
+}
+
+/// The hash of each document, by path. A hash is only recomputed when the kinds in its document change.
+#[derive(Default)]
+pub struct OpenApiHashes(Mutex<BTreeMap<String, Hashed>>);
+
+/// A hash and the kinds that it covers.
+struct Hashed {
+    of: Vec<Arc<Kind>>,
+    hash: String,
+}
+
+impl OpenApiHashes {
+    /// The hashes of all documents, or only of the one at `only`. They are computed on demand.
+    pub fn of(&self, kinds: &Registry, only: Option<&str>) -> BTreeMap<String, String> {
+        let mut cache = self.0.lock();
+        let mut all = documents(kinds);
+        cache.retain(|path, _| all.contains_key(path));
+        all.retain(|path, _| only.is_none_or(|only| only == path));
+        let is_same = |one: &[Arc<Kind>], other: &[Arc<Kind>]| {
+            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| Arc::ptr_eq(one, other))
+        };
+        let hashed = |(path, (version, of)): (String, (String, Vec<Arc<Kind>>))| {
+            if let Some(known) = cache.get(&path).filter(|known| is_same(&known.of, &of)) {
+                return (path, known.hash.clone());
+            }
+            let hash = hash(build_document(kinds, &version, Dialect::V3).to_string().as_bytes());
+            cache.insert(path.clone(), Hashed { of, hash: hash.clone() });
+            (path, hash)
+        };
+        all.into_iter().map(hashed).collect()
+    }
+}

@@ -1,0 +1,136 @@
+//! In-memory cache of ServiceCIDR objects, from which cluster IPs are allocated.
+
+use crate::config::service_cidr::ServiceCidr;
+use crate::storage::keys;
+use crate::storage::objects::ObjectStore;
+use crate::storage::watch_cache::{Index, WatchCache};
+use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
+use skiff_json::Value;
+use skiff_types::meta;
+use std::collections::BTreeMap;
+
+pub const GROUP: &str = "networking.k8s.io";
+
+/// The name of the default ServiceCIDR.
+pub const DEFAULT_NAME: &str = "kubernetes";
+
+pub const READY: &str = "Ready";
+
+/// The ranges of a ServiceCIDR. Invalid ones are skipped.
+pub fn ranges(object: &Value) -> Vec<ServiceCidr> {
+    let texts = meta::list_at(object, &["spec", "cidrs"]).iter().filter_map(Value::as_str);
+    texts.filter_map(|text| text.parse().ok()).collect()
+}
+
+pub fn is_ready(object: &Value) -> bool {
+    let conditions = meta::list_at(object, &["status", "conditions"]);
+    conditions
+        .iter()
+        .any(|condition| meta::str_at(condition, &["type"]) == READY && meta::str_at(condition, &["status"]) == "True")
+}
+
+/// By name: the ranges, and whether they are open for allocation.
+#[derive(Default)]
+pub(super) struct Table(BTreeMap<String, (Vec<ServiceCidr>, bool)>);
+
+impl Index for Table {
+    fn apply(&mut self, name: &str, object: Option<&[u8]>) {
+        let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
+        let Some(object) = object else { return drop(self.0.remove(name)) };
+        // The default range does not need a Ready condition.
+        let is_open = !meta::is_being_deleted(&object) && (name == DEFAULT_NAME || is_ready(&object));
+        self.0.insert(name.into(), (ranges(&object), is_open));
+    }
+}
+
+/// Merges ranges without duplicates.
+pub(super) fn joined<'t>(
+    own: &[ServiceCidr],
+    additional: impl Iterator<Item = &'t (Vec<ServiceCidr>, bool)>,
+) -> Vec<ServiceCidr> {
+    let mut all: Vec<ServiceCidr> = own.to_vec();
+    for range in additional.flat_map(|(ranges, _)| ranges) {
+        if !all.contains(range) {
+            all.push(*range);
+        }
+    }
+    all
+}
+
+impl Table {
+    pub(super) fn allocatable(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        let own = if self.0.get(DEFAULT_NAME).is_none_or(|(_, is_open)| *is_open) { own } else { &[] };
+        joined(own, self.0.values().filter(|(_, is_open)| *is_open))
+    }
+
+    pub(super) fn known(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        joined(own, self.0.values())
+    }
+}
+
+/// The ServiceCIDR cache. Clones share the same state.
+#[derive(Clone, Default)]
+pub struct ServiceRanges(pub(super) WatchCache<Table>);
+
+impl ServiceRanges {
+    /// Changes whenever the cache does.
+    pub fn changes(&self) -> tokio::sync::watch::Receiver<skiff_store::Revision> {
+        self.0.reached()
+    }
+
+    /// Watches the store until it stops.
+    pub async fn follow(self, store: ObjectStore) -> TaskResult {
+        self.0.follow(store, keys::prefix_of(GROUP, "servicecidrs")).await
+    }
+
+    /// The ranges that are open for allocation. `own` are the configured ones.
+    pub fn allocatable(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        self.0.with(|table| table.allocatable(own))
+    }
+
+    /// Like `allocatable`, but first catches up with all acknowledged writes.
+    pub async fn fresh(&self, own: &[ServiceCidr], store: &ObjectStore) -> Result<Vec<ServiceCidr>, Status> {
+        self.0.catch_up(store).await?;
+        Ok(self.allocatable(own))
+    }
+
+    /// All ranges, including those that are terminating or not ready.
+    pub fn known(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        self.0.with(|table| table.known(own))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    #[test]
+    fn only_ready_ranges_are_allocatable() {
+        let own: ServiceCidr = "10.43.0.0/16".parse().unwrap();
+        let check = |objects: &[(&str, Value)], expect: &[&str]| {
+            let mut table = Table::default();
+            for (name, object) in objects {
+                table.apply(name, Some(object.to_string().as_bytes()));
+            }
+            let found: Vec<String> = table.allocatable(&[own]).iter().map(ToString::to_string).collect();
+            assert_eq!(found, expect, "{objects:?}");
+            assert!(expect.iter().all(|range| table.known(&[own]).contains(&range.parse().unwrap())), "{objects:?}");
+            assert_eq!(
+                table.known(&[own]).len(),
+                1 + 2 * objects.iter().filter(|(name, _)| *name != DEFAULT_NAME).count()
+            );
+        };
+        let range = |cidrs: &[&str], ready: &str, metadata: Value| json!({"metadata": metadata, "spec": {"cidrs": cidrs}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        let (yes, ends) = (json!({}), json!({"deletionTimestamp": "2026-01-02T03:04:05Z"}));
+        check(&[], &["10.43.0.0/16"]);
+        check(&[("kubernetes", range(&["10.43.0.0/16"], "False", yes.clone()))], &["10.43.0.0/16"]);
+        check(&[("kubernetes", range(&["10.43.0.0/16"], "True", ends.clone()))], &[]);
+        let more =
+            |ready: &str, metadata: &Value| ("more", range(&["10.9.0.0/24", "fd00::/64"], ready, metadata.clone()));
+        check(&[more("True", &yes)], &["10.43.0.0/16", "10.9.0.0/24", "fd00::/64"]);
+        check(&[more("False", &yes)], &["10.43.0.0/16"]);
+        check(&[more("True", &ends)], &["10.43.0.0/16"]);
+    }
+}

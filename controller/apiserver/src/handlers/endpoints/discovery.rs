@@ -1,0 +1,263 @@
+//! API discovery, in the legacy format (one document per group version) and the aggregated format.
+
+use super::{PathRequest, advertised, not_found_page};
+use crate::components::aggregate::AggregatedGroup;
+use crate::handlers::state::State;
+use crate::protocol::http::media::{Format, Shape, Shapes};
+use crate::protocol::http::respond;
+use axum::response::Response;
+use http::header::{CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH};
+use sha2::{Digest, Sha256};
+use skiff_api::Kind;
+use skiff_api::aggregation::{self, ApiService};
+use skiff_api::registry::Registry;
+use skiff_api::status::Status;
+use skiff_json::{Value, json};
+use skiff_objects::api_version::api_version;
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+/// Groups with their versions, in the order of the table.
+fn groups(kinds: &Registry) -> Vec<(String, Vec<String>)> {
+    let mut all: Vec<(String, Vec<String>)> = Vec::new();
+    for kind in kinds.served() {
+        match all.iter_mut().find(|(group, _)| *group == kind.group) {
+            Some((_, versions)) if versions.contains(&kind.version) => {}
+            Some((_, versions)) => versions.push(kind.version.clone()),
+            None => all.push((kind.group.clone(), vec![kind.version.clone()])),
+        }
+    }
+    all
+}
+
+/// The local and aggregated groups, ordered by priority.
+fn all_groups(kinds: &Registry, extensions: &[AggregatedGroup]) -> Vec<(String, Vec<String>)> {
+    let mut all = groups(kinds);
+    let mut others: Vec<&ApiService> = extensions.iter().map(|other| &*other.service).collect();
+    others.sort_by_key(|other| (Reverse(other.group_priority), other.group.clone(), Reverse(other.version_priority)));
+    let priority = |group: &str| {
+        let other = others.iter().find(|other| other.group == group);
+        other.map_or_else(|| aggregation::priority(group), |other| other.group_priority)
+    };
+    for other in &others {
+        match all.iter_mut().find(|(group, _)| *group == other.group) {
+            Some((_, versions)) if versions.contains(&other.version) => {}
+            Some((_, versions)) => versions.push(other.version.clone()),
+            None => {
+                let lower = all.iter().position(|(group, _)| priority(group) < other.group_priority);
+                all.insert(lower.unwrap_or(all.len()), (other.group.clone(), vec![other.version.clone()]));
+            }
+        }
+    }
+    all
+}
+
+fn kinds_of(kinds: &Registry, group: &str, version: &str) -> Vec<Arc<Kind>> {
+    kinds.served().iter().filter(|k| k.group == group && k.version == version).cloned().collect()
+}
+
+/// Serves a discovery path. `extensions` are the aggregated groups, whose version documents are proxied instead.
+pub fn handle(
+    state: &State,
+    request: &PathRequest<'_>,
+    parts: &[&str],
+    extensions: &[AggregatedGroup],
+) -> Result<Response, Status> {
+    let kinds = &*state.kinds();
+    match parts {
+        ["api"] | ["apis"] => {
+            let core = parts[0] == "api";
+            let document =
+                if core { api_versions(kinds, advertised(state, request)) } else { group_list(kinds, extensions) };
+            let format = request.format(Shapes::Discovery, &document)?;
+            if let Shape::Discovery { beta } = format.shape {
+                return Ok(aggregated(kinds, extensions, request, core, beta));
+            }
+            Ok(respond::document(200, document.to_string().into_bytes(), format))
+        }
+        ["api", version] => resources(kinds, request, "", version),
+        ["apis", group, version] => resources(kinds, request, group, version),
+        ["apis", group] => match all_groups(kinds, extensions).iter().find(|(g, _)| g == group) {
+            Some((group, versions)) => request.json(&group_document(group, versions, true)),
+            None => Ok(not_found_page()),
+        },
+        _ => Ok(not_found_page()),
+    }
+}
+
+fn api_versions(kinds: &Registry, address: &str) -> Value {
+    let versions: Vec<String> =
+        groups(kinds).into_iter().find(|(g, _)| g.is_empty()).map(|(_, v)| v).unwrap_or_default();
+    json!({
+        "kind": "APIVersions",
+        "versions": versions,
+        "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}],
+    })
+}
+
+fn group_document(group: &str, versions: &[String], typed: bool) -> Value {
+    let entry = |v: &String| json!({"groupVersion": format!("{group}/{v}"), "version": v});
+    let mut document = json!({});
+    if typed {
+        document["kind"] = json!("APIGroup");
+        document["apiVersion"] = json!("v1");
+    }
+    document["name"] = json!(group);
+    document["versions"] = versions.iter().map(entry).collect();
+    document["preferredVersion"] = versions.first().map(entry).unwrap_or_default();
+    document
+}
+
+fn group_list(kinds: &Registry, extensions: &[AggregatedGroup]) -> Value {
+    let all: Vec<Value> = all_groups(kinds, extensions)
+        .iter()
+        .filter(|(g, _)| !g.is_empty())
+        .map(|(g, versions)| group_document(g, versions, false))
+        .collect();
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": all})
+}
+
+fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: &str) -> Result<Response, Status> {
+    let list = kinds_of(kinds, group, version);
+    if list.is_empty() {
+        return Err(Status::no_such_resource());
+    }
+    let mut entries = Vec::new();
+    for kind in list {
+        let mut entry = json!({
+            "name": kind.plural,
+            "singularName": kind.singular,
+            "namespaced": kind.namespaced,
+            "kind": kind.kind,
+            "verbs": kind.verbs,
+        });
+        if !kind.short_names.is_empty() {
+            entry["shortNames"] = json!(kind.short_names);
+        }
+        if !kind.categories.is_empty() {
+            entry["categories"] = json!(kind.categories);
+        }
+        if !kind.storage_version_hash.is_empty() {
+            entry["storageVersionHash"] = json!(kind.storage_version_hash);
+        }
+        entries.push(entry);
+        for sub in &kind.subresources {
+            let mut entry = json!({
+                "name": format!("{}/{}", kind.plural, sub.name),
+                "singularName": "",
+                "namespaced": kind.namespaced,
+                "kind": sub.kind,
+                "verbs": sub.verbs,
+            });
+            if !sub.group.is_empty() {
+                entry["group"] = json!(sub.group);
+                entry["version"] = json!(sub.version);
+            }
+            entries.push(entry);
+        }
+    }
+    let mut document = json!({"kind": "APIResourceList"});
+    // For compatibility, the core group's document has no apiVersion.
+    if !group.is_empty() {
+        document["apiVersion"] = json!("v1");
+    }
+    document["groupVersion"] = json!(api_version(group, version));
+    document["resources"] = json!(entries);
+    request.json(&document)
+}
+
+/// A group version with its resources. It is marked `Stale` if its server does not respond.
+fn version_entry(kinds: &Registry, extensions: &[AggregatedGroup], group: &str, version: &str) -> Value {
+    let other = extensions.iter().find(|other| other.service.group == group && other.service.version == version);
+    let entry =
+        |resources: Value, freshness: &str| json!({"version": version, "resources": resources, "freshness": freshness});
+    match other.map(|other| other.document.as_ref()) {
+        Some(Some(document)) => entry(json!(document.resources), "Current"),
+        Some(None) => entry(json!([]), "Stale"),
+        None => {
+            let own = kinds_of(kinds, group, version);
+            entry(own.iter().map(|kind| aggregated_resource(kind)).collect(), "Current")
+        }
+    }
+}
+
+fn aggregated(
+    kinds: &Registry,
+    extensions: &[AggregatedGroup],
+    request: &PathRequest<'_>,
+    core: bool,
+    beta: bool,
+) -> Response {
+    let mut items = Vec::new();
+    for (group, versions) in all_groups(kinds, extensions).into_iter().filter(|(g, _)| g.is_empty() == core) {
+        let versions: Vec<Value> =
+            versions.iter().map(|version| version_entry(kinds, extensions, &group, version)).collect();
+        let metadata = if core { json!({}) } else { json!({"name": group}) };
+        items.push(json!({"metadata": metadata, "versions": versions}));
+    }
+    let version = if beta { "v2beta1" } else { "v2" };
+    let document = json!({
+        "kind": "APIGroupDiscoveryList",
+        "apiVersion": format!("apidiscovery.k8s.io/{version}"),
+        "metadata": {},
+        "items": items,
+    });
+    let text = document.to_string().into_bytes();
+    // Clients cache these documents and revalidate them by ETag.
+    let tag = format!("\"{}\"", hex::encode(Sha256::digest(&text)));
+    let known = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
+    let mut response = match known {
+        true => {
+            let mut empty = Response::default();
+            *empty.status_mut() = http::StatusCode::NOT_MODIFIED;
+            empty
+        }
+        false => respond::document(
+            200,
+            text,
+            crate::protocol::http::media::ResponseFormat { format: Format::Json, ..Default::default() },
+        ),
+    };
+    let media = if beta {
+        "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList"
+    } else {
+        "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
+    };
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
+    response.headers_mut().insert(http::header::VARY, HeaderValue::from_static("Accept"));
+    if let Ok(tag) = HeaderValue::from_str(&tag) {
+        response.headers_mut().insert(ETAG, tag);
+    }
+    response
+}
+
+fn aggregated_resource(kind: &Kind) -> Value {
+    let mut entry = json!({
+        "resource": kind.plural,
+        "responseKind": {"group": "", "version": "", "kind": kind.kind},
+        "scope": if kind.namespaced { "Namespaced" } else { "Cluster" },
+        "singularResource": kind.singular,
+        "verbs": kind.verbs,
+    });
+    if !kind.short_names.is_empty() {
+        entry["shortNames"] = json!(kind.short_names);
+    }
+    if !kind.categories.is_empty() {
+        entry["categories"] = json!(kind.categories);
+    }
+    if !kind.subresources.is_empty() {
+        let subs: Vec<Value> = kind
+            .subresources
+            .iter()
+            .map(|sub| {
+                json!({
+                    "subresource": sub.name,
+                    "responseKind": {"group": sub.group, "version": sub.version, "kind": sub.kind},
+                    "verbs": sub.verbs,
+                })
+            })
+            .collect();
+        entry["subresources"] = json!(subs);
+    }
+    entry
+}

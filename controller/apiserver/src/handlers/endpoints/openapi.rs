@@ -1,0 +1,122 @@
+//! The OpenAPI endpoints: v3, with one hash-addressed document per group version, and v2 for older clients.
+//!
+//! The documents are large and rarely requested, so they are built on demand. Only their hashes are cached.
+
+use super::PathRequest;
+use super::{openapi_proto, openapi_v2};
+use crate::components::aggregate::AggregatedGroup;
+use crate::components::aggregate::hash;
+use crate::components::openapi::{build_document, documents};
+use crate::handlers::state::State;
+use crate::protocol::http::respond;
+use axum::response::Response;
+use http::header::{CACHE_CONTROL, ETAG, HeaderName, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
+use skiff_api::openapi::Dialect;
+use skiff_api::status::Status;
+use skiff_json::{Map, json};
+
+/// `aggregated` groups appear in the index; requests for their documents are proxied.
+pub fn v3(
+    state: &State,
+    request: &PathRequest<'_>,
+    path: &str,
+    aggregated: &[AggregatedGroup],
+) -> Result<Response, Status> {
+    let kinds = state.kinds();
+    if path.is_empty() {
+        let mut paths = Map::new();
+        for (path, hash) in &state.openapi.of(&kinds, None) {
+            paths.insert(path.clone(), json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash}")}));
+        }
+        for other in aggregated {
+            if let Some(place) = other.document.as_ref().and_then(|document| document.openapi.as_ref()) {
+                let path = other.service.path().trim_start_matches('/').to_owned();
+                paths.insert(path, json!({"serverRelativeURL": place}));
+            }
+        }
+        return request.json(&json!({"paths": paths}));
+    }
+    let Some((version, _)) = documents(&kinds).remove(path) else {
+        let mut empty = Response::default();
+        *empty.status_mut() = http::StatusCode::NOT_FOUND;
+        return Ok(empty);
+    };
+    let hashes = state.openapi.of(&kinds, Some(path));
+    let current = hashes.get(path).map(String::as_str).unwrap_or_default();
+    let given = request.query.text("hash");
+    if !given.is_empty() && given != current {
+        let mut response = respond::response(301, "application/json", Vec::new());
+        set(&mut response, LOCATION, &format!("/openapi/v3/{path}?hash={current}"));
+        return Ok(response);
+    }
+    let mut response = tagged(request, current, || {
+        ("application/json", build_document(&kinds, &version, Dialect::V3).to_string().into_bytes())
+    });
+    if !given.is_empty() {
+        // A response that is addressed by its hash can be cached forever.
+        set(&mut response, CACHE_CONTROL, "public, immutable");
+    }
+    Ok(response)
+}
+
+/// Serves v2 as JSON or protobuf, whichever the client lists first, merged with the `aggregated` groups' documents.
+pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGroup]) -> Result<Response, Status> {
+    let kinds = state.kinds();
+    let named = |media: &str| openapi_proto::MEDIA_TYPES.contains(&media);
+    let first = request
+        .accept()
+        .split(',')
+        .map(crate::protocol::http::media::essence)
+        .find(|media| named(media) || matches!(*media, "application/json" | "application/*" | "*/*"));
+    let proto = match first {
+        Some(media) => named(media),
+        None if request.accept().is_empty() => false,
+        None => {
+            let mut not_acceptable = respond::response(406, "application/json", Vec::new());
+            set(&mut not_acceptable, VARY, "Accept");
+            return Ok(not_acceptable);
+        }
+    };
+    // The ETag is derived from the hashes of the source documents.
+    let all: String = state.openapi.of(&kinds, None).values().map(String::as_str).collect();
+    let others = || aggregated.iter().filter_map(|other| other.document.as_ref());
+    let theirs: String = others().map(|document| document.tag.as_str()).collect();
+    let tag = hash(format!("{proto}{all}{theirs}").as_bytes());
+    let mut response = tagged(request, &tag, || {
+        let mut document = openapi_v2::from_v3(
+            documents(&kinds).values().map(|(version, _)| build_document(&kinds, version, Dialect::V2)),
+        );
+        openapi_v2::join(&mut document, others().map(|other| &other.openapi_v2));
+        match proto {
+            true => (openapi_proto::MEDIA_TYPES[1], openapi_proto::encode(&document)),
+            false => ("application/json", document.to_string().into_bytes()),
+        }
+    });
+    set(&mut response, VARY, "Accept");
+    Ok(response)
+}
+
+/// Responds with the result of `make` and an ETag, or with 304 if the client's ETag matches.
+fn tagged(request: &PathRequest<'_>, tag: &str, make: impl FnOnce() -> (&'static str, Vec<u8>)) -> Response {
+    let tag = format!("\"{tag}\"");
+    let known = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
+    let mut response = match known {
+        true => {
+            let mut unchanged = Response::default();
+            *unchanged.status_mut() = http::StatusCode::NOT_MODIFIED;
+            unchanged
+        }
+        false => {
+            let (media, body) = make();
+            respond::response(200, media, body)
+        }
+    };
+    set(&mut response, ETAG, &tag);
+    response
+}
+
+fn set(response: &mut Response, name: HeaderName, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+}

@@ -1,0 +1,146 @@
+//! Translates the managed fields of `replicas` between an object and its Scale.
+//!
+//! Source: KEP-555 "Server-side Apply", managed fields of the scale subresource. An entry that owns the replicas also
+//! appears on the Scale, and ownership that an applier takes through the Scale is removed from other managers of the
+//! object.
+
+use skiff_api::Kind;
+use skiff_json::{Map, Value, json};
+use skiff_objects::api_version::split_api_version;
+use skiff_types::meta;
+
+const SCALE: &str = "autoscaling/v1";
+
+fn entries(object: &Value) -> &[Value] {
+    meta::list_at(object, &["metadata", "managedFields"])
+}
+
+/// Whether an entry owns the field at `path`.
+fn owns(entry: &Value, path: &[String]) -> bool {
+    path.iter().try_fold(&entry["fieldsV1"], |fields, key| fields.get(format!("f:{key}"))).is_some()
+}
+
+/// The fields of an entry that owns `path` alone.
+fn only(path: &[String]) -> Value {
+    path.iter().rev().fold(json!({}), |inner, key| json!({format!("f:{key}"): inner}))
+}
+
+/// A Scale's own path to its replicas.
+fn of_scale_itself() -> [String; 2] {
+    ["spec".into(), "replicas".into()]
+}
+
+/// An entry is identified by manager, operation and subresource.
+fn is_same(a: &Value, b: &Value) -> bool {
+    ["manager", "operation", "subresource"].iter().all(|key| meta::str_at(a, &[key]) == meta::str_at(b, &[key]))
+}
+
+/// The entries of a Scale of this object, whose replicas are at `path`.
+pub fn of_scale(kind: &Kind, path: &[String], object: &Value) -> Vec<Value> {
+    let of_kind = |entry: &&Value| split_api_version(meta::str_at(entry, &["apiVersion"])).0 == kind.group;
+    let shown = |entry: &Value| {
+        let mut entry = entry.clone();
+        entry["apiVersion"] = json!(SCALE);
+        entry["fieldsV1"] = only(&of_scale_itself());
+        entry
+    };
+    entries(object).iter().filter(of_kind).filter(|entry| owns(entry, path)).map(shown).collect()
+}
+
+/// The entries of the object, whose replicas are at `path`, after those of its Scale have become `scale`.
+pub fn of_object(kind: &Kind, path: &[String], object: &Value, scale: &Value) -> Vec<Value> {
+    let mut taken: Vec<&Value> = entries(scale).iter().filter(|entry| owns(entry, &of_scale_itself())).collect();
+    let mut out = Vec::new();
+    for entry in entries(object) {
+        if let Some(at) = taken.iter().position(|t| owns(entry, path) && is_same(t, entry)) {
+            taken.remove(at);
+            out.push(entry.clone());
+        } else {
+            out.extend(without(entry, path));
+        }
+    }
+    out.extend(taken.into_iter().map(|entry| {
+        let mut entry = entry.clone();
+        entry["apiVersion"] = json!(kind.api_version());
+        entry["fieldsV1"] = only(path);
+        // Entries written through a Scale have no timestamp.
+        entry.as_object_mut().map(|map| map.shift_remove("time"));
+        entry
+    }));
+    // Stored order: Apply entries first, then by time.
+    out.sort_by_key(|e| (meta::str_at(e, &["operation"]) != "Apply", meta::str_at(e, &["time"]).to_string()));
+    out
+}
+
+/// The entry with `path` removed, or `None` if that leaves it empty.
+fn without(entry: &Value, path: &[String]) -> Option<Value> {
+    let mut entry = entry.clone();
+    if owns(&entry, path) {
+        let fields = entry.get_mut("fieldsV1")?;
+        remove(fields, path);
+        if fields.as_object().is_none_or(Map::is_empty) {
+            return None;
+        }
+    }
+    Some(entry)
+}
+
+/// Removes `path` and any parents that become empty. A remaining key may mean that the parent map itself is owned.
+fn remove(fields: &mut Value, path: &[String]) {
+    let Some((first, rest)) = path.split_first() else { return };
+    let key = format!("f:{first}");
+    let Some(map) = fields.as_object_mut() else { return };
+    if let Some(inner) = map.get_mut(&key).filter(|_| !rest.is_empty()) {
+        remove(inner, rest);
+        if !inner.as_object().is_none_or(Map::is_empty) {
+            return;
+        }
+    }
+    map.shift_remove(&key);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_api::kinds;
+
+    fn entry(manager: &str, operation: &str, version: &str, fields: Value) -> Value {
+        json!({"manager": manager, "operation": operation, "apiVersion": version, "time": "2026-01-01T00:00:00Z", "fieldsType": "FieldsV1", "fieldsV1": fields})
+    }
+
+    #[test]
+    fn entries_round_trip_through_scale() {
+        let kind = kinds::by_kind("apps", "v1", "Deployment").unwrap();
+        let path = of_scale_itself();
+        let whole = json!({"f:spec": {"f:replicas": {}, "f:paused": {}}});
+        let owner = entry("a", "Update", "apps/v1", whole);
+        let alone = entry("b", "Apply", "apps/v1", only(&path));
+        let other = entry("c", "Update", "apps/v1", json!({"f:metadata": {}}));
+        let object = json!({"metadata": {"managedFields": [owner, alone, other]}});
+        let shown = of_scale(&kind, &path, &object);
+        assert_eq!(shown, [entry("a", "Update", SCALE, only(&path)), entry("b", "Apply", SCALE, only(&path))]);
+        // Nothing has changed.
+        let back = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": shown}}));
+        assert_eq!(back, [alone, owner, other.clone()]);
+        // A third manager takes the field from both.
+        let mut taker = entry("d", "Apply", SCALE, only(&path));
+        taker["subresource"] = json!("scale");
+        let taken = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": [taker]}}));
+        let mut expect = json!({"manager": "d", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": only(&path)});
+        expect["subresource"] = json!("scale");
+        assert_eq!(taken, [expect, entry("a", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})), other]);
+    }
+
+    #[test]
+    fn supports_custom_replicas_path() {
+        let path: Vec<String> = ["spec", "crew", "hands"].map(String::from).to_vec();
+        let kind = Kind::new("boats.example.com", "v1", "Boat");
+        let fields = json!({"f:spec": {"f:crew": {"f:hands": {}}, "f:sail": {}}});
+        let object = json!({"metadata": {"managedFields": [entry("a", "Update", "boats.example.com/v1", fields)]}});
+        let shown = of_scale(&kind, &path, &object);
+        assert_eq!(shown, [entry("a", "Update", SCALE, json!({"f:spec": {"f:replicas": {}}}))]);
+        let gone = of_object(&kind, &path, &object, &json!({}));
+        assert_eq!(gone, [entry("a", "Update", "boats.example.com/v1", json!({"f:spec": {"f:sail": {}}}))]);
+        assert_eq!(only(&path), json!({"f:spec": {"f:crew": {"f:hands": {}}}}));
+    }
+}

@@ -1,0 +1,177 @@
+//! IP family selection for Services, from the request, the previous object and the cluster's ranges. Source: Kubernetes
+//! documentation, "IPv4/IPv6 dual-stack".
+
+use crate::components::call::Call;
+use crate::config::Config;
+use crate::config::service_cidr::{ServiceCidr, family};
+use skiff_api::field_error::FieldError;
+use skiff_api::status::Status;
+use skiff_json::{Value, json};
+use skiff_types::meta;
+
+const SINGLE: &str = "SingleStack";
+const REQUIRE: &str = "RequireDualStack";
+
+/// Sets the IP families and family policy of a valid Service. Warns about a ServiceCIDR whose family the cluster lacks.
+///
+/// # Errors
+/// 422: the Service requests a family that the cluster lacks, or contradicts itself.
+pub fn assign_families(config: &Config, call: &mut Call, new: &mut Value, old: Option<&Value>) -> Result<(), Status> {
+    let cluster = || config.service_cidrs().iter().map(ServiceCidr::family).collect::<Vec<_>>();
+    if call.kind.is("networking.k8s.io", "ServiceCIDR") && old.is_none() {
+        let ranges = meta::list_at(new, &["spec", "cidrs"])
+            .iter()
+            .filter_map(|range| range.as_str()?.parse::<ServiceCidr>().ok());
+        for absent in ranges.map(|range| range.family()).filter(|family| !cluster().contains(family)) {
+            call.warn(format!(
+                "spec.cidrs: the cluster has no {absent} range (--service-cidr), so no Service will get such an address"
+            ));
+        }
+    }
+    if !call.kind.is("", "Service") || meta::str_at(new, &["spec", "type"]) == "ExternalName" {
+        return Ok(());
+    }
+    let errors = complete(&cluster(), new, old);
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Service", meta::name(new), &errors)) }
+}
+
+#[derive(Default, PartialEq)]
+struct IpFamilySpec {
+    policy: String,
+    families: Vec<Value>,
+    ips: Vec<Value>,
+}
+
+impl IpFamilySpec {
+    fn of(service: &Value) -> IpFamilySpec {
+        IpFamilySpec {
+            policy: meta::str_at(service, &["spec", "ipFamilyPolicy"]).to_owned(),
+            families: meta::list_at(service, &["spec", "ipFamilies"]).to_vec(),
+            ips: meta::list_at(service, &["spec", "clusterIPs"]).to_vec(),
+        }
+    }
+
+    /// Omitted fields keep their old values. Setting `SingleStack` is enough to drop the second family.
+    fn inherit(&mut self, old: &IpFamilySpec) {
+        if self.policy.is_empty() {
+            self.policy.clone_from(&old.policy);
+        }
+        if self.families.is_empty() {
+            self.families.clone_from(&old.families);
+        }
+        for (now, before) in [(&mut self.families, &old.families), (&mut self.ips, &old.ips)] {
+            if self.policy == SINGLE && now == before {
+                now.truncate(1);
+            } else if self.policy != SINGLE && before.starts_with(now) {
+                now.clone_from(before);
+            }
+        }
+    }
+
+    /// `known` lists the allowed families.
+    fn errors(&self, known: &[&str], old: &IpFamilySpec) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        let mut policy = |detail: &str| errors.push(FieldError::invalid("spec.ipFamilyPolicy", &*self.policy, detail));
+        if self.policy == SINGLE && self.families.len() > 1 {
+            let what = if self.ips.len() > 1 { "cluster IPs" } else { "IP families" };
+            policy(&format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"));
+        } else if self.policy == REQUIRE && known.len() < 2 {
+            policy("this cluster is not configured for dual-stack services");
+        }
+        for (index, family) in
+            self.families.iter().enumerate().filter(|(_, one)| !known.iter().any(|known| *one == known))
+        {
+            errors.push(FieldError::invalid(
+                format!("spec.ipFamilies[{index}]"),
+                family.clone(),
+                "not configured on this cluster",
+            ));
+        }
+        let mut ips = |detail: &str| errors.push(FieldError::invalid("spec.clusterIPs", json!(self.ips), detail));
+        if matches!(&self.ips[..], [one, other] if family_of(one) == family_of(other)) {
+            ips("may specify no more than one IP for each IP family");
+        } else if self.ips.get(1).zip(old.ips.get(1)).is_some_and(|(now, before)| now != before) {
+            ips("may not change once set");
+        }
+        errors
+    }
+}
+
+fn family_of(ip: &Value) -> Option<&'static str> {
+    Some(family(ip.as_str()?.parse().ok()?))
+}
+
+fn complete(cluster: &[&str], service: &mut Value, old: Option<&Value>) -> Vec<FieldError> {
+    // A headless Service without a selector may point anywhere.
+    let is_free = meta::str_at(service, &["spec", "clusterIP"]) == "None"
+        && meta::map_at(service, &["spec", "selector"]).is_none_or(|selector| selector.is_empty());
+    let further = ["IPv4", "IPv6"].into_iter().filter(|family| is_free && !cluster.contains(family));
+    let known: Vec<&str> = cluster.iter().copied().chain(further).collect();
+    let (mut now, old) = (IpFamilySpec::of(service), old.map(IpFamilySpec::of).unwrap_or_default());
+    now.inherit(&old);
+    if now.policy.is_empty() {
+        now.policy = if is_free && now.families.len() != 1 { REQUIRE } else { SINGLE }.into();
+    }
+    // Unchanged settings stay valid even if the cluster's families changed.
+    if now != old {
+        now.families.extend(now.ips.iter().skip(now.families.len()).filter_map(family_of).map(Value::from));
+        let errors = now.errors(&known, &old);
+        if !errors.is_empty() {
+            return errors;
+        }
+        for family in known.into_iter().map(Value::from) {
+            if now.families.is_empty() || now.policy != SINGLE && !now.families.contains(&family) {
+                now.families.push(family);
+            }
+        }
+    }
+    let spec = &mut service["spec"];
+    (spec["ipFamilyPolicy"], spec["ipFamilies"]) = (now.policy.into(), now.families.into());
+    if !now.ips.is_empty() {
+        spec["clusterIPs"] = now.ips.into();
+    }
+    Vec::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds a Service from a space-separated policy, families and addresses.
+    fn service(spec_text: &str) -> Value {
+        let of = |is: fn(&&str) -> bool| spec_text.split_whitespace().filter(is).collect::<Vec<_>>();
+        let ips = of(|word| word.contains(['.', ':', 'N']));
+        let (policy, families) = (of(|word| word.ends_with("Stack")), of(|word| word.starts_with("IPv")));
+        json!({"spec": {"ipFamilyPolicy": policy.first(), "ipFamilies": families, "clusterIP": ips.first(), "clusterIPs": ips}})
+    }
+
+    #[test]
+    fn families_derive_from_request_old_object_and_cluster() {
+        let check = |cluster: &[&str], old: Option<&str>, new: &str, expect: Result<&str, &str>| {
+            let mut found = service(new);
+            let errors = format!("{:?}", complete(cluster, &mut found, old.map(service).as_ref()));
+            match expect {
+                Ok(spec_text) => assert_eq!((found, &*errors), (service(spec_text), "[]"), "{old:?} {new}"),
+                Err(part) => assert!(errors.contains(part), "{old:?} {new}: {errors}"),
+            }
+        };
+        let (four, six, both) = (&["IPv4"], &["IPv6"], &["IPv4", "IPv6"]);
+        check(six, None, "", Ok("SingleStack IPv6"));
+        check(both, None, "", Ok("SingleStack IPv4"));
+        check(both, None, "fd43::5", Ok("SingleStack IPv6 fd43::5"));
+        check(four, None, "PreferDualStack", Ok("PreferDualStack IPv4"));
+        check(both, None, "PreferDualStack IPv6", Ok("PreferDualStack IPv6 IPv4"));
+        check(six, None, "None", Ok("RequireDualStack IPv6 IPv4 None"));
+        check(four, None, "RequireDualStack", Err("not configured for dual-stack"));
+        check(four, None, "IPv6", Err("not configured on this cluster"));
+        check(both, None, "IPv4 IPv6", Err("multiple IP families"));
+        check(both, None, "PreferDualStack 10.43.0.5 10.43.0.6", Err("no more than one IP"));
+        let (single, dual) = ("SingleStack IPv4 10.43.0.5", "PreferDualStack IPv4 IPv6 10.43.0.5 fd43::5");
+        check(both, Some(single), "PreferDualStack IPv4 10.43.0.5", Ok("PreferDualStack IPv4 IPv6 10.43.0.5"));
+        check(four, Some(single), "RequireDualStack IPv4 10.43.0.5", Err("not configured for dual-stack"));
+        check(both, Some(dual), "SingleStack IPv4 IPv6 10.43.0.5 fd43::5", Ok(single));
+        check(both, Some(dual), "10.43.0.5", Ok(dual));
+        check(both, Some(dual), "10.43.0.5 fd43::6", Err("may not change"));
+        check(four, Some(dual), dual, Ok(dual));
+    }
+}

@@ -1,0 +1,89 @@
+//! Validates resourceVersion options of reads and watches, and waits for a revision.
+
+use crate::components::call::Call;
+use crate::handlers::state::State;
+use crate::storage::errors::{store_status, too_large_version};
+use skiff_api::field_error::FieldError;
+use skiff_api::status::Status;
+use skiff_store::Revision;
+
+/// The `resourceVersion` of a request: a number, or nothing.
+pub fn parse_version(text: &str) -> Result<Option<Revision>, Status> {
+    match text {
+        "" => Ok(None),
+        text => text.parse().map(Some).map_err(|_| {
+            let error = FieldError::invalid(
+                "resourceVersion",
+                text,
+                format!("strconv.ParseUint: parsing {text:?}: invalid syntax"),
+            );
+            Status::bad_request(format!("invalid resource version {text:?}: {error}"))
+        }),
+    }
+}
+
+/// Waits up to three seconds for a revision, as upstream does.
+pub async fn wait_for_revision(state: &State, version: Revision) -> Result<(), Status> {
+    if state.store.revision() >= version {
+        return Ok(());
+    }
+    let waited = tokio::time::timeout(std::time::Duration::from_secs(3), state.store.store().wait_for(version)).await;
+    match waited {
+        Ok(done) => done.map_err(store_status),
+        Err(_) => Err(too_large_version(version, state.store.revision())),
+    }
+}
+
+/// Validates list options, with upstream's messages.
+pub fn check_options(call: &Call, watch: bool) -> Result<(), Status> {
+    let query = &call.query;
+    let matching = query.text("resourceVersionMatch");
+    let version = query.text("resourceVersion");
+    let initial = query.get("sendInitialEvents");
+    let mut errors = Vec::new();
+    let at = "resourceVersionMatch";
+    if watch {
+        if initial.is_some() {
+            if matching != "NotOlderThan" {
+                errors.push(FieldError::forbidden(
+                    at,
+                    "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+                ));
+            }
+            if !matching.is_empty() && matching != "NotOlderThan" {
+                errors.push(FieldError::not_supported(at, matching, &["NotOlderThan"]));
+            }
+        } else if !matching.is_empty() {
+            errors.push(FieldError::forbidden(
+                at,
+                "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+            ));
+        }
+    } else {
+        if !matching.is_empty() {
+            if version.is_empty() {
+                errors.push(FieldError::forbidden(
+                    at,
+                    "resourceVersionMatch is forbidden unless resourceVersion is provided",
+                ));
+            }
+            if query.has("continue") {
+                errors.push(FieldError::forbidden(at, "resourceVersionMatch is forbidden when continue is provided"));
+            }
+            if matching != "Exact" && matching != "NotOlderThan" {
+                errors.push(FieldError::not_supported(at, matching, &["Exact", "NotOlderThan", ""]));
+            }
+            if matching == "Exact" && version == "0" {
+                let detail = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
+                errors.push(FieldError::forbidden(at, detail));
+            }
+        }
+        if initial.is_some() {
+            errors.push(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
+        }
+    }
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(Status::invalid("meta.k8s.io", "ListOptions", "", &errors)),
+    }
+}

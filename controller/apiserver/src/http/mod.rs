@@ -1,8 +1,0 @@
-//! The HTTP layer: request parsing, content negotiation and response encoding.
-
-pub mod events;
-pub mod media;
-pub mod protobuf;
-pub mod request;
-pub mod respond;
-pub mod shapes;

@@ -1,0 +1,126 @@
+//! Adapts a stream tunnelled through a node agent to `AsyncRead` and `AsyncWrite`.
+//!
+//! Dropping it drops the stream, and the agent then closes its side.
+
+use crate::protocol::node::{Frame, NodeStream, channel};
+use bytes::{Buf as _, Bytes};
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
+use tokio_util::sync::PollSender;
+
+/// Maximum payload of one frame.
+const FRAME_BYTES_MAX: usize = 32 << 10;
+
+pub struct Pipe {
+    send: PollSender<Frame>,
+    receive: mpsc::Receiver<Frame>,
+    /// Received data that has not been read yet.
+    rest: Bytes,
+    /// Whether the write side has been shut down.
+    is_shut: bool,
+}
+
+impl Pipe {
+    pub fn of(stream: NodeStream) -> Pipe {
+        Pipe { send: PollSender::new(stream.send), receive: stream.receive, rest: Bytes::new(), is_shut: false }
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>, frame: impl FnOnce() -> Frame) -> Poll<io::Result<()>> {
+        let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+        ready!(self.send.poll_reserve(cx)).map_err(gone)?;
+        Poll::Ready(self.send.send_item(frame()).map_err(gone))
+    }
+}
+
+impl AsyncRead for Pipe {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        while self.rest.is_empty() {
+            match ready!(self.receive.poll_recv(cx)) {
+                None => return Poll::Ready(Ok(())),
+                Some(Frame { channel: channel::DATA, data }) => self.rest = data,
+                // The agent's final status: the pod was unreachable, or the connection closed.
+                Some(Frame { channel: channel::ERROR, data }) => {
+                    let ended = crate::protocol::stream::parse_final_status(&data)
+                        .map_err(|status| io::Error::other(status.message));
+                    return Poll::Ready(ended);
+                }
+                Some(_) => {}
+            }
+        }
+        let take = self.rest.len().min(buffer.remaining());
+        buffer.put_slice(&self.rest[..take]);
+        self.rest.advance(take);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Pipe {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        let piece = &data[..data.len().min(FRAME_BYTES_MAX)];
+        ready!(self.poll_send(cx, || Frame { channel: channel::DATA, data: Bytes::copy_from_slice(piece) }))?;
+        Poll::Ready(Ok(piece.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Half-closes the connection. The response can still be read.
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.is_shut {
+            let end = || Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) };
+            // Ignore the error if the peer is already gone.
+            let _ = ready!(self.poll_send(cx, end));
+            self.is_shut = true;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    fn data(bytes: &'static [u8]) -> Frame {
+        Frame { channel: channel::DATA, data: Bytes::from_static(bytes) }
+    }
+
+    #[tokio::test]
+    async fn response_is_readable_after_half_close() {
+        let (ours, mut agent) = NodeStream::pair();
+        let mut connection = Pipe::of(ours);
+        connection.write_all(b"question").await.expect("the pipe takes it");
+        connection.shutdown().await.expect("one half ends");
+        assert_eq!(agent.receive.recv().await, Some(data(b"question")));
+        assert_eq!(agent.receive.recv().await.map(|frame| frame.channel), Some(channel::CLOSE));
+        for part in [&b"ans"[..], b"wer"] {
+            agent.send.send(data(part)).await.expect("the pipe stays open");
+        }
+        drop(agent);
+        let mut answered = String::new();
+        connection.read_to_string(&mut answered).await.expect("the response, then EOF");
+        assert_eq!(answered, "answer");
+    }
+
+    #[tokio::test]
+    async fn unreachable_pod_returns_error_with_reason() {
+        let (ours, agent) = NodeStream::pair();
+        let refused = skiff_api::status::Status::internal_error("connection refused");
+        let word = Frame { channel: channel::ERROR, data: skiff_json::to_vec(&refused).expect("a status").into() };
+        agent.send.send(word).await.expect("the pipe listens");
+        let error = Pipe::of(ours).read_u8().await.expect_err("the connection fails");
+        assert!(error.to_string().contains("connection refused"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn drop_closes_the_agent_stream() {
+        let (ours, mut agent) = NodeStream::pair();
+        drop(Pipe::of(ours));
+        assert_eq!(agent.receive.recv().await, None);
+        agent.send.closed().await;
+    }
+}

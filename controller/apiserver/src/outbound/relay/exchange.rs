@@ -1,0 +1,106 @@
+//! Proxies one HTTP/1.1 request over an existing connection, streaming both bodies. When either side disconnects, the
+//! other is closed too.
+
+use crate::outbound::dialer::Connection;
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::{Request, StatusCode};
+use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::client::conn::http1;
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use std::error::Error;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::AsyncWriteExt as _;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Maximum size of response headers, the same as for requests.
+const HEADERS_BYTES_MAX: usize = 64 * 1024;
+
+/// The connection task, aborted when the response is dropped.
+type Link = AbortOnDropHandle<()>;
+
+/// Sends the request and returns once the response headers arrive. On a protocol upgrade, the client's connection (from
+/// the request's extensions) is spliced to this one.
+///
+/// # Errors
+/// A message that describes why there is no response.
+pub async fn exchange(connection: Connection, mut request: Request<Body>) -> Result<Response, String> {
+    let client = request.extensions_mut().remove::<OnUpgrade>();
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(HEADERS_BYTES_MAX);
+    let (mut sender, link) = builder.handshake(TokioIo::new(connection)).await.map_err(|error| cause(&error))?;
+    let link = Link::new(tokio::spawn(async move {
+        if let Err(error) = link.with_upgrades().await {
+            tracing::debug!("proxy backend connection failed: {}", cause(&error));
+        }
+    }));
+    let response = sender.send_request(request).await.map_err(|error| cause(&error))?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let client = client.ok_or("the client's connection does not support protocol upgrades")?;
+        return Ok(join(client, response, link));
+    }
+    Ok(response.map(|body| Body::new(ConnectionBody { body, _link: link })))
+}
+
+/// The root cause of an error.
+fn cause(error: &dyn Error) -> String {
+    let mut deepest = error;
+    while let Some(source) = deepest.source() {
+        deepest = source;
+    }
+    deepest.to_string()
+}
+
+/// A body that keeps its connection alive.
+struct ConnectionBody {
+    body: Incoming,
+    _link: Link,
+}
+
+impl hyper::body::Body for ConnectionBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+fn join(client: OnUpgrade, mut response: http::Response<Incoming>, link: Link) -> Response {
+    let server = hyper::upgrade::on(&mut response);
+    tokio::spawn(async move {
+        let joined = tokio::try_join!(client, server);
+        // The connection task is finished after the upgrade.
+        drop(link);
+        match joined {
+            Ok((client, server)) => copy(client, server).await,
+            Err(error) => tracing::debug!("failed to upgrade the proxied connection: {}", cause(&error)),
+        }
+    });
+    response.map(|_| Body::empty())
+}
+
+/// Copies in both directions until one side closes. The server's remaining data is still delivered.
+async fn copy(client: Upgraded, server: Upgraded) {
+    let (mut from_client, mut to_client) = tokio::io::split(TokioIo::new(client));
+    let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(server));
+    let down = async {
+        let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
+        let _ = to_client.shutdown().await;
+    };
+    tokio::select! {
+        () = down => {}
+        _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
+    }
+}

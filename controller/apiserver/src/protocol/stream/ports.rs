@@ -1,0 +1,129 @@
+//! Port-forward over WebSocket channels, as browser, Python and JavaScript clients use it. Each port has a data channel
+//! and an error channel.
+//!
+//! Source: the v4.channel.k8s.io protocol of port-forward. Each channel starts with its port number as two
+//! little-endian bytes. One WebSocket is one connection to each port, and there is no half-close. As an
+//! extension for `skiff port-forward`, a message on channel 255 closes the input of the channel that it names.
+
+use super::channels::ChannelProtocol;
+use super::route::{PodRoute, parse_final_status};
+use super::{CHUNK_BYTES_MAX, PING_INTERVAL};
+use crate::protocol::node::{Frame, NodeRequest, NodeStream, channel};
+use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
+use bytes::Bytes;
+use futures_util::{SinkExt as _, StreamExt as _};
+use skiff_api::status::Status;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// Messages buffered in each direction.
+const QUEUE: usize = 8;
+const CLOSE: u8 = 255;
+/// Maximum ports per request. A channel number is a byte or a single character.
+pub const PORTS_MAX: usize = 16;
+
+/// Forwards all ports until the client disconnects or all connections close.
+pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRoute>, ports: Vec<u16>) {
+    let (mut sink, mut source) = socket.split();
+    let (out, mut messages) = mpsc::channel(QUEUE);
+    let mut inputs = Vec::new();
+    let mut connections = JoinSet::new();
+    for (index, port) in (0u8..).zip(ports) {
+        let (input, received) = mpsc::channel(QUEUE);
+        inputs.push(Some(input));
+        let side = PortChannels { dialect, data: index * 2, out: out.clone() };
+        connections.spawn(connection(route.clone(), port, side, received));
+    }
+    drop(out);
+    let reading = async {
+        while let Some(Ok(message)) = source.next().await {
+            if matches!(message, Message::Close(_)) {
+                return;
+            }
+            let Some((number, mut data)) = dialect.decode(message) else { continue };
+            if let (CLOSE, &[closed]) = (number, &data[..]) {
+                inputs.get_mut(usize::from(closed / 2)).and_then(Option::take);
+            }
+            let Some(Some(input)) = inputs.get(usize::from(number / 2)).filter(|_| number % 2 == 0) else { continue };
+            while !data.is_empty() {
+                let piece = data.split_to(data.len().min(CHUNK_BYTES_MAX));
+                if input.send(piece).await.is_err() {
+                    break;
+                }
+            }
+        }
+    };
+    let writing = async {
+        let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        loop {
+            let message = tokio::select! {
+                message = messages.recv() => message,
+                _ = pings.tick() => Some(Message::Ping(Bytes::new())),
+            };
+            let over = message.is_none();
+            let close = || Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }));
+            if sink.send(message.unwrap_or_else(close)).await.is_err() || over {
+                return;
+            }
+        }
+    };
+    // Returning drops the connections.
+    tokio::select! { () = reading => {}, () = writing => {} }
+}
+
+/// The outgoing channels of one port.
+struct PortChannels {
+    dialect: ChannelProtocol,
+    data: u8,
+    out: mpsc::Sender<Message>,
+}
+
+impl PortChannels {
+    async fn send_on(&self, number: u8, data: &[u8]) -> bool {
+        self.out.send(self.dialect.encode(number, data)).await.is_ok()
+    }
+}
+
+async fn connection(route: Arc<PodRoute>, port: u16, side: PortChannels, received: mpsc::Receiver<Bytes>) {
+    for number in [side.data, side.data + 1] {
+        if !side.send_on(number, &port.to_le_bytes()).await {
+            return;
+        }
+    }
+    if let Err(status) = relay(&route, port, &side, received).await {
+        side.send_on(side.data + 1, status.message.as_bytes()).await;
+    }
+}
+
+async fn relay(
+    route: &PodRoute,
+    port: u16,
+    side: &PortChannels,
+    mut received: mpsc::Receiver<Bytes>,
+) -> Result<(), Status> {
+    let request = NodeRequest::PortForward { target: route.target.clone(), port };
+    let NodeStream { send, mut receive } = route.nodes.open(&route.node, request).await?;
+    let up = async {
+        while let Some(data) = received.recv().await {
+            if send.send(Frame { channel: channel::DATA, data }).await.is_err() {
+                // The pod stopped reading, but its output must still be delivered.
+                break;
+            }
+        }
+        let _ = send.send(Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) }).await;
+        std::future::pending::<()>().await;
+    };
+    let down = async {
+        while let Some(frame) = receive.recv().await {
+            match frame.channel {
+                channel::DATA if !side.send_on(side.data, &frame.data).await => return Ok(()),
+                channel::ERROR => return parse_final_status(&frame.data),
+                _ => {}
+            }
+        }
+        Ok(())
+    };
+    tokio::select! { () = up => Ok(()), outcome = down => outcome }
+}

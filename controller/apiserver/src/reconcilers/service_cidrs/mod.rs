@@ -1,0 +1,191 @@
+//! The leader's ServiceCIDR and IPAddress controller. It marks ranges as ready, finalizes them once they are unused,
+//! and repairs missing or leaked IPAddresses.
+
+mod plan;
+
+use crate::client::Client;
+use crate::components::call::delete_options::DeleteOptions;
+use crate::components::service_ranges::{DEFAULT_NAME, GROUP, ServiceRanges};
+use crate::context::tasks::report_round;
+use crate::handlers::verbs::allocation;
+use crate::storage::encode::Stored;
+use crate::storage::keys;
+use plan::{FINALIZER, Step};
+use skiff_api::kinds;
+use skiff_api::registry::Kind;
+use skiff_api::status::Status;
+use skiff_daemon::tasks::TaskResult;
+use skiff_json::{Value, json};
+use skiff_types::meta;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Interval of the IPAddress repair loop, as upstream.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(180);
+/// Polling interval for terminating ranges.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+fn kind(group: &str, resource: &str) -> Result<Arc<Kind>, Status> {
+    kinds::by_resource(group, "v1", resource).ok_or_else(Status::no_such_resource)
+}
+
+async fn all(client: &Client, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
+    let found = client.state.scan(&keys::prefix_of(group, resource)).await?;
+    Ok(found.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
+}
+
+/// Creates the default ServiceCIDR if it is missing.
+pub async fn ensure(client: &Client) -> Result<(), Status> {
+    let kind = kind(GROUP, "servicecidrs")?;
+    if client.find(&kind, "", DEFAULT_NAME).await?.is_some() {
+        return Ok(());
+    }
+    let ranges: Vec<_> = client.state.config.service_cidrs().iter().map(ToString::to_string).collect();
+    let object = json!({"metadata": {"name": DEFAULT_NAME, "finalizers": [FINALIZER]}, "spec": {"cidrs": ranges}});
+    let mut made = match client.create(&kind, "", object).await {
+        Err(status) if status.reason == "AlreadyExists" => return Ok(()),
+        made => made?,
+    };
+    let at = meta::format_time(client.outside().now());
+    made["status"] = json!({"conditions": [{
+        "type": crate::components::service_ranges::READY, "status": "True", "lastTransitionTime": at, "reason": "",
+        "message": "Kubernetes default Service CIDR is ready",
+    }]});
+    client.update_status(&kind, "", made).await.map(drop)
+}
+
+/// Runs the controller while this server is the leader.
+pub async fn run(client: Client, ranges: ServiceRanges) -> TaskResult {
+    let state = client.state.clone();
+    let mut leadership = state.store.store().leadership();
+    let mut changes = ranges.changes();
+    let mut repair_at = Instant::now();
+    loop {
+        let leading = leadership.borrow_and_update().clone();
+        changes.mark_unchanged();
+        let is_ready = state.ready.load(Ordering::Acquire);
+        let mut wait = if is_ready { REPAIR_INTERVAL } else { RETRY_INTERVAL };
+        if is_ready && leading.is_leader() {
+            let client = client.fenced(leading.term);
+            let mut repaired = Ok(());
+            if Instant::now() >= repair_at {
+                repaired = repair(&client).await.map(|_| repair_at = Instant::now() + REPAIR_INTERVAL);
+            }
+
+            let reconciled = repaired.and(reconcile_ranges(&client).await);
+            if report_round("reconciling ServiceCIDRs and IPAddresses", reconciled) != Some(true) {
+                wait = RETRY_INTERVAL;
+            }
+        } else {
+            repair_at = Instant::now();
+        }
+        tokio::select! {
+            changed = leadership.changed() => changed?,
+            Ok(()) = changes.changed(), if is_ready => {}
+            () = tokio::time::sleep(wait) => {}
+        }
+    }
+}
+
+/// Reconciles each ServiceCIDR. Returns whether nothing is pending.
+async fn reconcile_ranges(client: &Client) -> Result<bool, Status> {
+    ensure(client).await?;
+    let (kind, existing) = (kind(GROUP, "servicecidrs")?, all(client, GROUP, "servicecidrs").await?);
+    let taken: Vec<IpAddr> = match existing.iter().any(meta::is_being_deleted) {
+        true => {
+            let addresses = all(client, GROUP, "ipaddresses").await?;
+            let ours =
+                addresses.iter().filter(|one| meta::label(one, allocation::MANAGED_BY) == Some(allocation::MANAGER));
+            ours.filter_map(|one| meta::name(one).parse().ok()).collect()
+        }
+        false => Vec::new(),
+    };
+    let mut is_done = !existing.iter().any(meta::is_being_deleted);
+    for object in &existing {
+        let step = plan::step(object, &existing, &taken, client.outside().now());
+        if matches!(step, Step::Nothing | Step::Wait) {
+            continue;
+        }
+        is_done = false;
+        match apply_step(client, &kind, object.clone(), step).await {
+            Err(status) if !matches!(status.code(), 404 | 409) => return Err(status),
+            _ => {}
+        }
+    }
+    Ok(is_done)
+}
+
+async fn apply_step(client: &Client, kind: &Kind, mut object: Value, step: Step) -> Result<(), Status> {
+    let mut finalizers: Vec<String> = meta::finalizers(&object).into_iter().map(String::from).collect();
+    match step {
+        Step::Nothing | Step::Wait => return Ok(()),
+        Step::SetCondition(condition) => {
+            object["status"]["conditions"] = json!([condition]);
+            return client.update_status(kind, "", object).await.map(drop);
+        }
+        Step::AddFinalizer => finalizers.push(FINALIZER.into()),
+        Step::RemoveFinalizer => finalizers.retain(|one| one != FINALIZER),
+    }
+    meta::set(&mut object, "finalizers", json!(finalizers));
+    client.update(kind, "", object).await.map(drop)
+}
+
+/// Reads the allocations before the Services, so that a concurrent allocation is never seen without its Service.
+async fn read<N, S>(
+    allocations: impl Future<Output = Result<N, Status>>,
+    services: impl Future<Output = Result<S, Status>>,
+) -> Result<(N, S), Status> {
+    let allocations = allocations.await?;
+    Ok((allocations, services.await?))
+}
+
+/// Creates missing IPAddresses and deletes leaked ones.
+async fn repair(client: &Client) -> Result<(), Status> {
+    let kind = kind(GROUP, "ipaddresses")?;
+    let allocations =
+        async { Ok((all(client, GROUP, "ipaddresses").await?, allocation::legacy_records(&client.state).await?)) };
+    let ((addresses, earlier), services) = read(allocations, all(client, "", "services")).await?;
+    allocation::delete_orphaned_records(&client.state, &earlier, &services).await?;
+    let (missing, left) = plan::mismatches(&services, &addresses, allocation::MANAGER);
+    for (ip, service) in missing {
+        match client.create(&kind, "", allocation::address_of(&ip, &service)).await {
+            // The Service and its IPAddress were created between the two reads.
+            Err(status) if status.reason == "AlreadyExists" => {}
+            made => {
+                made?;
+                tracing::warn!(%ip, service = meta::name(&service), "recreated the missing IPAddress of a Service");
+            }
+        }
+    }
+    for ip in left {
+        // Delete by UID, because a newer Service may have taken the address.
+        let version = addresses.iter().find(|one| meta::name(one) == ip).map(|one| meta::uid(one).to_owned());
+        let options = DeleteOptions { uid: version, ..Default::default() };
+        match client.delete(&kind, "", &ip, &options).await {
+            Err(status) if !matches!(status.code(), 404 | 409) => return Err(status),
+            _ => tracing::warn!(%ip, "deleted an IPAddress that no Service uses"),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    /// A Service and its IPAddress are created between the two reads.
+    #[tokio::test]
+    async fn repair_spares_concurrently_created_service() {
+        let is_made = Cell::new(false);
+        let look = async |object: Value| Ok(if is_made.replace(true) { vec![object] } else { Vec::new() });
+        let service = json!({"metadata": {"name": "s"}, "spec": {"clusterIPs": ["10.0.0.1"]}});
+        let address = allocation::address_of("10.0.0.1", &service);
+        let (addresses, services) = read(look(address), look(service)).await.unwrap();
+        let (_, left) = plan::mismatches(&services, &addresses, allocation::MANAGER);
+        assert_eq!(left, Vec::<String>::new());
+    }
+}

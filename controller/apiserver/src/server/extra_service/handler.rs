@@ -1,0 +1,134 @@
+//! Authenticates and authorizes requests to a non-Kubernetes service on the API port, such as the image registry, then
+//! passes them on.
+
+use super::{ExtraService, Permission, PermissionCheck};
+use crate::components::auth::authorize;
+use crate::components::auth::impersonate::impersonate;
+use crate::components::auth::rbac::{Attributes, Decision};
+use crate::components::auth::user::{UNAUTHENTICATED, UserInfo};
+use crate::handlers::request_trace::RequestTrace;
+use crate::protocol::http::request::RequestInfo;
+use crate::server::{ApiServer, PeerCertificate};
+use axum::body::Body;
+use axum::response::Response;
+use base64::Engine as _;
+use http::header::{AUTHORIZATION, HeaderValue};
+use http::request::Parts;
+use http::{HeaderMap, Request};
+use skiff_api::status::Status;
+use std::sync::Arc;
+use std::time::Instant;
+
+impl From<Permission> for Attributes {
+    fn from(right: Permission) -> Self {
+        let Permission { verb, group, resource, namespace, name } = right;
+        let (resource, subresource) = resource.split_once('/').unwrap_or((&resource, ""));
+        Attributes {
+            verb,
+            group,
+            resource: resource.into(),
+            subresource: subresource.into(),
+            namespace,
+            name,
+            ..Default::default()
+        }
+    }
+}
+
+/// Treats a Basic password as a bearer token and ignores the user name, for clients that only support passwords.
+fn token_for_password(headers: &mut HeaderMap) {
+    let basic = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|text| {
+        let (scheme, pair) = text.trim().split_once(' ')?;
+        let pair = base64::engine::general_purpose::STANDARD.decode(pair.trim()).ok()?;
+        let pair = String::from_utf8(pair).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        Some(format!("Bearer {}", pair.split_once(':')?.1))
+    });
+    if let Some(mut value) = basic.and_then(|text| HeaderValue::from_str(&text).ok()) {
+        value.set_sensitive(true);
+        headers.insert(AUTHORIZATION, value);
+    }
+}
+
+impl ApiServer {
+    /// Handles a request for the extra service. `certificate` is the user of a verified client certificate.
+    pub(crate) async fn handle_extra_service(
+        &self,
+        service: &dyn ExtraService,
+        mut request: Request<Body>,
+        certificate: Option<&UserInfo>,
+    ) -> Response {
+        let started = Instant::now();
+        self.state.metrics.begin();
+        token_for_password(request.headers_mut());
+        let verb = request.method().as_str().to_ascii_lowercase();
+        let info = RequestInfo { verb, path: request.uri().path().to_owned(), ..Default::default() };
+        let mut trace = RequestTrace::of(&self.state, &request, &info);
+        let (parts, body) = request.into_parts();
+        let response = match self.admit(service, &parts, certificate, &mut trace).await {
+            Ok(user) => service.handle(Request::from_parts(parts, body), self.permission_check(user)).await,
+            Err(status) => service.error_response(&trace.record_error(status)),
+        };
+        self.state.metrics.end(&info.verb, "", response.status().as_u16(), started.elapsed());
+        trace.finish(response)
+    }
+
+    /// Authenticates and authorizes the request, and returns the user.
+    async fn admit(
+        &self,
+        service: &dyn ExtraService,
+        request: &Parts,
+        certificate: Option<&UserInfo>,
+        trace: &mut RequestTrace,
+    ) -> Result<UserInfo, Status> {
+        let peer: Option<&PeerCertificate> = request.extensions.get();
+        self.check_certificate(peer)?;
+        let path = request.uri.path();
+        let user = self.authenticate_request(&request.headers, peer, certificate, path).await?;
+        trace.set_user(&user).await;
+        if user.is_in(UNAUTHENTICATED) {
+            return Err(Status::unauthorized());
+        }
+        let required = service.required_permission(&request.method, path).map(Attributes::from);
+        let verb = request.method.as_str().to_ascii_lowercase();
+        let visit = Attributes { verb, path: Some(path.to_owned()), ..Default::default() };
+        let other =
+            impersonate(&self.state.authorizer, &user, &request.headers, required.as_ref().unwrap_or(&visit)).await?;
+        other.iter().for_each(|other| trace.set_impersonated(other));
+        let user = other.map_or(user, |other| other.user);
+        if let Some(required) = required {
+            let decision = authorize::decide(&self.state.authorizer, &user, &required).await?;
+            trace.set_decision(&decision);
+            authorize::enforce(decision, &user, &required)?;
+        }
+        Ok(user)
+    }
+
+    fn permission_check(&self, user: UserInfo) -> PermissionCheck {
+        let (state, user) = (self.state.clone(), Arc::new(user));
+        Arc::new(move |right| {
+            let (state, user) = (state.clone(), user.clone());
+            Box::pin(async move {
+                matches!(authorize::decide(&state.authorizer, &user, &right.into()).await, Ok(Decision::Allow(_)))
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_may_come_as_a_password() {
+        let check = |sent: &str, expect: &str| {
+            let mut headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_str(sent).unwrap())]);
+            token_for_password(&mut headers);
+            assert_eq!(headers[AUTHORIZATION], expect, "{sent}");
+        };
+        check("Basic YW55OmEuYi5j", "Bearer a.b.c");
+        check("basic OmE6Yg==", "Bearer a:b");
+        check("Bearer x", "Bearer x");
+        check("Basic ???", "Basic ???");
+        check("Basic YW55", "Basic YW55");
+    }
+}

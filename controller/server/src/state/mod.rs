@@ -1,0 +1,136 @@
+//! State that a server's background tasks and gRPC handlers share.
+
+pub mod ca_rotation;
+pub mod elections;
+pub mod health_inputs;
+pub mod images;
+pub mod issuer;
+pub mod key_records;
+pub mod keyring;
+pub mod virtual_ip;
+
+use crate::config::files::ServerFiles;
+use crate::config::options::Options;
+use crate::config::ranges::ClusterCidrs;
+use images::ServerImages;
+use issuer::ClusterCa;
+use keyring::KeyManager;
+use skiff_api::status::Status;
+use skiff_apiserver::{ApiServer, Client, ObjectStore, UserInfo};
+use skiff_fleet::{Calls, Heartbeats, Publisher, Renewals, UsageReports, Welcome};
+use skiff_identity::Subject;
+use skiff_manager::{LeaderContext, LivenessSender};
+use skiff_store::{PeerPem, PeerTls, Store};
+use skiff_view::{Changes, Key, SharedView};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{broadcast, watch};
+
+/// State shared by the components of a server.
+pub(crate) struct ServerState {
+    pub options: Options,
+    pub authority: ClusterCa,
+    pub files: ServerFiles,
+    pub store: Store,
+    pub ranges: ClusterCidrs,
+    pub images: ServerImages,
+    /// The keys for encryption at rest; `objects` is the store accessed through them.
+    pub sealing: KeyManager,
+    pub objects: ObjectStore,
+    pub view: SharedView,
+    pub changes: broadcast::Sender<Changes>,
+    /// The names and addresses in this server's certificate, besides the virtual IP.
+    pub subject: Subject,
+    pub virtual_ip: virtual_ip::VirtualIp,
+    /// Incremented when client certificates may have become invalid.
+    pub revocations: watch::Sender<u64>,
+    /// This server's certificate, used as a client of other servers.
+    pub own: skiff_identity::ReloadableCert,
+    /// The TLS configuration for store peers.
+    pub peer_tls: PeerTls,
+    /// Whether the start is complete. Earlier, a valid join token may not have been stored.
+    pub is_ready: watch::Sender<bool>,
+    /// Sends each node its desired state, and `welcome` the cluster's settings.
+    pub publisher: Publisher,
+    pub welcome: watch::Sender<Welcome>,
+    pub heartbeats: Arc<Heartbeats>,
+    /// The nodes' fencing leases.
+    pub renewals: Arc<Renewals>,
+    pub usage: Arc<UsageReports>,
+    /// The process of the embedded agent.
+    pub agent: tokio::sync::Mutex<Option<tokio::process::Child>>,
+    /// Opens streams to the agents that are connected to this server.
+    pub calls: Arc<Calls>,
+    /// Set once the API is ready.
+    pub api: OnceLock<ApiServer>,
+    pub backups: watch::Sender<skiff_backup::ServerStatus>,
+    /// This server's list of problems. `None` until the first evaluation.
+    pub health: watch::Sender<Option<Arc<skiff_health::Report>>>,
+    pub health_inputs: health_inputs::Inputs,
+    /// The receivers that alerts do not reach, for that list.
+    pub alert_problems: watch::Sender<Vec<skiff_health::Problem>>,
+    /// Whether this server could send alerts, for the others.
+    pub alert_claim: watch::Sender<skiff_alerts::Claim>,
+    /// The state of replicated storage, while this server leads.
+    pub storage: watch::Sender<Option<skiff_storage::status::Status>>,
+    /// When the certificate in each ACME Secret expires, while this server leads.
+    pub certificate_expiries: watch::Sender<BTreeMap<Key, jiff::Timestamp>>,
+    pub traffic: Arc<skiff_fleet::traffic::Traffic>,
+    pub elections: elections::Elections,
+    /// Notified when `skiff recover` asks this server to continue alone.
+    pub recovery: tokio::sync::Notify,
+    /// The server does not exit while a read guard is held.
+    pub exit: Arc<tokio::sync::RwLock<()>>,
+}
+
+/// The context of the tasks that run during one term as the leader.
+#[derive(Clone)]
+pub(crate) struct Leader {
+    pub server: Arc<ServerState>,
+    pub leading: LeaderContext,
+    pub liveness: LivenessSender,
+}
+
+impl ServerState {
+    /// Returns an in-process API client with the API server's own identity.
+    pub(crate) fn client(&self) -> Result<Client, Status> {
+        let api = self.api.get().ok_or_else(|| Status::service_unavailable("this server is starting; try again"))?;
+        Ok(api.client(UserInfo::apiserver()))
+    }
+
+    /// Keeps the server running until a second after the result is dropped, so that a last response reaches its client.
+    pub(crate) fn delay_exit(&self) -> tokio::sync::oneshot::Sender<()> {
+        let guard = self.exit.clone().try_read_owned();
+        let (delay, dropped) = tokio::sync::oneshot::channel();
+        tokio::spawn(async move {
+            let _ = dropped.await;
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            drop(guard);
+        });
+        delay
+    }
+
+    /// Returns the cluster DNS address, the tenth of the Service CIDR.
+    pub(crate) fn cluster_dns(&self) -> IpAddr {
+        self.ranges.services[0].nth(10)
+    }
+
+    /// Returns every server's API address.
+    pub(crate) fn servers(&self) -> Vec<String> {
+        self.store.members().into_iter().map(|m| m.client_addr).filter(|a| !a.is_empty()).collect()
+    }
+}
+
+/// Builds the certificate, key and CA bundle for store peers.
+pub(crate) fn peer_pem(bundle: &str, own: skiff_identity::CertPair) -> PeerPem {
+    PeerPem { ca: bundle.to_owned(), certificate: own.certificate, key: own.key }
+}
+
+/// Writes the admin kubeconfig, readable by root only.
+pub(crate) fn write_admin_kubeconfig(shared: &ServerState) -> anyhow::Result<()> {
+    let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
+    let pair = shared.authority.ca().issue_for(&admin, &shared.files.admin_key()?)?;
+    let server = format!("https://127.0.0.1:{}", shared.options.listen.port());
+    shared.files.write_secret("admin.kubeconfig", &skiff_client::kubeconfig(&server, &shared.authority.bundle(), &pair))
+}

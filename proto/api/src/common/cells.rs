@@ -1,0 +1,160 @@
+//! Formatting of `kubectl get` table cells: ages, lists and template containers.
+
+use jiff::Timestamp;
+use skiff_json::Value;
+use skiff_objects::selector::LabelSelector;
+use skiff_types::meta;
+
+/// Placeholder for an empty list.
+pub const NONE: &str = "<none>";
+/// Placeholder for an unset field.
+pub const UNSET: &str = "<unset>";
+const UNKNOWN: &str = "<unknown>";
+
+/// Formats a duration with at most two units: `5s`, `3m20s`, `4h`, `12d`, `2y10d`.
+pub fn human_duration(seconds: i64) -> String {
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let two = |a: i64, x: &str, b: i64, y: &str| if b == 0 { format!("{a}{x}") } else { format!("{a}{x}{b}{y}") };
+    match seconds {
+        // Tolerate slight clock skew between machines.
+        s if s < -1 => "<invalid>".into(),
+        s if s < 0 => "0s".into(),
+        s if s < 120 => format!("{s}s"),
+        s if minutes < 10 => two(minutes, "m", s % 60, "s"),
+        _ if minutes < 180 => format!("{minutes}m"),
+        _ if hours < 8 => two(hours, "h", minutes % 60, "m"),
+        _ if hours < 48 => format!("{hours}h"),
+        _ if hours < 24 * 8 => two(hours / 24, "d", hours % 24, "h"),
+        _ if hours < 24 * 365 * 2 => format!("{}d", hours / 24),
+        _ if hours < 24 * 365 * 8 => two(hours / 24 / 365, "y", (hours / 24) % 365, "d"),
+        _ => format!("{}y", hours / 24 / 365),
+    }
+}
+
+/// Time since the timestamp at `path`, or `<unknown>` if it is missing.
+pub fn since(obj: &Value, path: &[&str], now: Timestamp) -> String {
+    match meta::time_at(obj, path) {
+        Some(at) => human_duration(now.duration_since(at).as_secs()),
+        None => UNKNOWN.into(),
+    }
+}
+
+/// Time since the object was created.
+pub fn age(obj: &Value, now: Timestamp) -> Value {
+    since(obj, &["metadata", "creationTimestamp"], now).into()
+}
+
+/// The raw creation timestamp, or null if it is missing.
+pub fn created(obj: &Value) -> Value {
+    meta::at(obj, &["metadata", "creationTimestamp"]).cloned().unwrap_or(Value::Null)
+}
+
+/// The string at `path`, or empty if it is missing.
+pub fn text(obj: &Value, path: &[&str]) -> Value {
+    meta::str_at(obj, path).into()
+}
+
+/// The string at `path`, or `other` if it is missing.
+pub fn text_or(obj: &Value, path: &[&str], other: &str) -> Value {
+    let found = meta::str_at(obj, path);
+    if found.is_empty() { other.into() } else { found.into() }
+}
+
+/// The integer at `path`, or 0 if it is missing.
+pub fn number(obj: &Value, path: &[&str]) -> i64 {
+    meta::i64_at(obj, path).unwrap_or(0)
+}
+
+/// An integer or a string (percentages), else `other`.
+pub fn int_or_string(obj: &Value, path: &[&str], other: &str) -> Value {
+    match meta::at(obj, path) {
+        Some(Value::String(s)) => s.clone().into(),
+        Some(Value::Number(n)) => n.to_string().into(),
+        _ => other.into(),
+    }
+}
+
+/// Items joined by commas, `<none>` when there are none.
+pub fn joined(items: impl Iterator<Item = String>) -> String {
+    let all: Vec<String> = items.collect();
+    if all.is_empty() { NONE.into() } else { all.join(",") }
+}
+
+/// The first three items, followed by the number of others.
+pub fn first_three(items: &[String], none: &str) -> String {
+    if items.is_empty() {
+        return none.into();
+    }
+    let shown = items.iter().take(3).cloned().collect::<Vec<_>>().join(",");
+    if items.len() > 3 { format!("{shown} + {} more...", items.len() - 3) } else { shown }
+}
+
+/// Names and images of the containers at `path`.
+pub fn containers(obj: &Value, path: &[&str]) -> [Value; 2] {
+    let list = meta::list_at(obj, path);
+    let all = |key: &str| list.iter().map(|c| meta::str_at(c, &[key])).collect::<Vec<_>>().join(",");
+    [all("name").into(), all("image").into()]
+}
+
+/// Names and images of the containers in `spec.template`.
+pub fn template_containers(obj: &Value) -> [Value; 2] {
+    containers(obj, &["spec", "template", "spec", "containers"])
+}
+
+/// A `LabelSelector` in its query form.
+pub fn selector(obj: &Value, path: &[&str]) -> Value {
+    match meta::at(obj, path).map(LabelSelector::from_json) {
+        Some(Ok(s)) if !s.is_everything() => s.to_string().into(),
+        Some(Err(_)) => "<error>".into(),
+        _ => NONE.into(),
+    }
+}
+
+/// The number of entries in a map.
+pub fn entries(obj: &Value, key: &str) -> usize {
+    meta::map_at(obj, &[key]).map_or(0, |m| m.len())
+}
+
+/// The IP or hostname of a load balancer ingress entry.
+pub fn balancer(ingress: &Value) -> String {
+    let ip = meta::str_at(ingress, &["ip"]);
+    if ip.is_empty() { meta::str_at(ingress, &["hostname"]).into() } else { ip.into() }
+}
+
+/// A plain map as `a=b,c=d`, sorted.
+pub fn labels(obj: &Value, path: &[&str]) -> Value {
+    let map = meta::map_at(obj, path);
+    let mut pairs: Vec<String> =
+        map.into_iter().flatten().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
+    pairs.sort();
+    joined(pairs.into_iter()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::human_duration;
+
+    #[test]
+    fn durations() {
+        for (seconds, expect) in [
+            (-5, "<invalid>"),
+            (-1, "0s"),
+            (0, "0s"),
+            (119, "119s"),
+            (120, "2m"),
+            (200, "3m20s"),
+            (600, "10m"),
+            (3 * 3600, "3h"),
+            (3 * 3600 + 60, "3h1m"),
+            (9 * 3600 + 60, "9h"),
+            (49 * 3600, "2d1h"),
+            (10 * 86400, "10d"),
+            (730 * 86400, "2y"),
+            (735 * 86400, "2y5d"),
+            (3000 * 86400, "8y"),
+        ] {
+            assert_eq!(human_duration(seconds), expect, "{seconds}");
+        }
+    }
+}

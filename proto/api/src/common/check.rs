@@ -1,0 +1,303 @@
+//! Validation building blocks: field paths, the error list and shared checks.
+
+use crate::field_error::FieldError;
+use skiff_json::Value;
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
+use std::collections::HashSet;
+use std::ops::RangeInclusive;
+
+/// The path of a field, for messages: `spec.containers[0].name`.
+#[derive(Debug, Clone)]
+pub(crate) struct Path(String);
+
+impl Path {
+    pub fn new(root: &str) -> Self {
+        Path(root.into())
+    }
+    pub fn child(&self, name: &str) -> Path {
+        if self.0.is_empty() { Path(name.into()) } else { Path([&self.0, ".", name].concat()) }
+    }
+    pub fn index(&self, i: usize) -> Path {
+        self.key(&i.to_string())
+    }
+    pub fn key(&self, key: &str) -> Path {
+        Path([&self.0, "[", key, "]"].concat())
+    }
+}
+
+impl From<Path> for String {
+    fn from(path: Path) -> String {
+        path.0
+    }
+}
+impl From<&Path> for String {
+    fn from(path: &Path) -> String {
+        path.0.clone()
+    }
+}
+
+pub(crate) type Errors = Vec<FieldError>;
+
+/// Reports an item's error with the full list as its value. Only an object's first errors include the list, because one
+/// copy per item could exhaust memory.
+pub(crate) fn invalid_among(errs: &mut Errors, path: &Path, list: &[Value], detail: impl Into<String>) {
+    const FIRST: usize = 16;
+    errs.push(match errs.len() < FIRST {
+        true => FieldError::invalid(path, list, detail),
+        false => FieldError::invalid_without_value(path, detail),
+    });
+}
+
+/// The string at a member, empty when absent.
+pub(crate) fn text<'a>(obj: &'a Value, key: &str) -> &'a str {
+    meta::at(obj, &[key]).and_then(Value::as_str).unwrap_or("")
+}
+
+/// The set of strings at `key` in a list's items. Lists can be as large as a request, so per-item lookups need a set.
+pub(crate) fn texts<'a>(items: &'a [Value], key: &str) -> HashSet<&'a str> {
+    items.iter().map(|item| text(item, key)).collect()
+}
+
+pub(crate) fn int(obj: &Value, key: &str) -> Option<i64> {
+    meta::at(obj, &[key]).and_then(Value::as_i64)
+}
+
+pub(crate) fn flag(obj: &Value, key: &str) -> bool {
+    meta::at(obj, &[key]).and_then(Value::as_bool).unwrap_or(false)
+}
+
+pub(crate) fn list<'a>(obj: &'a Value, key: &str) -> &'a [Value] {
+    meta::list_at(obj, &[key])
+}
+
+/// The member, if it is present and not null.
+pub(crate) fn some<'a>(obj: &'a Value, key: &str) -> Option<&'a Value> {
+    meta::at(obj, &[key]).filter(|v| !v.is_null())
+}
+
+/// The member, or null if it is absent, as error messages show an unset pointer.
+pub(crate) fn shown(obj: &Value, key: &str) -> Value {
+    meta::at(obj, &[key]).cloned().unwrap_or(Value::Null)
+}
+
+/// The value with its map keys sorted, as error messages show maps.
+pub(crate) fn sorted(value: &Value) -> Value {
+    match value {
+        Value::Object(map) => {
+            let mut members: Vec<(String, Value)> = map.iter().map(|(k, v)| (k.clone(), sorted(v))).collect();
+            members.sort_by(|a, b| a.0.cmp(&b.0));
+            Value::Object(members.into_iter().collect())
+        }
+        other => other.clone(),
+    }
+}
+
+pub(crate) fn invalid_all(errs: &mut Errors, path: &Path, value: impl Into<Value>, problems: Vec<String>) {
+    let value = value.into();
+    errs.extend(problems.into_iter().map(|p| FieldError::invalid(path, value.clone(), p)));
+}
+
+pub(crate) const NEGATIVE: &str = "must be greater than or equal to 0";
+
+/// The integer at `key` is not negative.
+pub(crate) fn non_negative(errs: &mut Errors, obj: &Value, key: &str, path: &Path) {
+    if let Some(n) = int(obj, key).filter(|n| *n < 0) {
+        errs.push(FieldError::invalid(path.child(key), n, NEGATIVE));
+    }
+}
+
+/// The string at `key` is one of `allowed` (shown in that order).
+pub(crate) fn one_of(errs: &mut Errors, obj: &Value, key: &str, path: &Path, allowed: &[&str]) {
+    let value = text(obj, key);
+    if !allowed.contains(&value) {
+        errs.push(FieldError::not_supported(path.child(key), value, allowed));
+    }
+}
+
+/// As [`one_of`], for a field that may be unset.
+pub(crate) fn one_of_if_set(errs: &mut Errors, obj: &Value, key: &str, path: &Path, allowed: &[&str]) {
+    if some(obj, key).is_some() {
+        one_of(errs, obj, key, path, allowed);
+    }
+}
+
+/// As [`one_of`], and required.
+pub(crate) fn required_one_of(errs: &mut Errors, obj: &Value, key: &str, path: &Path, allowed: &[&str]) {
+    if text(obj, key).is_empty() {
+        errs.push(FieldError::required(path.child(key), ""));
+    } else {
+        one_of(errs, obj, key, path, allowed);
+    }
+}
+
+/// The string at `key` is not empty.
+pub(crate) fn required(errs: &mut Errors, obj: &Value, key: &str, path: &Path) -> bool {
+    let missing = text(obj, key).is_empty();
+    if missing {
+        errs.push(FieldError::required(path.child(key), ""));
+    }
+    !missing
+}
+
+pub(crate) const IMMUTABLE: &str = "field is immutable";
+
+/// The member must not change.
+pub(crate) fn immutable(errs: &mut Errors, new: &Value, old: &Value, key: &str, path: &Path) {
+    if some(new, key) != some(old, key) {
+        errs.push(FieldError::invalid(path.child(key), shown(new, key), IMMUTABLE));
+    }
+}
+
+/// A port's number or name.
+pub(crate) fn port_number_or_name(errs: &mut Errors, value: Option<&Value>, path: &Path) {
+    use skiff_types::meta::names;
+    match value {
+        Some(Value::String(name)) => invalid_all(errs, path, name.clone(), names::port_name(name)),
+        other => {
+            let number = other.and_then(Value::as_i64).unwrap_or(0);
+            invalid_all(errs, path, number, names::port_number(number));
+        }
+    }
+}
+
+/// A relative path with no `..` segments.
+pub(crate) fn local_descending_path(errs: &mut Errors, target: &str, path: &Path) {
+    if target.starts_with('/') {
+        errs.push(FieldError::invalid(path, target, "must be a relative path"));
+    }
+    no_backsteps(errs, target, path);
+}
+
+pub(crate) fn no_backsteps(errs: &mut Errors, target: &str, path: &Path) {
+    if target.split('/').any(|part| part == "..") {
+        errs.push(FieldError::invalid(path, target, "must not contain '..'"));
+    }
+}
+
+/// Like [`local_descending_path`], and also rejects names reserved by the kubelet.
+pub(crate) fn local_non_reserved_path(errs: &mut Errors, target: &str, path: &Path) {
+    local_descending_path(errs, target, path);
+    if target.starts_with("..") && !target.starts_with("../") {
+        errs.push(FieldError::invalid(path, target, "must not start with '..'"));
+    }
+}
+
+/// An integer or a percentage, not negative.
+pub(crate) fn int_or_percent(errs: &mut Errors, value: &Value, path: &Path) {
+    match value {
+        Value::String(s) => {
+            if !s.strip_suffix('%').is_some_and(|n| !n.is_empty() && n.bytes().all(|c| c.is_ascii_digit())) {
+                errs.push(FieldError::invalid(path, s.clone(), "must be an integer or percentage (e.g '5%')"));
+            }
+        }
+        other => {
+            if let Some(n) = other.as_i64().filter(|n| *n < 0) {
+                errs.push(FieldError::invalid(path, n, NEGATIVE));
+            }
+        }
+    }
+}
+
+/// The numeric value. For a percentage, the number before `%`.
+pub(crate) fn int_or_percent_value(value: &Value) -> i64 {
+    match value {
+        Value::String(s) => match s.strip_suffix('%') {
+            Some(percent) => percent.parse::<u32>().map_or(0, i64::from),
+            None => s.parse().unwrap_or(0),
+        },
+        other => other.as_i64().unwrap_or(0),
+    }
+}
+
+pub(crate) fn not_more_than_100_percent(errs: &mut Errors, value: &Value, path: &Path) {
+    if value.as_str().is_some_and(|s| s.ends_with('%')) && int_or_percent_value(value) > 100 {
+        errs.push(FieldError::invalid(path, value.clone(), "must not be greater than 100%"));
+    }
+}
+
+/// A string validator that returns error messages, such as those in [`skiff_types::meta::names`].
+pub(crate) type Format = fn(&str) -> Vec<String>;
+
+/// The string at `key` has the format; an absent one counts as empty.
+pub(crate) fn formatted(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    let value = text(obj, key);
+    let problems = format(value);
+    if !problems.is_empty() {
+        invalid_all(errs, &path.child(key), value, problems);
+    }
+}
+
+/// As [`formatted`], for a field that may be unset.
+pub(crate) fn formatted_if_set(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    if some(obj, key).is_some() {
+        formatted(errs, obj, key, path, format);
+    }
+}
+
+/// As [`formatted`], for a field that may be empty.
+pub(crate) fn formatted_or_empty(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    if !text(obj, key).is_empty() {
+        formatted(errs, obj, key, path, format);
+    }
+}
+
+/// As [`formatted`], and required.
+pub(crate) fn required_formatted(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    if required(errs, obj, key, path) {
+        formatted(errs, obj, key, path, format);
+    }
+}
+
+/// The integer at `key`, if set, is within the range.
+pub(crate) fn in_range(errs: &mut Errors, obj: &Value, key: &str, path: &Path, range: RangeInclusive<i64>) {
+    if let Some(n) = int(obj, key).filter(|n| !range.contains(n)) {
+        let detail = format!("must be between {} and {}, inclusive", range.start(), range.end());
+        errs.push(FieldError::invalid(path.child(key), n, detail));
+    }
+}
+
+/// The list or map at `key` has at most `max` entries.
+pub(crate) fn at_most(errs: &mut Errors, obj: &Value, key: &str, path: &Path, max: usize) {
+    let count = list(obj, key).len() + entries(obj, key).count();
+    if count > max {
+        errs.push(FieldError::too_many(path.child(key), count, max));
+    }
+}
+
+/// The string at `key` has at most `max` bytes.
+pub(crate) fn max_bytes(errs: &mut Errors, obj: &Value, key: &str, path: &Path, max: usize) {
+    if text(obj, key).len() > max {
+        errs.push(FieldError::too_long(path.child(key), max));
+    }
+}
+
+/// The member, or null when it is absent.
+pub(crate) fn field<'a>(obj: &'a Value, key: &str) -> &'a Value {
+    meta::at(obj, &[key]).unwrap_or(&Value::Null)
+}
+
+/// The items of the list at `key`, each with its path.
+pub(crate) fn indexed<'a>(
+    obj: &'a Value,
+    key: &'a str,
+    path: &Path,
+) -> impl Iterator<Item = (&'a Value, Path)> + use<'a> {
+    let items = list(obj, key);
+    let path = if items.is_empty() { Path::new("") } else { path.child(key) };
+    items.iter().enumerate().map(move |(i, item)| (item, path.index(i)))
+}
+
+/// The strings of the list at `key`.
+pub(crate) fn strings<'a>(obj: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    list(obj, key).iter().map(|item| item.as_str().unwrap_or_default())
+}
+
+/// The entries of the map at `key`.
+pub(crate) fn entries<'a>(obj: &'a Value, key: &str) -> impl Iterator<Item = (&'a str, &'a Value)> + use<'a> {
+    meta::map_at(obj, &[key]).into_iter().flatten().map(|(key, value)| (key.as_str(), value))
+}
+
+pub(crate) fn quantity(obj: &Value, key: &str) -> Option<Quantity> {
+    some(obj, key).and_then(Quantity::from_value)
+}

@@ -1,0 +1,231 @@
+//! Object metadata validation: names, labels, annotations, owner references, finalizers and immutable fields.
+
+use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, entries, flag, invalid_all, invalid_among, text};
+use crate::field_error::FieldError;
+use skiff_json::{Map, Value};
+use skiff_objects::api_version::split_api_version;
+use skiff_types::meta::{self, names};
+
+/// Validates an object name and returns error messages. The flag is set for a `generateName` prefix.
+pub type NameRule = fn(&str, bool) -> Vec<String>;
+
+/// Maximum total size of all annotations, in bytes.
+const ANNOTATIONS_MAX: usize = 256 * 1024;
+/// Groups in which upstream accepts finalizers without a domain.
+const ANY_FINALIZER: [&str; 4] =
+    ["admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "node.k8s.io"];
+const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "foregroundDeletion", "orphan"];
+
+pub(crate) fn subdomain(name: &str, prefix: bool) -> Vec<String> {
+    if prefix { names::dns1123_subdomain(&names::mask_trailing_dash(name)) } else { names::dns1123_subdomain(name) }
+}
+
+pub(crate) fn label(name: &str, prefix: bool) -> Vec<String> {
+    if prefix { names::dns1123_label(&names::mask_trailing_dash(name)) } else { names::dns1123_label(name) }
+}
+
+/// RBAC kinds accept any valid path segment.
+pub(crate) fn segment(name: &str, prefix: bool) -> Vec<String> {
+    if prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
+}
+
+pub(crate) fn create(errs: &mut Errors, is_namespaced: bool, obj: &Value, rule: NameRule) {
+    let path = Path::new("metadata");
+    let generate = meta::generate_name(obj);
+    if !generate.is_empty() {
+        invalid_all(errs, &path.child("generateName"), generate, rule(generate, true));
+    }
+
+    let name = meta::name(obj);
+    if name.is_empty() {
+        errs.push(FieldError::required(path.child("name"), "name or generateName is required"));
+    } else {
+        invalid_all(errs, &path.child("name"), name, rule(name, false));
+    }
+
+    let namespace = meta::namespace(obj);
+    if is_namespaced {
+        if namespace.is_empty() {
+            errs.push(FieldError::required(path.child("namespace"), ""));
+        } else {
+            invalid_all(errs, &path.child("namespace"), namespace, names::dns1123_label(namespace));
+        }
+    } else if !namespace.is_empty() {
+        errs.push(FieldError::forbidden(path.child("namespace"), "not allowed on this type"));
+    }
+
+    if meta::generation(obj) < 0 {
+        errs.push(FieldError::invalid(path.child("generation"), meta::generation(obj), NEGATIVE));
+    }
+    labels(errs, meta::labels(obj), &path.child("labels"));
+    annotations(errs, meta::annotations(obj), &path.child("annotations"));
+    owners(errs, obj, &path.child("ownerReferences"));
+    finalizers(errs, obj, &path.child("finalizers"));
+    finalizer_domains(errs, obj);
+}
+
+/// The rules for new objects that most kinds also apply to an update.
+pub(crate) fn revalidate(errs: &mut Errors, obj: &Value, rule: NameRule) {
+    let generate = meta::generate_name(obj);
+    if !generate.is_empty() {
+        invalid_all(errs, &Path::new("metadata.generateName"), generate, rule(generate, true));
+    }
+    finalizer_domains(errs, obj);
+}
+
+/// Validates a claim template's metadata, which may have only labels and annotations.
+pub(crate) fn of_template(errs: &mut Errors, template: &Value, path: &Path) {
+    let path = path.child("metadata");
+    labels(errs, meta::labels(template), &path.child("labels"));
+    annotations(errs, meta::annotations(template), &path.child("annotations"));
+    for (key, value) in entries(template, "metadata") {
+        if !matches!(key, "labels" | "annotations") && !value.is_null() {
+            // Upstream derives the path from the Go field `UID`.
+            errs.push(FieldError::forbidden(path.child(if key == "uid" { "uID" } else { key }), "cannot be set"));
+        }
+    }
+}
+
+pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+    update_common(errs, new, old);
+    let generate = meta::generate_name(new);
+    invalid_all(errs, &Path::new("metadata.generateName"), generate, segment(generate, true));
+    finalizers(errs, new, &Path::new("metadata").child("finalizers"));
+    // Upstream checks a Lease's finalizers only on create.
+    if meta::kind(new) != "Lease" {
+        finalizer_domains(errs, new);
+    }
+}
+
+/// Update rules that apply to every kind.
+pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
+    let path = Path::new("metadata");
+    if meta::is_being_deleted(old) {
+        let had = meta::finalizers(old);
+        let added: Vec<String> = meta::finalizers(new)
+            .into_iter()
+            .filter(|f| !had.contains(f))
+            .map(skiff_objects::quote::go_quote)
+            .collect();
+        if !added.is_empty() {
+            let detail = format!(
+                "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
+                added.join(", ")
+            );
+            errs.push(FieldError::forbidden(path.child("finalizers"), detail));
+        }
+    }
+
+    for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+        let before = meta::at(old, &["metadata", key]);
+        let after = meta::at(new, &["metadata", key]);
+        let set = |v: Option<&Value>| v.filter(|v| !v.is_null() && v.as_str() != Some("")).cloned();
+        if set(before) != set(after) {
+            errs.push(FieldError::invalid(path.child(key), after.cloned().unwrap_or(Value::Null), IMMUTABLE));
+        }
+    }
+
+    labels(errs, meta::labels(new), &path.child("labels"));
+    annotations(errs, meta::annotations(new), &path.child("annotations"));
+    owners(errs, new, &path.child("ownerReferences"));
+}
+
+pub(crate) fn labels(errs: &mut Errors, labels: Option<&Map>, path: &Path) {
+    let mut all: Vec<(&String, &Value)> = labels.into_iter().flatten().collect();
+    all.sort_by_key(|(key, _)| *key);
+    for (key, value) in all {
+        invalid_all(errs, path, key.clone(), names::qualified_name(key));
+        let value = value.as_str().unwrap_or_default();
+        invalid_all(errs, path, value, names::label_value(value));
+    }
+}
+
+pub(crate) fn annotations(errs: &mut Errors, annotations: Option<&Map>, path: &Path) {
+    let mut size = 0;
+    let mut all: Vec<(&String, &Value)> = annotations.into_iter().flatten().collect();
+    all.sort_by_key(|(key, _)| *key);
+    for (key, value) in all {
+        invalid_all(errs, path, key.clone(), names::qualified_name(&key.to_lowercase()));
+        size += key.len() + value.as_str().map_or(0, str::len);
+    }
+    if size > ANNOTATIONS_MAX {
+        errs.push(FieldError::too_long(path, ANNOTATIONS_MAX));
+    }
+}
+
+fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
+    let all = meta::owner_references(obj);
+    let mut controller: Option<String> = None;
+    for owner in all {
+        let (group, version) = split_api_version(text(owner, "apiVersion"));
+        if version.is_empty() || text(owner, "apiVersion").matches('/').count() > 1 {
+            let detail = "version must not be empty";
+            errs.push(FieldError::invalid(path.child("apiVersion"), text(owner, "apiVersion"), detail));
+        }
+        for key in ["kind", "name", "uid"] {
+            if text(owner, key).is_empty() {
+                errs.push(FieldError::invalid(path.child(key), "", "must not be empty"));
+            }
+        }
+
+        if group.is_empty() && version == "v1" && text(owner, "kind") == "Event" {
+            let detail = "/v1, Kind=Event is disallowed from being an owner";
+            errs.push(FieldError::invalid(path, owner.clone(), detail));
+        }
+        if flag(owner, "controller") {
+            let name = format!("{}/{}", text(owner, "kind"), text(owner, "name"));
+            match &controller {
+                Some(first) => {
+                    let detail = format!(
+                        "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
+                    );
+                    invalid_among(errs, path, all, detail);
+                }
+                None => controller = Some(name),
+            }
+        }
+    }
+}
+
+fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
+    let all = meta::finalizers(obj);
+    for name in &all {
+        invalid_all(errs, path, *name, names::qualified_name(name));
+    }
+    if all.contains(&"orphan") && all.contains(&"foregroundDeletion") {
+        let detail = "finalizer orphan and foregroundDeletion cannot be both set";
+        errs.push(FieldError::invalid(path, skiff_json::json!(all), detail));
+    }
+}
+
+fn finalizer_domains(errs: &mut Errors, obj: &Value) {
+    let all = meta::finalizers(obj);
+    let path = Path::new("metadata.finalizers");
+    let (group, _) = split_api_version(meta::api_version(obj));
+    // Custom kinds have legacy finalizers without a domain, and so does CRD cleanup.
+    let requires_domain = crate::schema::is_builtin_group(group) && !ANY_FINALIZER.contains(&group);
+    for (i, name) in all.iter().enumerate().filter(|_| requires_domain) {
+        if !name.contains('/') && !STANDARD_FINALIZERS.contains(name) {
+            let detail = "name is neither a standard finalizer name nor is it fully qualified";
+            errs.push(FieldError::invalid(path.index(i), *name, detail));
+        }
+    }
+}
+
+/// Validates an entry of a namespace's `spec.finalizers`.
+pub(crate) fn namespace_finalizer(errs: &mut Errors, name: &Value, path: &Path) {
+    let name = name.as_str().unwrap_or_default();
+    invalid_all(errs, path, name, names::qualified_name(name));
+    if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
+        let detail = "name is neither a standard finalizer name nor is it fully qualified";
+        errs.push(FieldError::invalid(path, name, detail));
+    }
+}
+
+/// For kinds whose name is derived from their spec, `generateName` must equal that name.
+pub(crate) fn fixed_prefix(errs: &mut Errors, obj: &Value, name: &str) {
+    let prefix = meta::generate_name(obj);
+    if !prefix.is_empty() && prefix != name {
+        errs.push(FieldError::invalid("metadata.generateName", prefix, format!("must be {name:?} or empty")));
+    }
+}

@@ -1,0 +1,111 @@
+//! Numeric constraints of CRD schemas: bounds, multiples and format ranges.
+
+use super::Type;
+use crate::field_error::FieldError;
+use skiff_json::{Number, Value};
+
+/// The constraints on a number.
+#[derive(Debug)]
+pub(super) struct Numbers {
+    kind: Option<Type>,
+    /// `int32`, `uint32`, and so on. Empty for the widest format of the type.
+    format: Box<str>,
+    minimum: Option<(Number, bool)>,
+    maximum: Option<(Number, bool)>,
+    multiple_of: Option<Number>,
+}
+
+impl Numbers {
+    /// Returns `None` if the schema is not numeric.
+    pub fn read(schema: &Value, kind: Option<Type>) -> Option<Numbers> {
+        let number = |key: &str| schema.get(key).and_then(Value::as_number).cloned();
+        let bound = |key: &str, exclusive: &str| number(key).map(|n| (n, super::flag(schema, exclusive)));
+        let all = Numbers {
+            kind,
+            format: super::text(schema, "format").into(),
+            minimum: bound("minimum", "exclusiveMinimum"),
+            maximum: bound("maximum", "exclusiveMaximum"),
+            multiple_of: number("multipleOf"),
+        };
+        let bounds = all.minimum.is_some() || all.maximum.is_some() || all.multiple_of.is_some();
+        (bounds || matches!(kind, Some(Type::Integer | Type::Number))).then_some(all)
+    }
+
+    /// Appends validation errors for `number` at `path`.
+    pub fn check(&self, number: &Number, path: &str, errs: &mut Vec<FieldError>) {
+        self.fits(number, "Checked", path, errs);
+        let invalid = |requirement: String| {
+            FieldError::invalid(path, number.clone(), format!("{path} in body should be {requirement}"))
+        };
+
+        if let Some(factor) = &self.multiple_of {
+            self.fits(factor, "MultipleOf", path, errs);
+            if !is_multiple(number, factor) {
+                errs.push(invalid(format!("a multiple of {factor}")));
+            }
+        }
+        if let Some((max, exclusive)) = &self.maximum {
+            self.fits(max, "Maximum boundary", path, errs);
+            match compare(number, max) {
+                std::cmp::Ordering::Greater if !exclusive => errs.push(invalid(format!("less than or equal to {max}"))),
+                std::cmp::Ordering::Less => {}
+                _ if *exclusive => errs.push(invalid(format!("less than {max}"))),
+                _ => {}
+            }
+        }
+        if let Some((min, exclusive)) = &self.minimum {
+            self.fits(min, "Minimum boundary", path, errs);
+            match compare(number, min) {
+                std::cmp::Ordering::Less if !exclusive => errs.push(invalid(format!("greater than or equal to {min}"))),
+                std::cmp::Ordering::Greater => {}
+                _ if *exclusive => errs.push(invalid(format!("greater than {min}"))),
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks that a number is in range for the type and format. As upstream, this also applies to the schema's own
+    /// bounds.
+    fn fits(&self, number: &Number, what: &str, path: &str, errs: &mut Vec<FieldError>) {
+        let Some(kind) = self.kind else { return };
+        let integer = as_integer(number);
+        let (fits, format) = match (kind, &*self.format) {
+            (Type::Integer, "int32") => (integer.is_some_and(|n| i32::try_from(n).is_ok()), "with format int32"),
+            (Type::Integer, "uint32") => (integer.is_some_and(|n| u32::try_from(n).is_ok()), "with format uint32"),
+            (Type::Integer, "uint64") => (integer.is_some_and(|n| u64::try_from(n).is_ok()), "with format uint64"),
+            (Type::Integer, "int64") => (integer.is_some_and(|n| i64::try_from(n).is_ok()), "with format int64"),
+            (Type::Integer, _) => (integer.is_some_and(|n| i64::try_from(n).is_ok()), "(default format)"),
+            (_, "float") => (number.as_f64().is_some_and(|n| n.abs() <= f64::from(f32::MAX)), "with format float"),
+            _ => (true, ""),
+        };
+        if !fits {
+            let detail = format!("{what} value must be of type {} {format} in {path}", kind.name());
+            errs.push(FieldError::invalid("<nil>", "", detail));
+        }
+    }
+}
+
+/// The number as an integer, or `None` if it has a fractional part. `2.0` is 2.
+pub(super) fn as_integer(number: &Number) -> Option<i128> {
+    let float = || number.as_f64().filter(|n| n.fract() == 0.0 && n.abs() < 1e30);
+    #[expect(clippy::cast_possible_truncation, reason = "the value is an integer far below the maximum")]
+    number.as_i128().or_else(|| float().map(|n| n as i128))
+}
+
+fn compare(a: &Number, b: &Number) -> std::cmp::Ordering {
+    match (as_integer(a), as_integer(b)) {
+        (Some(a), Some(b)) => a.cmp(&b),
+        _ => a.as_f64().unwrap_or(f64::NAN).total_cmp(&b.as_f64().unwrap_or(f64::NAN)),
+    }
+}
+
+fn is_multiple(number: &Number, factor: &Number) -> bool {
+    match (as_integer(number), as_integer(factor)) {
+        (_, Some(0)) => true,
+        (Some(number), Some(factor)) => number % factor == 0,
+        _ => number.as_f64().zip(factor.as_f64()).is_some_and(|(number, factor)| {
+            let quotient = number / factor;
+            (quotient - quotient.round()).abs() < 1e-9
+        }),
+    }
+}

@@ -1,0 +1,219 @@
+//! CRD conversion webhooks (`spec.conversion.strategy: Webhook`): building requests and validating responses.
+//!
+//! Source: Kubernetes API reference, `ConversionReview`; documentation, "Versions in CustomResourceDefinitions",
+//! "Webhook conversion".
+
+use super::definition::Definition;
+use crate::common::check::{Errors, Path};
+use crate::common::metadata;
+use crate::field_error::FieldError;
+use crate::webhook::{WebhookEndpoint, check_review};
+use skiff_json::{Map, Value, json};
+use skiff_objects::api_version::api_version;
+use skiff_types::meta;
+
+skiff_types::message_error! {
+    /// A conversion webhook's response that failed or is not valid.
+    InvalidConversion
+}
+
+const GROUP: &str = "apiextensions.k8s.io";
+
+/// The conversion webhook of a CRD.
+#[derive(Clone, Debug)]
+pub struct Conversion {
+    /// The webhook's endpoint, or the reason that it is invalid.
+    pub endpoint: Result<WebhookEndpoint, String>,
+    /// The `ConversionReview` version that it supports.
+    review_version: &'static str,
+}
+
+impl Conversion {
+    /// Returns `None` unless the strategy is `Webhook`.
+    pub fn of(definition: &Definition) -> Option<Conversion> {
+        let conversion = &definition.spec.conversion;
+        if conversion.strategy != "Webhook" {
+            return None;
+        }
+        let supported = |version: &String| ["v1", "v1beta1"].into_iter().find(|known| version == known);
+        Some(Conversion {
+            endpoint: WebhookEndpoint::read(&conversion.webhook.client_config).map_err(String::from),
+            review_version: conversion.webhook.conversion_review_versions.iter().find_map(supported).unwrap_or("v1"),
+        })
+    }
+
+    /// Builds the `ConversionReview` request for `objects`.
+    pub fn build_request(&self, uid: &str, desired: &str, objects: &[Value]) -> Value {
+        json!({
+            "kind": "ConversionReview",
+            "apiVersion": api_version(GROUP, self.review_version),
+            "request": {"uid": uid, "desiredAPIVersion": desired, "objects": objects},
+        })
+    }
+
+    /// Returns the converted objects from a response, in request order.
+    ///
+    /// # Errors
+    /// Returns the reason that the response is unusable. [`failed`] adds the prefix.
+    pub fn parse_response(
+        &self,
+        uid: &str,
+        desired: &str,
+        sent: &[Value],
+        body: &[u8],
+    ) -> Result<Vec<Value>, InvalidConversion> {
+        let review: Value = skiff_json::from_slice(body).map_err(|reason| format!("failed: {reason}"))?;
+        let converted = self.converted(uid, review).map_err(|reason| format!("failed: {reason}"))?;
+        if converted.len() != sent.len() {
+            return Err(format!("returned {} objects, expected {}", converted.len(), sent.len()).into());
+        }
+        let checked = sent.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
+            let checked = checked(original, converted, desired);
+            checked.map_err(|reason| format!("returned invalid converted object at index {index}: {reason}"))
+        });
+        Ok(checked.collect::<Result<_, String>>()?)
+    }
+
+    fn converted(&self, uid: &str, mut review: Value) -> Result<Vec<Value>, String> {
+        check_review(&review, &api_version(GROUP, self.review_version), "ConversionReview")?;
+        let response =
+            review.get_mut("response").filter(|response| response.is_object()).ok_or("no response provided")?;
+        let returned = meta::str_at(response, &["uid"]);
+        if returned != uid {
+            return Err(format!("expected response.uid={uid:?}, got {returned:?}"));
+        }
+        match (meta::str_at(response, &["result", "status"]), meta::str_at(response, &["result", "message"])) {
+            ("Success", _) => {}
+            (status, "") => return Err(format!("response.result.status was '{status}', not 'Success'")),
+            (_, message) => return Err(message.into()),
+        }
+        match response.get_mut("convertedObjects").map(Value::take) {
+            Some(Value::Array(objects)) => Ok(objects),
+            _ => Ok(Vec::new()),
+        }
+    }
+}
+
+/// The error message for a failed conversion of `object`. `reason` comes from [`Conversion::parse_response`].
+pub fn failed(object: &Value, reason: &str) -> String {
+    format!("conversion webhook for {}, Kind={} {reason}", meta::api_version(object), meta::kind(object))
+}
+
+/// Validates a converted object and restores the original metadata. A webhook may change only labels and annotations.
+fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Value, String> {
+    let found = meta::api_version(&converted);
+    if found != desired {
+        return Err(format!("invalid groupVersion (expected {desired}, received {found})"));
+    }
+    for (field, before, after) in [
+        ("kind", meta::kind(original), meta::kind(&converted)),
+        ("name", meta::name(original), meta::name(&converted)),
+        ("namespace", meta::namespace(original), meta::namespace(&converted)),
+        ("UID", meta::uid(original), meta::uid(&converted)),
+    ] {
+        if before != after {
+            return Err(format!("must have the same {field}: {before} != {after}"));
+        }
+    }
+
+    let returned =
+        converted.get("metadata").and_then(Value::as_object).ok_or("missing metadata in converted object")?;
+    let mut metadata = original.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
+    for key in ["labels", "annotations"] {
+        match returned.get(key).filter(|map| !map.is_null()) {
+            None => drop(metadata.shift_remove(key)),
+            Some(map) => {
+                let map = map.as_object().ok_or_else(|| format!("invalid metadata.{key} in converted object"))?;
+                if metadata.get(key).and_then(Value::as_object) != Some(map) {
+                    check_map(key, map)?;
+                }
+                metadata.insert(key.into(), Value::Object(map.clone()));
+            }
+        }
+    }
+
+    converted["metadata"] = Value::Object(metadata);
+    Ok(converted)
+}
+
+fn check_map(key: &str, map: &Map) -> Result<(), String> {
+    if let Some((name, _)) = map.iter().find(|(_, value)| !value.is_string()) {
+        return Err(format!("metadata.{key}[{name}] must be a string"));
+    }
+    let mut errors = Errors::new();
+    let path = Path::new("metadata").child(key);
+    match key {
+        "labels" => metadata::labels(&mut errors, Some(map), &path),
+        _ => metadata::annotations(&mut errors, Some(map), &path),
+    }
+    crate::status::aggregate(errors.iter().map(FieldError::to_string)).map_or(Ok(()), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn conversion() -> Conversion {
+        let definition = json!({"spec": {"group": "sea.io", "versions": [{"name": "v1", "storage": true}], "conversion": {"strategy": "Webhook",
+            "webhook": {"clientConfig": {"url": "https://a.example/"}, "conversionReviewVersions": ["v9", "v1"]}}}});
+        Conversion::of(&Definition::read(definition.to_string().as_bytes()).unwrap()).expect("a webhook converts")
+    }
+
+    fn ship(version: &str, metadata: Value) -> Value {
+        json!({"apiVersion": format!("sea.io/{version}"), "kind": "Ship", "metadata": metadata})
+    }
+
+    #[test]
+    fn validates_converted_objects() {
+        let conversion = conversion();
+        let sent = [ship("v1", json!({"name": "a", "uid": "1", "generation": 3, "labels": {"x": "y"}}))];
+        let check = |converted: Value, expect: Result<Value, &str>| {
+            let result = json!({"status": "Success"});
+            let response = json!({"uid": "u", "result": result, "convertedObjects": converted});
+            let review =
+                json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "response": response});
+            let found = conversion.parse_response("u", "sea.io/v2", &sent, review.to_string().as_bytes());
+            let found = found.as_ref().map(|objects| &objects[0]["metadata"]).map_err(|error| error.0.as_str());
+            assert_eq!(found, expect.as_ref().map_err(|reason| *reason), "{converted}");
+        };
+        let same = json!({"name": "a", "uid": "1"});
+        check(json!([ship("v2", same.clone())]), Ok(json!({"name": "a", "uid": "1", "generation": 3})));
+        let labelled = json!({"name": "a", "uid": "1", "generation": 9, "labels": {"k": "v"}, "finalizers": ["x/y"]});
+        check(
+            json!([ship("v2", labelled)]),
+            Ok(json!({"name": "a", "uid": "1", "generation": 3, "labels": {"k": "v"}})),
+        );
+        let at = "returned invalid converted object at index 0:";
+        check(json!([]), Err("returned 0 objects, expected 1"));
+        check(
+            json!([ship("v1", same)]),
+            Err(&format!("{at} invalid groupVersion (expected sea.io/v2, received sea.io/v1)")),
+        );
+        check(
+            json!([ship("v2", json!({"name": "b", "uid": "1"}))]),
+            Err(&format!("{at} must have the same name: a != b")),
+        );
+        check(json!([ship("v2", json!({"name": "a"}))]), Err(&format!("{at} must have the same UID: 1 != ")));
+        let odd = json!({"name": "a", "uid": "1", "labels": {"k": 1}});
+        check(json!([ship("v2", odd)]), Err(&format!("{at} metadata.labels[k] must be a string")));
+    }
+
+    #[test]
+    fn rejects_malformed_responses() {
+        let conversion = conversion();
+        let check = |response: Value, expect: &str| {
+            let review =
+                json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "response": response});
+            let found = conversion.parse_response("u", "sea.io/v2", &[], review.to_string().as_bytes());
+            assert_eq!(found, Err(format!("failed: {expect}").into()), "{response}");
+        };
+        check(Value::Null, "no response provided");
+        check(json!({"uid": "x"}), "expected response.uid=\"u\", got \"x\"");
+        check(json!({"uid": "u"}), "response.result.status was '', not 'Success'");
+        check(json!({"uid": "u", "result": {"status": "Failure", "message": "no way"}}), "no way");
+        assert_eq!(
+            failed(&ship("v1", json!({})), "failed: x"),
+            "conversion webhook for sea.io/v1, Kind=Ship failed: x"
+        );
+    }
+}
