@@ -183,7 +183,9 @@ impl Client {
         let decision = authorize::decide(&self.state.authorizer, &self.user, &attributes).await?;
         audit.set_decision(&decision);
         authorize::enforce(decision, &self.user, &attributes)?;
-        let (user, agent, fence) = (self.user.clone(), self.agent.clone(), self.fence);
+        let user = self.user.clone();
+        let agent = self.agent.clone();
+        let fence = self.fence;
         let mut call: Call =
             dispatch::call(self.state.kinds(), RequestParts { user, info, query, body, agent, fence })?;
         audit.capture_request(&mut call);

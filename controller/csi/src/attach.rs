@@ -67,7 +67,8 @@ pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
     for Disk { desired, attached } in disks(world).into_values() {
         let mut holder = attached.keys().next().copied();
         for (&node, &(volume, pod)) in desired.iter().filter(|(node, _)| !attached.contains_key(*node)) {
-            let (name, holder) = (volume.driven.name, *holder.get_or_insert(node));
+            let name = volume.driven.name;
+            let holder = *holder.get_or_insert(node);
             // Its detach needs no call to the driver, so it is over in a moment.
             let is_released = !desired.contains_key(holder) && !may_use(world, holder, &volume.driven.unique_name());
             if is_released && volume.driver() == skiff_types::replicated::DRIVER {
@@ -97,11 +98,13 @@ pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
 }
 
 fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node: &str) -> Option<Work> {
-    let (driver, source) = (volume.driver(), volume.driven.source);
+    let driver = volume.driver();
+    let source = volume.driven.source;
     if meta::bool_at(&attachment.json, &["status", "attached"]) || !world.serves(driver) {
         return None;
     }
-    let (about, finalizer) = (attachment.identity.clone(), finalizer(driver));
+    let about = attachment.identity.clone();
+    let finalizer = finalizer(driver);
     if !has_finalizer(volume.identity, &finalizer) && !volume.identity.deleting {
         return Some(Work::Write(add_finalizer(volume.identity, &finalizer, json!({}))));
     }
@@ -136,7 +139,8 @@ fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node:
 /// Usage is checked both before and after deleting the attachment, because the node may start using the volume in
 /// between.
 fn detach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node: &str) -> Option<Work> {
-    let (driver, about) = (volume.driver(), attachment.identity.clone());
+    let driver = volume.driver();
+    let about = attachment.identity.clone();
     if may_use(world, node, &volume.driven.unique_name()) {
         return None;
     }

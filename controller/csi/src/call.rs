@@ -82,7 +82,8 @@ fn log_request(driver: &str, node: &str, request: &Request) {
 
 async fn connect_controller(dial: &Dial, node: &str, driver: &str) -> Result<Controller, String> {
     let channel = dial(node.into(), driver.into()).await?;
-    let (mut identity, mut client) = (IdentityClient::new(channel.clone()), ControllerClient::new(channel));
+    let mut identity = IdentityClient::new(channel.clone());
+    let mut client = ControllerClient::new(channel);
     let plugin = call_driver("GetPluginCapabilities", identity.get_plugin_capabilities(Nothing {})).await?;
     let service = match plugin.has(CONTROLLER_SERVICE) {
         true => call_driver("ControllerGetCapabilities", client.controller_get_capabilities(Nothing {})).await?,
@@ -105,7 +106,8 @@ impl Controller {
         secrets: StringMap,
         is_taken: IsTaken<'_>,
     ) -> Result<DriverResponse, DriverError> {
-        let (mut response, counts_writers) = (DriverResponse::default(), self.service.has(SINGLE_NODE_MULTI_WRITER));
+        let mut response = DriverResponse::default();
+        let counts_writers = self.service.has(SINGLE_NODE_MULTI_WRITER);
         match request {
             Request::Create(mut request) => {
                 request.secrets = secrets;

@@ -48,7 +48,8 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
         volume_capability: Some(volume.driven.capability()),
     });
     let secret = secret_key(&volume.driven.source.controller_expand_secret_ref);
-    let (claim, object) = (about.clone(), volume.identity.clone());
+    let claim = about.clone();
+    let object = volume.identity.clone();
     let status = status.clone();
     let work = world.call(volume.driver(), Near::Volume(volume.object), secret, request).then(move |response| {
         let response = match response {

@@ -90,7 +90,8 @@ fn provision_work(
         annotations: claim.metadata.annotations.clone().unwrap_or_default(),
     };
     let used = |mode: &String| {
-        let (volume_mode, mount_options) = (spec.volume_mode.clone(), class.mount_options.clone());
+        let volume_mode = spec.volume_mode.clone();
+        let mount_options = class.mount_options.clone();
         let access_modes = Some(vec![mode.clone()]);
         let like = PersistentVolumeSpec { access_modes, volume_mode, mount_options, ..Default::default() };
         capability(&like, parameters.reserved("fstype"))
@@ -106,7 +107,8 @@ fn provision_work(
         volume_content_source: source(world, &about.key.namespace, &spec, driver, required_bytes)?,
         accessibility_requirements: topology::required(world, class, node, &about.uid)?,
     };
-    let (object, about) = (volume(about, &spec, class, &parameters)?, about.clone());
+    let object = volume(about, &spec, class, &parameters)?;
+    let about = about.clone();
     let is_unwanted = about.deleting || volume_name(claim).is_some();
     let near = node.map_or(Near::Anywhere, Near::Node);
     let call = world.call(driver, near, parameters.secret("provisioner")?, Request::Create(request));
@@ -170,7 +172,8 @@ fn source(
     required_bytes: i64,
 ) -> Result<Option<VolumeContentSource>, String> {
     let named = data_source(spec);
-    let (kind, key) = (meta::str_at(&named, &["kind"]), Key::new(namespace, meta::str_at(&named, &["name"])));
+    let kind = meta::str_at(&named, &["kind"]);
+    let key = Key::new(namespace, meta::str_at(&named, &["name"]));
     if !["", namespace].contains(&meta::str_at(&named, &["namespace"])) {
         return Err("a dataSource must be in the claim's own namespace".into());
     }

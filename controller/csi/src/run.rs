@@ -80,7 +80,8 @@ pub async fn run(leading: LeaderContext, dial: Dial) -> TaskResult {
     let client = leading.api.client(UserInfo::service_account("kube-system", ACCOUNT, "")).fenced(leading.term);
     let mut task = Task { executor: Executor { leading, client, dial }, last: HashMap::new(), running: JoinSet::new() };
     loop {
-        let (begun, view) = (Instant::now(), task.executor.leading.view.read());
+        let begun = Instant::now();
+        let view = task.executor.leading.view.read();
         let mut due = task.start_due_jobs(&view);
         let has_drivers =
             !view.csi_nodes.is_empty() || view.persistent_volumes.values().any(|one| CsiVolume::of(one).is_some());
@@ -111,14 +112,16 @@ fn concerns(change: &Change, has_drivers: bool) -> bool {
 impl Task {
     /// Starts the jobs that are ready, and returns when to run the next pass.
     fn start_due_jobs(&mut self, view: &View) -> Instant {
-        let (now, liveness) = (Instant::now(), self.executor.leading.liveness.borrow().clone());
+        let now = Instant::now();
+        let liveness = self.executor.leading.liveness.borrow().clone();
         let jobs = jobs(&CsiState { view, liveness: &liveness });
         let is_seen = |last: &LastJob| last.revision.is_some_and(|revision| revision <= view.revision);
         let open: HashSet<_> = jobs.iter().map(|job| job.about.uid.clone()).collect();
         self.last.retain(|uid, last| !is_seen(last) || open.contains(uid));
         let mut due = now + BACKOFF_MAX;
         for job in jobs {
-            let (uid, sort) = (job.about.uid.clone(), (job.reason, discriminant(&job.work), job.about.deleting));
+            let uid = job.about.uid.clone();
+            let sort = (job.reason, discriminant(&job.work), job.about.deleting);
             let driver = if let Work::Call(call, _) = &job.work { Some(call.driver.clone()) } else { None };
             let (backoff, not_before) = match self.last.get(&uid) {
                 Some(last) if last.revision.is_none() => continue,
@@ -228,7 +231,8 @@ impl Executor {
     }
 
     async fn record_event(&self, about: &Identity, warning: bool, reason: &'static str, message: String) {
-        let (resource, key) = (Resource::clone(&about.resource), Key::clone(&about.key));
+        let resource = Resource::clone(&about.resource);
+        let key = Key::clone(&about.key);
         let Some(kind) = self.leading.api.kinds().now().stored(&resource.group, &resource.plural) else { return };
         let note = EventNote {
             resource,

@@ -22,7 +22,8 @@ const DEFAULT_MARK: &str = "snapshot.storage.kubernetes.io/is-default-class";
 const NODE: &str = "skiff.dev/snapshot-node";
 
 pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
-    let (snapshots, contents) = (world.view.snapshots.values(), world.view.snapshot_contents.values());
+    let snapshots = world.view.snapshots.values();
+    let contents = world.view.snapshot_contents.values();
     let snapshots = snapshots.filter_map(|one| Some(snapshot(world, one)?.about(&one.identity, "SnapshotFailed")));
     let contents = contents.filter_map(|one| Some(content(world, one)?.about(&one.identity, "SnapshotFailed")));
     snapshots.chain(contents).collect()
@@ -90,12 +91,14 @@ fn snapshot_status(content: &Value) -> Value {
 
 fn parameters(class: &Value, content: &str, snapshot: &Value) -> Parameters {
     let key = Key::new(meta::str_at(snapshot, &["namespace"]), meta::str_at(snapshot, &["name"]));
-    let (created, requester) = (("volumesnapshotcontent", content.into()), ("volumesnapshot", key));
+    let created = ("volumesnapshotcontent", content.into());
+    let requester = ("volumesnapshot", key);
     Parameters { all: string_map(&class["parameters"]), created, requester, annotations: StringMap::new() }
 }
 
 fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Volume<'_>) -> Result<Value, String> {
-    let (driver, named) = (volume.driver(), snapshot["spec"]["volumeSnapshotClassName"].as_str());
+    let driver = volume.driver();
+    let named = snapshot["spec"]["volumeSnapshotClassName"].as_str();
     let is_meant = |class: &&Value| {
         let is_default = meta::annotation(class, DEFAULT_MARK) == Some("true");
         class["driver"] == driver && named.map_or(is_default, |name| name == meta::name(class))
@@ -124,8 +127,10 @@ fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Vol
 }
 
 fn content(world: &CsiState<'_>, Document { identity, json }: &Document) -> Option<Work> {
-    let (about, spec) = (identity.clone(), &json["spec"]);
-    let (driver, snapshot) = (meta::str_at(spec, &["driver"]), &spec["volumeSnapshotRef"]);
+    let about = identity.clone();
+    let spec = &json["spec"];
+    let driver = meta::str_at(spec, &["driver"]);
+    let snapshot = &spec["volumeSnapshotRef"];
     let is_deleting =
         about.deleting && world.view.identity(meta::str_at(snapshot, &["uid"])).is_none_or(|one| one.deleting);
     if !is_deleting && json["status"]["readyToUse"] == true || !world.serves(driver) {

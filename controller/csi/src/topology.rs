@@ -34,7 +34,8 @@ pub fn required(
 }
 
 fn place(world: &CsiState<'_>, node: &str, driver: &str) -> Option<StringMap> {
-    let (keys, mut labels) = (meta::list_at(world.entry(node, driver)?, &["topologyKeys"]), world.labels(node));
+    let keys = meta::list_at(world.entry(node, driver)?, &["topologyKeys"]);
+    let mut labels = world.labels(node);
     keys.iter().map(|key| labels.remove_entry(key.as_str()?)).collect()
 }
 

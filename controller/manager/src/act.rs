@@ -46,7 +46,8 @@ impl WriteContext {
 
 /// Executes a key's plan. Actions on one object run in order, and different objects run concurrently.
 pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions: &'a [Action]) -> Outcome {
-    let (leading, name) = (&*writing.leading, writing.controller.name());
+    let leading = &*writing.leading;
+    let name = writing.controller.name();
     let lines = skiff_reconcile::chains(actions);
     let (pod_creates, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| creates_pod(line));
     let write = |line: Vec<&'a Action>| async move {
@@ -61,7 +62,9 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
     pod_creates.rotate_left(first);
     // Run deletions concurrently, because they free capacity for the new pods.
     let (written, made) = tokio::join!(join_all(others.into_iter().map(write)), slow_start(pod_creates));
-    let (mut revision, mut failure, mut rejection) = (0, None, None);
+    let mut revision = 0;
+    let mut failure = None;
+    let mut rejection = None;
     for result in written.into_iter().chain(made) {
         match result {
             Ok(written) => revision = written.max(revision),
@@ -109,7 +112,8 @@ fn creates_pod(line: &[&Action]) -> bool {
 
 /// Slow start: runs one write, then batches that grow eightfold. After a failure, the rest is left to the next plan.
 async fn slow_start<T, E>(mut writes: Vec<impl Future<Output = Result<T, E>>>) -> Vec<Result<T, E>> {
-    let (mut results, mut size) = (Vec::with_capacity(writes.len()), 1);
+    let mut results = Vec::with_capacity(writes.len());
+    let mut size = 1;
     while !writes.is_empty() && results.iter().all(Result::is_ok) {
         let rest = writes.split_off(size.min(writes.len()));
         results.extend(join_all(std::mem::replace(&mut writes, rest)).await);
@@ -120,7 +124,8 @@ async fn slow_start<T, E>(mut writes: Vec<impl Future<Output = Result<T, E>>>) -
 
 /// Reports on the owner why an object cannot be created. If that fails, it is retried with the next rejection.
 async fn report_rejection(writing: &WriteContext, key: &Key, why: &str) -> u64 {
-    let (leading, name) = (&*writing.leading, writing.controller.name());
+    let leading = &*writing.leading;
+    let name = writing.controller.name();
     let mut revision = 0;
     for action in rejection_actions(writing, key, why) {
         match act(leading, &action, name).await {
@@ -136,7 +141,8 @@ async fn report_rejection(writing: &WriteContext, key: &Key, why: &str) -> u64 {
 
 /// The controller's actions for reporting a rejection.
 fn rejection_actions(writing: &WriteContext, key: &Key, why: &str) -> Vec<Action> {
-    let (leading, controller) = (&writing.leading, writing.controller);
+    let leading = &writing.leading;
+    let controller = writing.controller;
     let liveness = leading.liveness.borrow().clone();
     let actions = supervise::catch_panic(controller.name(), key, || {
         let view = leading.view.read();
@@ -205,7 +211,8 @@ async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u
         }
         Action::Conditions { object, conditions } => {
             let Identity { resource, key, .. } = &**object;
-            let (kind, patch) = (kind(leading, resource)?, status_patch(object, conditions));
+            let kind = kind(leading, resource)?;
+            let patch = status_patch(object, conditions);
             client.patch(&kind, &key.namespace, &key.name, "status", PatchType::Strategic, &patch).await
         }
         Action::Sign { object, patch, account, account_uid } => {

@@ -12,7 +12,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(leading: LeaderContext) -> TaskResult {
     let mut revision = leading.view.revision.clone();
-    let (mut active, mut at) = (BTreeSet::new(), Instant::now());
+    let mut active = BTreeSet::new();
+    let mut at = Instant::now();
     loop {
         let needed = skiff_reconcile::queries(&leading.view.read(), &leading.api.usage());
         if needed != active || !needed.is_empty() && at.elapsed() >= REFRESH_INTERVAL {

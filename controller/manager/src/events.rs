@@ -88,7 +88,8 @@ async fn write(client: &Client, note: &EventNote, source: &str, correlated: Corr
 /// Creates a `v1` Event, or increments the count of the existing event with that name. Failures are not retried.
 pub async fn write_event(client: &Client, event: Value) {
     let Some(events) = kinds::by_resource("", "v1", "events") else { return };
-    let (namespace, name) = (meta::namespace(&event).to_owned(), meta::name(&event).to_owned());
+    let namespace = meta::namespace(&event).to_owned();
+    let name = meta::name(&event).to_owned();
     if meta::i64_at(&event, &["count"]).is_some_and(|count| count > 1) {
         let patch =
             json!({"count": event["count"], "lastTimestamp": event["lastTimestamp"], "message": event["message"]});

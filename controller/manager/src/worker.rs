@@ -43,7 +43,8 @@ impl Work {
     /// Executes the writes. A panic counts as a failure with an unknown outcome, and the key is planned again from the
     /// latest state.
     pub async fn execute(&self) -> Outcome {
-        let (name, key) = (self.writing.controller.name(), &self.key);
+        let name = self.writing.controller.name();
+        let key = &self.key;
         let writes =
             execute_plan(&self.writing, key, &self.actions).instrument(tracing::debug_span!("reconcile", %key));
         let outcome = supervise::catch_panic_async(name, key, writes).await;
@@ -80,7 +81,8 @@ impl Worker {
         if relevant.peek().is_none() {
             return Ok(());
         }
-        let (now, view) = (self.now(), self.writing.leading.view.read());
+        let now = self.now();
+        let view = self.writing.leading.view.read();
         let mut result = Ok(());
         for change in relevant {
             match supervise::catch_panic(controller.name(), &change.key, || controller.keys(&view, change)) {
@@ -96,7 +98,8 @@ impl Worker {
     /// # Errors
     /// The keys could not be listed.
     pub fn resync_all(&mut self) -> Result<(), NeedsResync> {
-        let (controller, now) = (self.writing.controller, self.now());
+        let controller = self.writing.controller;
+        let now = self.now();
         let view = self.writing.leading.view.read();
         let all = supervise::catch_panic(controller.name(), &"all keys", || controller.all(&view))
             .map_err(|_| NeedsResync)?;
@@ -108,7 +111,8 @@ impl Worker {
     pub fn plan(&mut self) -> (Vec<Work>, bool) {
         let mut work = Vec::new();
         let leading = self.writing.leading.clone();
-        let (view, usage) = (leading.view.read(), leading.api.usage());
+        let view = leading.view.read();
+        let usage = leading.api.usage();
         // Read liveness after the view. A recovered node gets a fencing lease only once the view shows it untainted
         // (`skiff_fleet::Renewals`), so no node counted as lost here holds one.
         let liveness = leading.liveness.borrow().clone();

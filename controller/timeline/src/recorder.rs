@@ -166,7 +166,8 @@ impl Recorder {
     pub fn tick(&mut self, at: &Observation<'_>, traffic: &TrafficSource<'_>) -> Vec<Write> {
         for (id, covered_ms) in self.open.clone() {
             let Some(incident) = self.incidents.get_mut(&id) else { continue };
-            let (end_ms, traffic_end_ms) = (incident.end_ms, incident.traffic_end_ms());
+            let end_ms = incident.end_ms;
+            let traffic_end_ms = incident.traffic_end_ms();
             let node = (incident.r#type == IncidentType::Failover && end_ms.is_none()).then(|| incident.name.clone());
             let has_counts = !incident.awaits_traffic(at.now_ms);
             if has_counts && covered_ms != traffic_end_ms {
@@ -273,7 +274,8 @@ impl Recorder {
     }
 
     fn slice_changed(&mut self, key: &Key, at: &Observation<'_>) {
-        let (mut slice, mut changed) = (None, Vec::new());
+        let mut slice = None;
+        let mut changed = Vec::new();
         for tracker in self.trackers.get_mut(&key.namespace).into_iter().flatten().filter(|t| t.awaits_endpoints()) {
             let decode = || skiff_json::from_slice::<Slice>(&at.view.endpoint_slices.get(key)?.json()).ok();
             let Some(slice) = slice.get_or_insert_with(decode) else { return };
@@ -293,7 +295,8 @@ impl Recorder {
     }
 
     fn workload_changed(&mut self, rollout: &Rollout<'_>, now_ms: i64) {
-        let (uid, generation) = (rollout.uid(), rollout.metadata.generation);
+        let uid = rollout.uid();
+        let generation = rollout.metadata.generation;
         let namespace = rollout.metadata.namespace.as_deref().unwrap_or_default();
         let known = self.templates.get(uid).copied();
         if known.is_none_or(|(known, _)| known != generation) {
@@ -325,7 +328,8 @@ impl Recorder {
     }
 
     fn begin_rollout(&mut self, rollout: &Rollout<'_>, namespace: &str, cause: Option<String>, now_ms: i64) {
-        let (uid, incidents) = (rollout.uid(), &self.incidents);
+        let uid = rollout.uid();
+        let incidents = &self.incidents;
         // The pods from now on are not those of an earlier rollout.
         let is_rollout = |id: &String| incidents.get(id).is_some_and(|one| one.r#type == IncidentType::Rollout);
         let trackers = self.trackers.get_mut(namespace).into_iter();
@@ -333,7 +337,8 @@ impl Recorder {
         if !rollout.is_rolling {
             return;
         }
-        let (kind, name) = (rollout.kind.to_owned(), rollout.metadata.name.clone().unwrap_or_default());
+        let kind = rollout.kind.to_owned();
+        let name = rollout.metadata.name.clone().unwrap_or_default();
         let namespace = namespace.to_owned();
         let workload = Workload {
             uid: uid.to_owned(),
@@ -398,7 +403,9 @@ impl Recorder {
         for (key, pod) in at.view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting()) {
             let (kind, name, uid) = workload_of(at.view, &pod.identity);
             if found.len() < WORKLOADS_MAX && found.iter().all(|(workload, _)| workload.uid != uid) {
-                let (kind, namespace, name) = (kind.into(), key.namespace.clone(), name.into());
+                let kind = kind.into();
+                let namespace = key.namespace.clone();
+                let name = name.into();
                 let workload = Workload { uid: uid.into(), kind, namespace, name, ..Workload::default() };
                 found.push((workload, Tracker::new(&id, uid)));
             }

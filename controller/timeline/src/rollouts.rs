@@ -56,7 +56,8 @@ fn count(number: Option<i32>) -> u32 {
 }
 
 fn deployment(object: &Deployment) -> Option<Rollout<'_>> {
-    let (spec, metadata) = (object.spec.as_ref()?, &object.metadata);
+    let spec = object.spec.as_ref()?;
+    let metadata = &object.metadata;
     let replicas = count(spec.replicas.or(Some(1)));
     let is_complete = object.status.as_ref().is_some_and(|status| {
         let counts = [status.replicas, status.updated_replicas, status.available_replicas];
@@ -73,8 +74,10 @@ fn deployment(object: &Deployment) -> Option<Rollout<'_>> {
 }
 
 fn stateful_set(object: &StatefulSet) -> Option<Rollout<'_>> {
-    let (spec, metadata) = (object.spec.as_ref()?, &object.metadata);
-    let (all, strategy) = (count(spec.replicas.or(Some(1))), spec.update_strategy.as_ref());
+    let spec = object.spec.as_ref()?;
+    let metadata = &object.metadata;
+    let all = count(spec.replicas.or(Some(1)));
+    let strategy = spec.update_strategy.as_ref();
     let replicas = all.saturating_sub(count(strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition)));
     let is_complete = object.status.as_ref().is_some_and(|status| {
         let is_updated = count(status.updated_replicas) >= replicas && count(status.available_replicas) >= all;
@@ -85,7 +88,8 @@ fn stateful_set(object: &StatefulSet) -> Option<Rollout<'_>> {
 }
 
 fn daemon_set(object: &DaemonSet) -> Option<Rollout<'_>> {
-    let (spec, metadata) = (object.spec.as_ref()?, &object.metadata);
+    let spec = object.spec.as_ref()?;
+    let metadata = &object.metadata;
     let replicas = count(object.status.as_ref().map(|status| status.desired_number_scheduled));
     let is_complete = object.status.as_ref().is_some_and(|status| {
         let counts = [status.updated_number_scheduled, status.number_available];

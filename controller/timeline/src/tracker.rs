@@ -103,7 +103,8 @@ fn failure_of(pod: &Pod) -> Option<String> {
 
 impl Tracker {
     pub fn new(incident: &str, workload: &str) -> Tracker {
-        let (incident, workload) = (incident.to_owned(), workload.to_owned());
+        let incident = incident.to_owned();
+        let workload = workload.to_owned();
         Tracker { incident, workload, ..Tracker::default() }
     }
 
@@ -211,7 +212,8 @@ impl Tracker {
 
         let has_new_failure = incident.end_ms.is_none() && self.note_failure(&mut incident.workloads[index], pod);
         let Some(progress) = self.pods.get_mut(&after.uid) else { return has_new_failure };
-        let (workload, was) = (&mut incident.workloads[index], progress.next);
+        let workload = &mut incident.workloads[index];
+        let was = progress.next;
         // A node confirms a pod's lease as soon as it has mounted the volumes.
         let has_attached = was == Step::Start && pod.lease == Lease::Armed && self.attaching.remove(&after.uid);
         if has_attached && let Some(since_ms) = progress.since_ms.replace(now_ms) {
@@ -243,7 +245,8 @@ impl Tracker {
 
     /// Applies the endpoints of a slice, and returns whether the incident changed.
     pub fn slice_changed(&mut self, incident: &mut Incident, slice: &Slice, now_ms: i64) -> bool {
-        let (is_failover, end_ms) = (incident.r#type == IncidentType::Failover, incident.end_ms);
+        let is_failover = incident.r#type == IncidentType::Failover;
+        let end_ms = incident.end_ms;
         let Some(workload) = incident.workloads.iter_mut().find(|one| one.uid == self.workload) else { return false };
         let mut has_changed = false;
         for Endpoint { target_ref: Target { uid }, conditions } in slice.endpoints.iter().flatten() {

@@ -99,8 +99,8 @@ pub fn node_terms(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
 /// Restricts a term to nodes in one of a volume label's values (`a__b`), or without that label.
 fn within(term: &NodeSelectorTerm, key: &str, places: &str) -> [NodeSelectorTerm; 2] {
     [("In", Some(places.split("__").map(String::from).collect())), ("DoesNotExist", None)].map(|(operator, values)| {
-        let (mut term, one) =
-            (term.clone(), NodeSelectorRequirement { key: key.into(), operator: operator.into(), values });
+        let mut term = term.clone();
+        let one = NodeSelectorRequirement { key: key.into(), operator: operator.into(), values };
         term.match_expressions.get_or_insert_default().push(one);
         term
     })
@@ -203,7 +203,8 @@ impl View {
             let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
             let is_free = is_reserved.unwrap_or(matches!(phase, "Available" | "Pending"))
                 || skiff_types::bug!("volumes_given_twice");
-            let (is_reserved, is_there) = (is_reserved == Some(true), volume.metadata.deletion_timestamp.is_none());
+            let is_reserved = is_reserved == Some(true);
+            let is_there = volume.metadata.deletion_timestamp.is_none();
             let rank = (!is_reserved, storage(spec.capacity.as_ref()), volume.metadata.name.as_ref());
             (is_free && is_there && satisfies(volume, claim)).then_some((rank, volume))
         });

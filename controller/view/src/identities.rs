@@ -35,7 +35,8 @@ impl Identities {
             None => self.by_location.remove(&*place),
         };
         let owners = |identity: &Option<Arc<Identity>>| identity.as_ref().map(|i| i.owners.clone()).unwrap_or_default();
-        let (had, has) = (owners(&before), owners(&new));
+        let had = owners(&before);
+        let has = owners(&new);
         for owner in had.iter().filter(|o| !has.iter().any(|n| n.uid == o.uid)) {
             self.dependents.remove(&owner.uid, &place);
         }

@@ -24,7 +24,8 @@ pub fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -> 
         return Err(twice.clone());
     }
     let mut value = document.value;
-    let (found, version) = (meta::kind(&value), meta::api_version(&value));
+    let found = meta::kind(&value);
+    let version = meta::api_version(&value);
     if found != kind || !versions.contains(&version) {
         let wanted = versions.join(" or ");
         return Err(format!("found kind {found:?} of {version:?}; expected kind {kind:?} of {wanted}"));

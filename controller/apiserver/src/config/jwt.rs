@@ -123,7 +123,8 @@ impl TokenSigner {
             let bytes = B64.decode(part).map_err(|_| TokenError::Malformed)?;
             skiff_json::from_slice::<Value>(&bytes).map_err(|_| TokenError::Malformed)
         };
-        let (header, claims) = (decode(header)?, decode(payload)?);
+        let header = decode(header)?;
+        let claims = decode(payload)?;
         if header.get("alg").and_then(Value::as_str) != Some("ES256") {
             return Err(TokenError::Claim("algorithm"));
         }

@@ -43,9 +43,11 @@ async fn ensure(client: &Client, kind: &Kind, service: Value) -> Result<(), Stat
 pub async fn run(client: Client) -> TaskResult {
     let state = client.state.clone();
     let mut leadership = state.store.store().leadership();
-    let (mut services, mut definitions) = (state.aggregator.services.changes(), state.definitions.changes());
+    let mut services = state.aggregator.services.changes();
+    let mut definitions = state.definitions.changes();
     let mut virtual_ip = state.config.virtual_ip.clone();
-    let (mut probers, mut backoff) = (Probers::default(), BACKOFF_MIN);
+    let mut probers = Probers::default();
+    let mut backoff = BACKOFF_MIN;
     loop {
         let leading = leadership.borrow_and_update().clone();
         services.mark_unchanged();
@@ -86,7 +88,8 @@ async fn reconcile_once(client: &Client) -> bool {
 
 /// Creates and deletes APIServices to match the groups of CRDs.
 async fn sync_crd_services(client: &Client) -> Result<(), Status> {
-    let (state, kind) = (&client.state, kind()?);
+    let state = &client.state;
+    let kind = kind()?;
     state.definitions.reach_local(&state.store).await?;
     let is_defined = |service: &Value| meta::label(service, aggregation::MANAGED) == Some("true");
     let desired: Vec<Value> = aggregation::local_api_services(&state.kinds()).into_iter().filter(is_defined).collect();

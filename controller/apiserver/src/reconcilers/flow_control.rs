@@ -89,7 +89,8 @@ async fn reconcile_once(client: &Client) -> Result<(), Status> {
         let found = state.scan(&keys::prefix_of(GROUP, resource)).await?;
         Ok(found.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
     };
-    let (levels, schemas) = (all("prioritylevelconfigurations").await?, all("flowschemas").await?);
+    let levels = all("prioritylevelconfigurations").await?;
+    let schemas = all("flowschemas").await?;
     let exists = |all: &[Value], name: &str| all.iter().any(|one| meta::name(one) == name);
     for (resource, existing, objects) in
         [("prioritylevelconfigurations", &levels, fairness::levels()), ("flowschemas", &schemas, fairness::schemas())]

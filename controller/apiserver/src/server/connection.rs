@@ -143,14 +143,17 @@ impl ApiServer {
         let user = peer.as_ref().filter(|p| !self.is_proxy(p)).and_then(|p| user_of_certificate(&p.der));
         let has_request = AtomicBool::new(false);
         let in_flight = InFlight::default();
-        let (first_request, idle) = (self.limits().first_request, self.limits().idle);
+        let first_request = self.limits().first_request;
+        let idle = self.limits().idle;
         let protocols = Http2Limits::of(peer.as_ref(), user.as_ref()).protocols(first_request);
         let origin = Origin { source, peer, end: Connection::default() };
         let service = hyper::service::service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
             let this = in_flight.begin();
             let request = origin.mark(request);
-            let (server, user, address) = (self.clone(), user.clone(), address.clone());
+            let server = self.clone();
+            let user = user.clone();
+            let address = address.clone();
             async move { Ok::<_, Infallible>(this.attach_to(server.handle(request, user.as_ref(), &address).await)) }
         });
         let connection = protocols.serve_connection_with_upgrades(TokioIo::new(stream), service);

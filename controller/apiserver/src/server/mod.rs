@@ -273,8 +273,10 @@ impl ApiServer {
             };
             let Some(pass) = gate.admit(from.ip()) else { continue };
             let _ = stream.set_nodelay(true);
-            let (server, acceptor, address, shutdown) =
-                (self.clone(), acceptor.clone(), address.clone(), shutdown.clone());
+            let server = self.clone();
+            let acceptor = acceptor.clone();
+            let address = address.clone();
+            let shutdown = shutdown.clone();
             connections.spawn(async move { server.accept_connection(stream, pass, acceptor, address, shutdown).await });
         }
         connections.close();
@@ -454,7 +456,8 @@ impl ApiServer {
                 state.definitions.reach_local(&state.store).await?;
                 state.aggregator.services.reach_local(&state.store).await?;
             }
-            let (path, method) = (&info.path, &info.verb);
+            let path = &info.path;
+            let method = &info.verb;
             let request_parts =
                 endpoints::PathRequest { path, method, query: &query, headers: &parts.headers, address };
             return endpoints::handle(state, &request_parts).await;

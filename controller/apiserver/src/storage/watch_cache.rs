@@ -78,7 +78,8 @@ impl<I: Index> Default for WatchCache<I> {
     fn default() -> Self {
         let snapshot = RwLock::new(Snapshot { index: I::default(), revision: 0 });
         let reached = watch::Sender::new(0);
-        let (nudge, reload) = (Notify::new(), Notify::new());
+        let nudge = Notify::new();
+        let reload = Notify::new();
         WatchCache { inner: Arc::new(Inner { snapshot, reached, nudge, reload, loads: AtomicU64::new(0) }) }
     }
 }

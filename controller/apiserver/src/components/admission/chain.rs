@@ -30,7 +30,8 @@ impl AdmissionChain {
     ) -> anyhow::Result<AdmissionChain> {
         let Converter { context, reach, metrics } = converter.clone();
         let optional = OptionalPlugins::load(options)?;
-        let (webhooks, policies) = (Webhooks::default(), Policies::default());
+        let webhooks = Webhooks::default();
+        let policies = Policies::default();
         context.spawn_cache("webhook-cache", &webhooks, Webhooks::follow);
         context.spawn_cache("admission-policy-cache", &policies, Policies::follow);
         Ok(AdmissionChain { context, reach, metrics, authorizer, converter, optional, webhooks, policies })

@@ -21,7 +21,8 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     if object.is_null() || !admission.call.info.subresource.is_empty() {
         return Ok(());
     }
-    let (kind, old) = (admission.call.kind.clone(), admission.old);
+    let kind = admission.call.kind.clone();
+    let old = admission.old;
     let changes = |fields: &[&str]| old.is_none_or(|old| fields.iter().any(|at| old["spec"][at] != object["spec"][at]));
     let denial = match (kind.group.as_str(), kind.kind.as_str()) {
         ("", "Service") if changes(&["ports", "externalIPs", "loadBalancerSourceRanges"]) => {
@@ -82,7 +83,10 @@ fn assigned_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
 /// Why a Service may not have an external IP, or a port on one, that this write adds.
 async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<Option<String>, Status> {
     let old = admission.old.unwrap_or(&Value::Null);
-    let (ips, old_ips, own_ports, old_ports) = (external_ips(service), external_ips(old), ports(service), ports(old));
+    let ips = external_ips(service);
+    let old_ips = external_ips(old);
+    let own_ports = ports(service);
+    let old_ports = ports(old);
     if ips.is_empty() {
         return Ok(None);
     }

@@ -34,7 +34,8 @@ pub fn taint_until_ready(node: &mut Value) {
 /// The restricted labels that differ, in order.
 fn changed_labels(old: &Value, new: &Value) -> Vec<String> {
     let labels = |v: &Value| meta::labels(v).cloned().unwrap_or_default();
-    let (old, new) = (labels(old), labels(new));
+    let old = labels(old);
+    let new = labels(new);
     let changed: BTreeSet<&String> = old.keys().chain(new.keys()).filter(|k| old.get(*k) != new.get(*k)).collect();
     changed.into_iter().filter(|label| is_restricted(label)).cloned().collect()
 }

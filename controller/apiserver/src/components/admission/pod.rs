@@ -107,7 +107,8 @@ pub fn default_tolerations(pod: &mut Value) {
     let given = tolerations.len();
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let covered = tolerations.iter().any(|t| {
-            let (its_key, effect) = (meta::str_at(t, &["key"]), meta::str_at(t, &["effect"]));
+            let its_key = meta::str_at(t, &["key"]);
+            let effect = meta::str_at(t, &["effect"]);
             (its_key == key || its_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
         });
         if !covered {

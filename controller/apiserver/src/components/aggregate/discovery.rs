@@ -79,7 +79,8 @@ async fn fetch_documents(aggregator: &Aggregator, service: &ApiService) -> Resul
     );
     let resources = aggregation::entries(&listed?, &service.group, &service.version);
     // An older server has no OpenAPI v3 document, and a minimal one has no OpenAPI at all.
-    let (v3, v2) = (v3.unwrap_or_default(), v2.unwrap_or_default());
+    let v3 = v3.unwrap_or_default();
+    let v2 = v2.unwrap_or_default();
     let place = v3["paths"].get(path.trim_start_matches('/'));
     let openapi = place.and_then(|place| place["serverRelativeURL"].as_str()).map(str::to_owned);
     let openapi_v2 = extract_group(v2, &path);
@@ -90,7 +91,8 @@ async fn fetch_documents(aggregator: &Aggregator, service: &ApiService) -> Resul
 /// Extracts the paths under `path` from an OpenAPI v2 document.
 fn extract_group(mut document: Value, path: &str) -> Value {
     let mut take = |key: &str| document.get_mut(key).map(Value::take).unwrap_or_default();
-    let (mut paths, definitions) = (take("paths"), take("definitions"));
+    let mut paths = take("paths");
+    let definitions = take("definitions");
     if let Some(paths) = paths.as_object_mut() {
         paths.retain(|other, _| other.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')));
     }

@@ -52,7 +52,9 @@ pub fn start(
 
 fn write(mut lines: UnboundedReceiver<Line>, mut destination: Destination, lost: &DroppedEvents) {
     while let Some(first) = lines.blocking_recv() {
-        let (mut batch, mut events, mut next) = (Vec::new(), 0, Some(first));
+        let mut batch = Vec::new();
+        let mut events = 0;
+        let mut next = Some(first);
         while let Some(line) = next {
             batch.extend_from_slice(&line.text);
             batch.push(b'\n');

@@ -79,7 +79,8 @@ impl AuditRecord {
             request_received_timestamp: now,
             annotations: BTreeMap::new(),
         };
-        let (audit, environment) = (audit.clone(), environment.clone());
+        let audit = audit.clone();
+        let environment = environment.clone();
         AuditRecord {
             audit,
             environment,

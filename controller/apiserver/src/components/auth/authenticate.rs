@@ -142,7 +142,8 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
         meta::str_at(&claims, &full).to_string()
     };
     let namespace = private(&["namespace"]);
-    let (name, uid) = (private(&["serviceaccount", "name"]), private(&["serviceaccount", "uid"]));
+    let name = private(&["serviceaccount", "name"]);
+    let uid = private(&["serviceaccount", "uid"]);
     if namespace.is_empty() || name.is_empty() {
         return Ok(None);
     }

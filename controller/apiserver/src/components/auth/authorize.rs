@@ -30,7 +30,8 @@ impl AuthorizerChain {
     /// Loads the configuration and starts the watches that fill the caches.
     pub fn start(context: Arc<Context>, reach: Dialer, options: &AuthorizerOptions) -> anyhow::Result<AuthorizerChain> {
         let authorizers = Authorizers::load(options, &context.tasks().with(()))?;
-        let (policy, pods) = (PolicyCache::default(), PodGraphCache::default());
+        let policy = PolicyCache::default();
+        let pods = PodGraphCache::default();
         context.spawn_cache("rbac-cache", &policy, PolicyCache::follow);
         context.spawn_cache("node-authorizer-cache", &pods, PodGraphCache::follow);
         Ok(AuthorizerChain { context, reach, authorizers, policy, pods, last_modes: LastModes::default() })

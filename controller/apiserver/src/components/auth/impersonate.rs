@@ -38,7 +38,8 @@ impl ImpersonationTarget {
                 extra.entry(percent_decode(field)).or_default().push(text(key.as_str(), value)?);
             }
         }
-        let (name, uid) = (first("impersonate-user")?, first("impersonate-uid")?);
+        let name = first("impersonate-user")?;
+        let uid = first("impersonate-uid")?;
         Ok(ImpersonationTarget { name, uid, groups: texts("impersonate-group")?, extra })
     }
 }

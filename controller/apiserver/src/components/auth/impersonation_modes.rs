@@ -88,7 +88,8 @@ impl Mode {
     /// Whether this mode applies to `user` and the target.
     pub fn applies_to(self, user: &UserInfo, target: &ImpersonationTarget) -> bool {
         let is_name_only = target.uid.is_empty() && target.groups.is_empty() && target.extra.is_empty();
-        let (node, is_account) = (node(&target.name), account(&target.name).is_some());
+        let node = node(&target.name);
+        let is_account = account(&target.name).is_some();
         match self {
             Mode::AssociatedNode => {
                 let own = user.extra.get(NODE_NAME).map(Vec::as_slice).unwrap_or_default();

@@ -48,7 +48,8 @@ pub async fn decide(
             false => unrelated(),
         },
         Rule::IfUsed(resource) => {
-            let (namespace, name) = (&attributes.namespace, &attributes.name);
+            let namespace = &attributes.namespace;
+            let name = &attributes.name;
             let used = pods.uses(&context.store, node, resource, namespace, name).await?
                 || resource == "secrets" && node_volumes::has_secret(context, pods, node, namespace, name).await?
                 || resource == "secrets" && ingress_secrets::has_certificate(context, node, namespace, name).await?;
@@ -66,7 +67,8 @@ async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: 
     };
     let volume = read("persistentvolumes", "", name).await?;
     let of = |key: &str| meta::str_at(&volume, &["spec", "claimRef", key]).to_string();
-    let (namespace, claim) = (of("namespace"), of("name"));
+    let namespace = of("namespace");
+    let claim = of("name");
     if claim.is_empty() || !pods.uses(&context.store, node, "persistentvolumeclaims", &namespace, &claim).await? {
         return Ok(false);
     }
@@ -78,8 +80,10 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
     if attributes.path.is_some() {
         return allow_if(false);
     }
-    let (verb, sub) = (attributes.verb.as_str(), attributes.subresource.as_str());
-    let (read, write) = (matches!(verb, "get" | "list" | "watch"), matches!(verb, "update" | "patch"));
+    let verb = attributes.verb.as_str();
+    let sub = attributes.subresource.as_str();
+    let read = matches!(verb, "get" | "list" | "watch");
+    let write = matches!(verb, "update" | "patch");
     match (attributes.group.as_str(), attributes.resource.as_str(), sub) {
         ("", "secrets", _) => read_only(read, attributes, "secrets"),
         ("", "configmaps", _) => read_only(read, attributes, "configmaps"),

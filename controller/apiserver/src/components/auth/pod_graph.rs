@@ -89,7 +89,8 @@ impl Index for PodGraph {
         for object in &uses {
             *used.entry(object.clone()).or_default() += 1;
         }
-        let (uid, generation) = (meta::uid(&pod).to_owned(), meta::generation(&pod));
+        let uid = meta::uid(&pod).to_owned();
+        let generation = meta::generation(&pod);
         self.pods.insert(key.to_string(), BoundPod { node, uid, generation, uses });
     }
 }

@@ -400,7 +400,9 @@ impl Policy {
 
     /// Like [`Policy::rules_for`], but truncates at `bytes_max` and reports that as a problem.
     pub fn first_rules_for(&self, user: &UserInfo, namespace: &str, bytes_max: usize) -> (Vec<Rule>, Vec<String>) {
-        let (mut rules, mut seen, mut bytes) = (Vec::new(), HashSet::new(), 0usize);
+        let mut rules = Vec::new();
+        let mut seen = HashSet::new();
+        let mut bytes = 0usize;
         let mut problems = self.visit(user, namespace, |rule, _| {
             if seen.insert(std::ptr::from_ref(rule)) {
                 bytes = bytes.saturating_add(rule.bytes());

@@ -180,7 +180,8 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_
         map.entry("apiVersion").or_insert_with(|| kind.api_version().into());
     }
     let found = |key: &str| map.get(key).and_then(Value::as_str).unwrap_or_default().to_string();
-    let (found_kind, found_version) = (found("kind"), found("apiVersion"));
+    let found_kind = found("kind");
+    let found_version = found("apiVersion");
     let is_left_out_or = |key: &str, expected: &str| {
         map.get(key).is_none_or(|found| found.is_null() || found == "" || found == expected)
     };

@@ -43,7 +43,8 @@ impl DeleteOptions {
             options.check(&query.all("dryRun").collect::<Vec<_>>())?;
             return Ok(options);
         };
-        let (version, kind) = (meta::api_version(&body), meta::kind(&body));
+        let version = meta::api_version(&body);
+        let kind = meta::kind(&body);
         if !kind.is_empty() && kind != "DeleteOptions" {
             return Err(Status::bad_request(format!(
                 "no kind {kind:?} is registered for version {version:?} in scheme \

@@ -76,8 +76,10 @@ impl Call {
     /// Logs the request's audit annotations.
     pub fn log_audit_annotations(&self) {
         if !self.annotations.is_empty() {
-            let (user, verb, path, annotations) =
-                (&self.user.name, &self.info.verb, &self.info.path, &self.annotations);
+            let user = &self.user.name;
+            let verb = &self.info.verb;
+            let path = &self.info.path;
+            let annotations = &self.annotations;
             tracing::debug!(%user, %verb, %path, ?annotations, "audit annotations for request");
         }
     }

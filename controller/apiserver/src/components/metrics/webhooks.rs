@@ -59,8 +59,11 @@ impl WebhookMetrics {
     }
 
     pub fn admission(&self, call: &AdmissionSample<'_>) {
-        let (code, rejected) = (call.code.to_string(), call.is_rejected.to_string());
-        let (name, operation, step) = (("name", call.webhook), ("operation", call.operation), ("type", call.step));
+        let code = call.code.to_string();
+        let rejected = call.is_rejected.to_string();
+        let name = ("name", call.webhook);
+        let operation = ("operation", call.operation);
+        let step = ("type", call.step);
         let all = [("code", code.as_str()), name, operation, ("rejected", &rejected), step];
         self.admission_durations.get_or_create(&labels(&all[1..])).observe(call.took.as_secs_f64());
         self.admissions.get_or_create(&labels(&all)).inc();

@@ -31,7 +31,8 @@ pub async fn handle(state: &State, request: &PathRequest<'_>) -> Result<Response
         ["metrics"] => {
             let extra = state.config.extra_metrics.as_ref().map(|write| write.0()).unwrap_or_default();
             let audit = state.audit.as_ref().map(|audit| audit.metrics()).unwrap_or_default();
-            let (store, aggregated) = (state.store.store().metrics(), state.aggregator.services.metrics());
+            let store = state.store.store().metrics();
+            let aggregated = state.aggregator.services.metrics();
             let process = skiff_daemon::recorded::process();
             let loops = state.write_loops().metrics(state.now());
             let parts =

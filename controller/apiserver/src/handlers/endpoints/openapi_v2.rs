@@ -7,7 +7,8 @@ use skiff_json::{Map, Value, json};
 
 /// Merges all schemas and paths into one document.
 pub fn from_v3(documents: impl Iterator<Item = Value>) -> Value {
-    let (mut definitions, mut paths) = (Map::new(), Map::new());
+    let mut definitions = Map::new();
+    let mut paths = Map::new();
     for mut document in documents {
         if let Some(Value::Object(all)) = document.get_mut("paths").map(Value::take) {
             paths.extend(all.into_iter().map(|(path, item)| (path, path_item(item))));

@@ -71,7 +71,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
 fn bound(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<Value, Status> {
     let name = meta::name(old);
     let conflict = |detail: String| Err(Status::conflict("", "pods/binding", name, &detail));
-    let (uid, version) = (meta::uid(binding), meta::resource_version(binding));
+    let uid = meta::uid(binding);
+    let version = meta::resource_version(binding);
     if !uid.is_empty() && uid != meta::uid(old) {
         let detail = format!(
             "StorageError: invalid object, Code: 4, Key: /registry/pods/{}/{name}, ResourceVersion: 0, AdditionalErrorMsg: \

@@ -99,7 +99,8 @@ async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(St
 /// The PodDisruptionBudget after this eviction; None if the eviction does not count against it.
 fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, Status> {
     let number = |key: &str| meta::i64_at(budget, &["status", key]).unwrap_or(0);
-    let (healthy, desired) = (number("currentHealthy"), number("desiredHealthy"));
+    let healthy = number("currentHealthy");
+    let desired = number("desiredHealthy");
     let name = meta::name(budget);
     let reject = |why: String| {
         let text = "Cannot evict pod as it would violate the pod's disruption budget.";

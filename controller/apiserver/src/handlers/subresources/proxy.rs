@@ -84,7 +84,8 @@ fn finish(mut response: Response, links: LinkRewriter) -> Response {
 /// Splits the path after `proxy`. The remainder stays encoded, because the backend may distinguish `%2F` from `/`.
 /// Returns `None` if the split falls inside a segment.
 fn split(path: &str, before: usize) -> Option<(&str, &str)> {
-    let (mut at, mut left) = (0, before);
+    let mut at = 0;
+    let mut left = before;
     while left > 0 {
         at += path[at..].len() - path[at..].trim_start_matches('/').len();
         let end = path[at..].find('/').map_or(path.len(), |end| at + end);
@@ -131,7 +132,8 @@ fn onward(request: &Request<Body>, rest: &str) -> Result<Request<()>, Status> {
 }
 
 async fn proxy_target(state: &State, call: &Call) -> Result<ProxyTarget, Status> {
-    let (kind, id) = (call.kind.singular.as_str(), call.name());
+    let kind = call.kind.singular.as_str();
+    let id = call.name();
     let named = ProxyName::parse(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
     match call.info.resource.as_str() {
         "services" => service(state, call, &named, id).await,

@@ -32,7 +32,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     }
     // A rules review has no managed fields.
     if call.kind.kind != "SelfSubjectRulesReview" {
-        let (kind, manager) = (call.kind.clone(), call.manager());
+        let kind = call.kind.clone();
+        let manager = call.manager();
         metadata::track_managed_fields(&kind, None, &mut review, &manager, Operation::Update, "", state.now());
     }
     if review.get("metadata").is_none_or(Value::is_null) {

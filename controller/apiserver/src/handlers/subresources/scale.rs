@@ -85,7 +85,8 @@ fn requested_replicas(scale: &Value) -> i64 {
 }
 
 fn replicas_of(call: &Call, scale: &Value) -> Result<i64, Status> {
-    let (replicas, mut errors) = (requested_replicas(scale), validate::scale_metadata(scale));
+    let replicas = requested_replicas(scale);
+    let mut errors = validate::scale_metadata(scale);
     if replicas < 0 {
         errors.push(FieldError::invalid("spec.replicas", replicas, "must be greater than or equal to 0"));
     }
@@ -108,7 +109,8 @@ fn applied_to(
     }
     let mut scale = scale_of(paths, old);
     meta::set(&mut scale, "managedFields", scale_managers::of_scale(&call.kind, &paths.replicas, old));
-    let (manager, force) = (call.manager(), call.query.flag("force"));
+    let manager = call.manager();
+    let force = call.query.flag("force");
     let scale = apply::apply(kind, schema, Some(&scale), applied, &manager, force, "scale", now)?;
     let mut object = old.clone();
     set(&mut object, &paths.replicas, json!(replicas_of(call, &scale)?));

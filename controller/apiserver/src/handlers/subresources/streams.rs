@@ -20,7 +20,9 @@ pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Res
         return forward::start(upgrade, route::PodRoute { nodes: state.dialer.nodes.clone(), node, target }, ports);
     }
     let container = container::choose_container(call, &pod)?;
-    let (stdin, stdout, tty) = (call.query.flag("stdin"), call.query.flag("stdout"), call.query.flag("tty"));
+    let stdin = call.query.flag("stdin");
+    let stdout = call.query.flag("stdout");
+    let tty = call.query.flag("tty");
     // A terminal has one output.
     let stderr = call.query.flag("stderr") && !tty;
     if !(stdin || stdout || stderr) {

@@ -44,7 +44,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut sent).await?;
     let namespace = call.namespace().to_string();
     let account = state.must_read(&call.kind, &namespace, call.name(), Consistency::Linearizable).await?.decode();
-    let (name, account_uid) = (meta::name(&account).to_string(), meta::uid(&account).to_string());
+    let name = meta::name(&account).to_string();
+    let account_uid = meta::uid(&account).to_string();
     let seconds = validate(&sent, &name, &account_uid)?;
     let bound = sent.get("spec").and_then(|s| s.get("boundObjectRef")).filter(|b| !b.is_null()).cloned();
     let pod = pod_of_node(state, call, bound.as_ref()).await?;
@@ -166,7 +167,8 @@ pub fn issue_for_secret(state: &State, secret: &Value, account: &str, account_ui
         "serviceaccount": {"name": account, "uid": account_uid},
         "secret": {"name": meta::name(secret), "uid": meta::uid(secret)},
     });
-    let (audiences, from) = (default_audiences(&state.authenticator), state.now().as_second());
+    let audiences = default_audiences(&state.authenticator);
+    let from = state.now().as_second();
     Claims { audiences: &audiences, from, until: NEVER, namespace, account, private: &private }.sign(state)
 }
 
@@ -178,8 +180,10 @@ async fn bind(
     reference: &Value,
     private: &mut Value,
 ) -> Result<(), Status> {
-    let (kind, version) = (meta::str_at(reference, &["kind"]), meta::str_at(reference, &["apiVersion"]));
-    let (name, uid) = (meta::str_at(reference, &["name"]), meta::str_at(reference, &["uid"]));
+    let kind = meta::str_at(reference, &["kind"]);
+    let version = meta::str_at(reference, &["apiVersion"]);
+    let name = meta::str_at(reference, &["name"]);
+    let uid = meta::str_at(reference, &["uid"]);
     let (resource, scope, claim) = match (kind, version) {
         ("Pod", "v1") => ("pods", namespace, "pod"),
         ("Secret", "v1") => ("secrets", namespace, "secret"),

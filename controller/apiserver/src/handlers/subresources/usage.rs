@@ -26,7 +26,8 @@ pub async fn handle(state: &State, call: &Call) -> Result<Reply, Status> {
         annotations: Vec::new(),
         audit_body: Default::default(),
     };
-    let (usage, now) = (state.usage(), state.now());
+    let usage = state.usage();
+    let now = state.now();
     let to_metrics = |object: &Stored| {
         let show = if call.kind.kind == "NodeMetrics" { node_metrics } else { pod_metrics };
         let metrics = show(&object.decode(), &usage, now)?;

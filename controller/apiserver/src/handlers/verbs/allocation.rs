@@ -295,7 +295,8 @@ async fn free_address(state: &State, ranges: &[ServiceCidr]) -> Result<Option<Ip
             return Ok(Some(ip));
         }
     }
-    let (addresses, earlier) = (state.scan(ADDRESSES).await?.kvs, legacy_records(state).await?);
+    let addresses = state.scan(ADDRESSES).await?.kvs;
+    let earlier = legacy_records(state).await?;
     let taken: HashSet<&[u8]> = addresses.iter().chain(&earlier).map(|kv| &kv.key[..]).collect();
     let is_taken = |ip: &IpAddr| address_keys(&ip.to_string()).iter().any(|key| taken.contains(key.as_bytes()));
     let all = ranges.iter().flat_map(|cidr| {

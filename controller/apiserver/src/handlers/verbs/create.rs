@@ -156,7 +156,8 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
         let mut object = draft.object.clone();
         let mut write = prepare(state, call, &mut object, is_reviewed).await?;
         is_reviewed = true;
-        let (key, name) = (write.key.clone(), &meta::name(&object).to_owned());
+        let key = write.key.clone();
+        let name = &meta::name(&object).to_owned();
         // Freed before the wait, so that the next request reuses the memory while it is in the CPU's cache.
         drop(object);
         if call.dry_run() {

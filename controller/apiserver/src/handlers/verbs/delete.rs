@@ -131,7 +131,8 @@ pub async fn delete_one(
     let namespace = call.key_namespace().to_string();
     let key = keys::object(&kind, &namespace, name);
     let mut options = options.clone();
-    let (mut marked, mut just_marked) = (None, None);
+    let mut marked = None;
+    let mut just_marked = None;
     for _ in 0..ATTEMPTS_MAX {
         let found = match just_marked.take() {
             Some(known) => Ok(known),

@@ -107,7 +107,8 @@ fn complete(cluster: &[&str], service: &mut Value, old: Option<&Value>) -> Vec<F
         && meta::map_at(service, &["spec", "selector"]).is_none_or(|selector| selector.is_empty());
     let further = ["IPv4", "IPv6"].into_iter().filter(|family| is_free && !cluster.contains(family));
     let known: Vec<&str> = cluster.iter().copied().chain(further).collect();
-    let (mut now, old) = (IpFamilySpec::of(service), old.map(IpFamilySpec::of).unwrap_or_default());
+    let mut now = IpFamilySpec::of(service);
+    let old = old.map(IpFamilySpec::of).unwrap_or_default();
     now.inherit(&old);
     if now.policy.is_empty() {
         now.policy = if is_free && now.families.len() != 1 { REQUIRE } else { SINGLE }.into();

@@ -77,7 +77,8 @@ async fn stored_for_comparison(state: &State, call: &Call) -> Option<(Revision, 
 
 /// The name of the body must be that of the path.
 pub fn check_name(call: &Call, object: &Value) -> Result<(), Status> {
-    let (given, wanted) = (meta::name(object), call.name());
+    let given = meta::name(object);
+    let wanted = call.name();
     if given.is_empty() {
         return Err(Status::bad_request(format!(
             "the name of the object ({wanted} based on URL) was undeterminable: name must be provided"
@@ -146,7 +147,9 @@ fn is_same(a: &[u8], b: &[u8]) -> bool {
 
 /// Checks the UID and resourceVersion preconditions.
 pub fn check_preconditions(call: &Call, new: &Value, old: &Value, current: Revision) -> Result<(), Status> {
-    let (name, uid, version) = (meta::name(old), meta::uid(new), meta::resource_version(new));
+    let name = meta::name(old);
+    let uid = meta::uid(new);
+    let version = meta::resource_version(new);
     // In an update the UID is a precondition. In a patch, changing it is a validation error.
     if call.info.verb == "update" && !uid.is_empty() && uid != meta::uid(old) {
         let detail = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", meta::uid(old));
@@ -208,7 +211,8 @@ async fn attempt_change(
     metadata::preserve_system_fields(&mut new, old);
     let subresource = call.info.subresource.clone();
     if !tracked {
-        let (manager, now) = (call.manager(), state.now());
+        let manager = call.manager();
+        let now = state.now();
         metadata::track_managed_fields(
             &kind,
             Some(old),

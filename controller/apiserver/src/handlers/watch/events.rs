@@ -94,7 +94,8 @@ impl EventEncoder {
             WatchEvent::Bookmark { revision, initial_end } => {
                 let mut object = self.bookmark(revision, initial_end);
                 if let Shape::Table { beta } = self.output.shape {
-                    let (kind, version) = (&self.kind.kind, self.kind.api_version());
+                    let kind = &self.kind.kind;
+                    let version = self.kind.api_version();
                     let empty = Stored { bytes: Stored::encode(&object, kind, &version), revision };
                     let cells = table::row(&self.kind, &empty.decode(), Timestamp::now());
                     object = self.table(vec![json!({"cells": cells, "object": object})], revision, beta);

@@ -344,7 +344,8 @@ impl WatchStream {
             WatchEvent::Change { object, .. } => Some(object.clone()),
             _ => None,
         });
-        let (count, objects) = (first.count(), objects.collect());
+        let count = first.count();
+        let objects = objects.collect();
         // Nothing is modified before the webhook responds, which keeps this cancel safe.
         match convert::to_kind(&state.converter, &self.kind, objects).await {
             Ok(objects) => {

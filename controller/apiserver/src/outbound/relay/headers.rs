@@ -53,8 +53,8 @@ fn remove_hop(headers: &mut HeaderMap) {
 /// The headers to forward with a request. `from` is the client's address.
 pub fn forwarded_headers(headers: &HeaderMap, from: Option<IpAddr>) -> HeaderMap {
     let mut forwarded_headers = headers.clone();
-    let (upgrade, trailers) =
-        (upgrade(headers), tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers")));
+    let upgrade = upgrade(headers);
+    let trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
     remove_hop(&mut forwarded_headers);
     forwarded_headers.remove(AUTHORIZATION);
     // This server has already sent `100 Continue`.

@@ -231,7 +231,8 @@ fn length(text: &[u8]) -> Option<usize> {
     if !(text[1].is_ascii_alphabetic() || matches!(text[1], b'/' | b'!' | b'?')) {
         return Some(1);
     }
-    let (mut quote, mut before) = (None, b'<');
+    let mut quote = None;
+    let mut before = b'<';
     for (at, byte) in text.iter().enumerate().skip(1) {
         match (quote, byte) {
             (None, b'>') => return Some(at + 1),

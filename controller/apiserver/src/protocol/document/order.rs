@@ -24,7 +24,8 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
         ends.skip(1).any(|at| unknown.contains(&format!("{}\"", &path[..at])))
     };
     let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
-    let (mut decoder, mut count) = (skiff_json::Deserializer::from_slice(bytes), 0);
+    let mut decoder = skiff_json::Deserializer::from_slice(bytes);
+    let mut count = 0;
     let walk = Walk { at: None, positions: &mut positions, count: &mut count };
     if walk.deserialize(&mut decoder).is_err() {
         return problems;

@@ -96,7 +96,8 @@ async fn finalize(client: Client, definitions: CrdCache, definition: Arc<Definit
 
 /// Deletes the remaining objects. Returns how many are still held by finalizers.
 async fn delete_objects(client: &Client, definition: &Definition) -> Result<usize, Status> {
-    let (group, plural) = (&definition.spec.group, &definition.status.accepted_names.plural);
+    let group = &definition.spec.group;
+    let plural = &definition.status.accepted_names.plural;
     // Objects stored under a built-in resource name never belong to a CRD.
     if plural.is_empty() || kinds::stored(group, plural).is_some() {
         return Ok(0);
@@ -144,7 +145,8 @@ async fn delete(client: &Client, kind: &Kind, namespace: &str, name: &str, uid: 
         name: name.into(),
         ..Default::default()
     };
-    let (user, fence) = (client.user().clone(), client.fence());
+    let user = client.user().clone();
+    let fence = client.fence();
     let parts = RequestParts { user, info, query: Query::default(), body: Body::Empty, agent: String::new(), fence };
     let mut call = dispatch::call(client.state.kinds(), parts)?;
     let options = DeleteOptions { uid, ..Default::default() };

@@ -17,7 +17,8 @@ use std::sync::Arc;
 pub async fn run(client: Client, definitions: CrdCache) -> TaskResult {
     let mut leadership = client.state.store.store().leadership();
     let mut changes = definitions.changes();
-    let (mut finalizers, mut backoff) = (CrdFinalizers::default(), BACKOFF_MIN);
+    let mut finalizers = CrdFinalizers::default();
+    let mut backoff = BACKOFF_MIN;
     loop {
         let leading = leadership.borrow_and_update().clone();
         changes.mark_unchanged();

@@ -93,7 +93,8 @@ pub async fn run(client: Client, ranges: ServiceRanges) -> TaskResult {
 /// Reconciles each ServiceCIDR. Returns whether nothing is pending.
 async fn reconcile_ranges(client: &Client) -> Result<bool, Status> {
     ensure(client).await?;
-    let (kind, existing) = (kind(GROUP, "servicecidrs")?, all(client, GROUP, "servicecidrs").await?);
+    let kind = kind(GROUP, "servicecidrs")?;
+    let existing = all(client, GROUP, "servicecidrs").await?;
     let taken: Vec<IpAddr> = match existing.iter().any(meta::is_being_deleted) {
         true => {
             let addresses = all(client, GROUP, "ipaddresses").await?;

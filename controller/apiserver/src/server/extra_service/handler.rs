@@ -104,9 +104,11 @@ impl ApiServer {
     }
 
     fn permission_check(&self, user: UserInfo) -> PermissionCheck {
-        let (state, user) = (self.state.clone(), Arc::new(user));
+        let state = self.state.clone();
+        let user = Arc::new(user);
         Arc::new(move |right| {
-            let (state, user) = (state.clone(), user.clone());
+            let state = state.clone();
+            let user = user.clone();
             Box::pin(async move {
                 matches!(authorize::decide(&state.authorizer, &user, &right.into()).await, Ok(Decision::Allow(_)))
             })

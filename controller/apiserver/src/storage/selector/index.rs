@@ -86,7 +86,8 @@ fn kind_of(key: &str) -> Option<&str> {
 
 impl Default for SelectorIndex {
     fn default() -> SelectorIndex {
-        let (registry, interner) = (kinds::builtin().clone(), Interner::default());
+        let registry = kinds::builtin().clone();
+        let interner = Interner::default();
         SelectorIndex { registry, kinds: HashMap::new(), wanted: Mutex::default(), interner }
     }
 }

@@ -155,7 +155,8 @@ fn evaluate(
     object: &Value,
     denied: &mut Vec<(String, String)>,
 ) {
-    let (policy, binding) = (&case.policy.head.name, &case.binding.name);
+    let policy = &case.policy.head.name;
+    let binding = &case.binding.name;
     let request = write.request(&case.converted);
     let mut sight = AdmissionScope::of(&write.inputs(object, &case.old, &request));
     for param in &case.params {

@@ -130,7 +130,8 @@ impl WebhookCall {
             Err(Failure::Rejected(status)) => Err(*status),
         };
         let is_rejected = settled.is_err();
-        let (step, webhook) = (step.name(), webhook.name.as_str());
+        let step = step.name();
+        let webhook = webhook.name.as_str();
         let sample = metrics::AdmissionSample {
             webhook,
             step,

@@ -26,7 +26,8 @@ impl<'t> Token<'t> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
         let json = |part: &str| skiff_json::from_slice::<Value>(&B64.decode(part).ok()?).ok();
-        let (header, claims) = (json(header)?, json(payload)?);
+        let header = json(header)?;
+        let claims = json(payload)?;
         // No critical header extensions are supported (RFC 7515, 4.1.11).
         if header.get("crit").is_some() {
             return None;
@@ -110,7 +111,8 @@ impl Key {
         if !self.algorithm.is_empty() && self.algorithm != token.algorithm {
             return false;
         }
-        let (signed, signature) = (token.signed.as_bytes(), token.signature.as_slice());
+        let signed = token.signed.as_bytes();
+        let signature = token.signature.as_slice();
         match (&self.material, token.algorithm.as_str()) {
             (Material::Rsa { n, e }, algorithm) => {
                 rsa(algorithm).is_some_and(|how| RsaPublicKeyComponents { n, e }.verify(how, signed, signature).is_ok())

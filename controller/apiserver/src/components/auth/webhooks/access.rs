@@ -212,7 +212,8 @@ impl AccessWebhook {
             fields.insert("group".into(), groups);
         }
         let review = json!({"kind": "SubjectAccessReview", "apiVersion": version, "metadata": {}, "spec": spec});
-        let (body, seconds_max) = (review.to_string().into(), self.seconds_max);
+        let body = review.to_string().into();
+        let seconds_max = self.seconds_max;
         let request = WebhookRequest { body, timeout_seconds: seconds_max, response_bytes_max: BYTES_MAX };
         let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|unanswered| unanswered.why)?;
         let review: Value =

@@ -90,7 +90,8 @@ impl Authorizers {
 
 fn parse(text: &str) -> Result<AuthorizerChain, String> {
     let config: AuthorizationConfiguration = config_file::parse(text, "AuthorizationConfiguration", &VERSIONS)?;
-    let (mut problems, mut ordered) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut ordered = Vec::new();
     if config.authorizers.is_empty() {
         problems.push(FieldError::required("authorizers", "at least one authorization mode must be defined"));
     }

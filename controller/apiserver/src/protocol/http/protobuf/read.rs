@@ -61,7 +61,9 @@ impl DecodeBudget<'_> {
 /// Decodes a body. The envelope holds the kind, the version and the object.
 pub fn decode(body: &[u8]) -> Result<Value, DecodeError> {
     let envelope = body.strip_prefix(MAGIC).ok_or(DecodeError::Magic)?;
-    let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
+    let mut api_version = String::new();
+    let mut kind = String::new();
+    let mut raw = &[][..];
     for item in Wire(envelope) {
         match item? {
             (1, Scalar::Bytes(types)) => {
@@ -139,7 +141,8 @@ fn message(of: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudget<'_>) 
 }
 
 fn map_entry(field: &Field, entry: &[u8], limits: DecodeBudget<'_>) -> Result<(String, Value), DecodeError> {
-    let (mut key, mut value) = (String::new(), None);
+    let mut key = String::new();
+    let mut value = None;
     for item in Wire(entry) {
         match item? {
             (1, Scalar::Bytes(text)) => key = String::from_utf8_lossy(text).into_owned(),
@@ -230,7 +233,8 @@ fn time(bytes: &[u8], micro: bool) -> Result<Value, DecodeError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    let (mut seconds, mut nanos) = (0, 0);
+    let mut seconds = 0;
+    let mut nanos = 0;
     for item in Wire(bytes) {
         match item? {
             (1, Scalar::Number(number)) => seconds = number as i64,
@@ -255,7 +259,9 @@ fn duration(bytes: &[u8]) -> Result<Value, DecodeError> {
 }
 
 fn int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
-    let (mut is_text, mut number, mut text) = (false, 0, String::new());
+    let mut is_text = false;
+    let mut number = 0;
+    let mut text = String::new();
     for item in Wire(bytes) {
         match item? {
             (1, Scalar::Number(kind)) => is_text = kind == 1,

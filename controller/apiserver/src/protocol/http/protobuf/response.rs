@@ -34,7 +34,8 @@ pub fn has_document(document: &Value) -> bool {
 /// Encodes a one-off JSON document, such as a Status. Returns `None` if it has no protobuf message.
 pub fn document(json: &[u8]) -> Option<Bytes> {
     let text = |key: &str| peek_text(json, &[key]).unwrap_or_default();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let kind = text("kind");
     let of = of_document(&api_version, &kind)?;
     enveloped(&api_version, &kind, json.len(), |writer| writer.object(of, json)).ok()
 }
@@ -99,7 +100,8 @@ fn enveloped(
     types.bytes(1, api_version.as_bytes());
     types.bytes(2, kind.as_bytes());
     let head = |len: usize| {
-        let (types, raw) = (&types.out, FieldHeader::of(2, len));
+        let types = &types.out;
+        let raw = FieldHeader::of(2, len);
         [MAGIC, FieldHeader::of(1, types.len()).as_slice(), types, raw.as_slice()].concat()
     };
     // The header's size depends on the object's length, so reserve space and fill it in afterwards.

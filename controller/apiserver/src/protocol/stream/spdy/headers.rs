@@ -35,7 +35,8 @@ impl Inflater {
         let mut block = Vec::new();
         let mut chunk = [0u8; 4096];
         loop {
-            let (read, written) = (self.stream.total_in(), self.stream.total_out());
+            let read = self.stream.total_in();
+            let written = self.stream.total_out();
             match self.stream.decompress(input, &mut chunk, FlushDecompress::Sync) {
                 Err(error) if error.needs_dictionary().is_some() => {
                     self.stream.set_dictionary(&dictionary()).map_err(|e| HeaderError::Inflate(e.to_string()))?;

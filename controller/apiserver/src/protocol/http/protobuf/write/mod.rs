@@ -64,7 +64,8 @@ impl Writer {
     /// Reads a message's fields and appends them in order. Returns the range of the unordered copy, which the caller
     /// discards.
     fn fields<'de, A: MapAccess<'de>>(&mut self, of: &'static Message, mut map: A) -> Result<Range<usize>, A::Error> {
-        let (begin, first) = (self.out.len(), self.parts.len());
+        let begin = self.out.len();
+        let first = self.parts.len();
         while let Some(found) = map.next_key_seed(Name(of))? {
             let Some(field) = found else {
                 map.next_value::<IgnoredAny>()?;
@@ -385,7 +386,8 @@ impl<'de> Visitor<'de> for Content<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let (shape, is_entry) = (self.shape(), self.is_entry);
+        let shape = self.shape();
+        let is_entry = self.is_entry;
         let Content { writer, number, field, .. } = self;
         match (shape, field.of) {
             (Shape::Map, _) => return entries(writer, number, field, map),
@@ -394,7 +396,8 @@ impl<'de> Visitor<'de> for Content<'_> {
                 writer.close(number, unordered);
             }
             (Shape::One, Type::Choice(index)) => {
-                let (choice, begin) = (table::message(index), writer.out.len());
+                let choice = table::message(index);
+                let begin = writer.out.len();
                 if let Some(allows) = choice.named("allows") {
                     writer.number(allows.number, 1);
                 }
