@@ -312,8 +312,7 @@ async fn differs(objects: &Objects, survey: &Survey, object: &Value) -> anyhow::
         Comparison::Same => Ok(false),
         Comparison::Different => Ok(true),
         Comparison::NeedsDryRun => match objects.apply(&update::trial(object, live), true).await {
-            // A Job's template cannot be changed, so the Job is replaced.
-            Err(_) if kind(object) == "Job" => Ok(true),
+            Err(error) if update::needs_replacement(object, &error) => Ok(true),
             stored => Ok(update::differs_after_dry_run(object, live, &stored?)),
         },
     }

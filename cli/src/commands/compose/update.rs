@@ -2,6 +2,7 @@
 
 use super::objects::{CLAIM, is_stopped, kind, template};
 use super::state::is_finished;
+use skiff_client::ApiError;
 use skiff_compose::HASH_ANNOTATION;
 use skiff_json::Value;
 use skiff_types::compose::KEEP_FILES;
@@ -58,6 +59,13 @@ pub fn trial(wanted: &Value, live: &Value) -> Value {
         trial["spec"]["strategy"] = live["spec"]["strategy"].clone();
     }
     trial
+}
+
+/// Whether a dry run failed because a Job's template cannot be changed. After any other error, such as a lost
+/// connection, replacing the Job would interrupt it for nothing.
+pub fn needs_replacement(wanted: &Value, error: &anyhow::Error) -> bool {
+    let is_invalid = error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 422);
+    kind(wanted) == "Job" && is_invalid
 }
 
 /// `stored` is the result of the dry run.
@@ -134,6 +142,16 @@ mod tests {
         ] {
             assert_eq!(compare(&object(wanted), &object(live)), expected, "{wanted} over {live}");
         }
+    }
+
+    #[test]
+    fn only_a_rejected_change_replaces_a_running_job() {
+        let rejected = |code| anyhow::Error::new(ApiError { code, status: Value::Null }).context("job/web");
+
+        assert!(needs_replacement(&object("Job"), &rejected(422)));
+        assert!(!needs_replacement(&object("Job"), &rejected(503)));
+        assert!(!needs_replacement(&object("Job"), &anyhow::anyhow!("connection reset")));
+        assert!(!needs_replacement(&object("Deployment"), &rejected(422)));
     }
 
     #[test]
