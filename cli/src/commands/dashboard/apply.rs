@@ -34,7 +34,8 @@ async fn apply(
 
         let changes = changes(&api, &documents, None, parameters.dry_run).await?;
         let changes = changes.into_iter().map(render).collect::<anyhow::Result<Vec<_>>>()?;
-        let mut warnings: Vec<_> = documents.iter().filter_map(|document| document.warning.as_ref()).collect();
+        let mut warnings: Vec<_> =
+            documents.iter().filter_map(|document| document.warning.as_ref()).map(ToString::to_string).collect();
         warnings.dedup();
         Ok(Json(json!({"changes": changes, "warnings": warnings})))
     })

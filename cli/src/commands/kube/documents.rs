@@ -37,7 +37,8 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
     let mut warnings: Vec<_> = documents.iter().filter_map(|document| document.warning.as_ref()).collect();
     warnings.dedup();
     // Scripts that were written for kubectl expect no output about repeated keys.
-    warnings.retain(|warning| std::io::stderr().is_terminal() || !warning.ends_with(manifest::REPEATED_KEY));
+    warnings
+        .retain(|warning| std::io::stderr().is_terminal() || !matches!(warning, manifest::Warning::RepeatedKey { .. }));
     warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
 
     if !problems.is_empty() {

@@ -4,6 +4,7 @@
 
 use super::library::{amount, version};
 use super::{BoxedVal, EvalResult, Program, Scope, Untyped, from_json};
+use super::{RunError, to_eval_result};
 use cel::common::types::{CelMap, CelMapKey};
 use skiff_json::Value;
 use std::collections::HashMap;
@@ -50,16 +51,18 @@ impl DeviceSelectors {
         let mut missing = Vec::new();
         loop {
             self.scope.set("device", device_value(driver, device, &missing));
-            let error = match self.programs[expression].run(&self.scope) {
+            let error = match self.programs[expression].try_evaluate(&self.scope, |value| Ok(to_eval_result(value))) {
                 Ok(EvalResult::Bool(matches)) => return Ok(matches),
-                Ok(_) => "the result is not a bool".into(),
+                Ok(_) => RunError::Other("the result is not a bool".into()),
                 Err(error) => error,
             };
             // An unknown domain must act as an empty map, but the interpreter's maps have no defaults, so add it and
             // retry. A key that is still missing was not a domain.
-            match error.strip_prefix("no such key: ").map(String::from) {
-                Some(key) if !missing.contains(&key) && missing.len() < MISSING_DOMAINS_MAX => missing.push(key),
-                _ => return Err(format!("CEL runtime error: {error}").into()),
+            match error {
+                RunError::NoSuchKey(key) if !missing.contains(&key) && missing.len() < MISSING_DOMAINS_MAX => {
+                    missing.push(key)
+                }
+                error => return Err(format!("CEL runtime error: {error}").into()),
             }
         }
     }

@@ -108,17 +108,25 @@ impl Program {
         scope: &Scope<'_>,
         inspect: impl FnOnce(&dyn Val) -> Result<T, String> + Send,
     ) -> Result<T, String> {
+        self.try_evaluate(scope, inspect).map_err(|error| error.to_string())
+    }
+
+    fn try_evaluate<T: Send>(
+        &self,
+        scope: &Scope<'_>,
+        inspect: impl FnOnce(&dyn Val) -> Result<T, String> + Send,
+    ) -> Result<T, RunError> {
         scope.budget().start_call();
         let result = scope.depth().descend(self.depth, || {
             let context = scope.context();
             let value = self.value(&context);
             // Evaluation may have absorbed a cost error and continued.
             match scope.budget().abort_reason() {
-                Some(reason) => Err(reason.to_string()),
-                None => inspect(&*value.map_err(error_message)?),
+                Some(reason) => Err(RunError::Other(reason.to_string())),
+                None => inspect(&*value?).map_err(RunError::Other),
             }
         });
-        result.flatten()
+        result.map_err(RunError::Other).flatten()
     }
 
     /// Evaluates the expression.
@@ -156,10 +164,28 @@ fn to_eval_result(value: &dyn Val) -> EvalResult {
     }
 }
 
+/// Why an evaluation failed, with the upstream message.
+#[derive(Debug, thiserror::Error)]
+enum RunError {
+    #[error("no such key: {0}")]
+    NoSuchKey(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<ExecutionError> for RunError {
+    fn from(error: ExecutionError) -> RunError {
+        match error {
+            ExecutionError::NoSuchKey(key) => RunError::NoSuchKey(key.to_string()),
+            other => RunError::Other(error_message(other)),
+        }
+    }
+}
+
 /// Converts an interpreter error to the upstream message.
 fn error_message(error: ExecutionError) -> String {
     match error {
-        ExecutionError::NoSuchKey(key) => format!("no such key: {key}"),
+        ExecutionError::NoSuchKey(key) => RunError::NoSuchKey(key.to_string()).to_string(),
         ExecutionError::DivisionByZero(_) => "division by zero".into(),
         ExecutionError::RemainderByZero(_) => "modulus by zero".into(),
         ExecutionError::Overflow(..) => "integer overflow".into(),

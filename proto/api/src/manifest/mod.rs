@@ -20,8 +20,18 @@ pub struct Document {
     /// The object's index, if the document is a list.
     item: Option<usize>,
     pub value: Value,
-    /// A problem that [`parse_leniently`] tolerated, starting with `file:line`.
-    pub warning: Option<String>,
+    /// A problem that [`parse_leniently`] tolerated.
+    pub warning: Option<Warning>,
+}
+
+/// A mistake in a document that can still be applied. `at` is `file:line`.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Warning {
+    #[error("{at}: a key is repeated, and its last value is used")]
+    RepeatedKey { at: String },
+    /// A character that only looks like a space.
+    #[error("{0}")]
+    FalseSpace(String),
 }
 
 impl Document {
@@ -33,9 +43,6 @@ impl Document {
         format!("{}:{}", self.file, self.line + offset)
     }
 }
-
-/// The end of the warning about a repeated key.
-pub const REPEATED_KEY: &str = "a key is repeated, and its last value is used";
 
 /// Returns the 0-based index of the first line that is neither blank nor a comment.
 fn first_line(text: &str) -> usize {
@@ -71,7 +78,7 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
         let mut parsed = read(DuplicateKeyPolicy::Error);
         let mut warning = None;
         if let Some(error) = parsed.as_ref().err().filter(|_| is_lenient && !has_two_kinds) {
-            warning = Some(format!("{file}:{}: {REPEATED_KEY}", line_in_file(error)));
+            warning = Some(Warning::RepeatedKey { at: format!("{file}:{}", line_in_file(error)) });
             parsed = read(DuplicateKeyPolicy::LastWins);
         }
         let false_space = skiff_types::invisible::find_false_space(&text);
@@ -81,7 +88,7 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
             found.push(Err(message));
             continue;
         }
-        let warning = false_space.or(warning);
+        let warning = false_space.map(Warning::FalseSpace).or(warning);
 
         match parsed {
             Ok(Value::Null) => {}
@@ -197,7 +204,7 @@ mod tests {
     fn lenient_parsing_warns_about_repeated_keys_but_loses_no_object() {
         let one = parse_leniently("f", "kind: A\ndata:\n  k: one\n  k: two\n").remove(0).unwrap();
         assert_eq!(one.value["data"]["k"], "two");
-        assert!(one.warning.unwrap().starts_with("f:4: a key is repeated"));
+        assert!(one.warning.unwrap().to_string().starts_with("f:4: a key is repeated"));
         assert!(parse_leniently("f", "kind: A\nkind: B\n").remove(0).unwrap_err().contains("---"));
     }
 
