@@ -63,11 +63,24 @@ fn base(family: Family) -> &'static str {
     if family == Family::Ipv4 { "iptables" } else { "ip6tables" }
 }
 
+#[derive(Debug, PartialEq)]
+enum Backend {
+    Legacy,
+    Nftables,
+}
+
+impl Backend {
+    /// Parses the output of `iptables --version`. Versions before 1.8 name no backend.
+    fn parse(version: &str) -> Backend {
+        if version.contains("nf_tables") { Backend::Nftables } else { Backend::Legacy }
+    }
+}
+
 fn program(base: &str) -> Result<String> {
     let program = format!("{base}-legacy");
     let Err(error) = tool::run(&program, &["--version"]) else { return Ok(program) };
     // A distribution that has only the legacy variant installs it under the plain name.
-    ensure!(tool::run(base, &["--version"]).is_ok_and(|version| !version.contains("nf_tables")), error);
+    ensure!(tool::run(base, &["--version"]).is_ok_and(|version| Backend::parse(&version) == Backend::Legacy), error);
     Ok(base.to_owned())
 }
 
@@ -110,6 +123,17 @@ fn role(line: &str) -> Role {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_names_the_backend() {
+        for (version, expected) in [
+            ("iptables v1.8.9 (nf_tables)", Backend::Nftables),
+            ("iptables v1.8.9 (legacy)", Backend::Legacy),
+            ("iptables v1.6.1", Backend::Legacy),
+        ] {
+            assert_eq!(Backend::parse(version), expected, "{version}");
+        }
+    }
 
     #[test]
     fn only_unconditional_rules_are_catch_alls() {
